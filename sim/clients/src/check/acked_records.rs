@@ -102,115 +102,83 @@ mod tests {
     use super::super::testing::*;
     use super::*;
 
-    fn verdict(events: Vec<Event>, ctx: &CheckContext) -> usize {
-        check(&Log::of(&events), ctx).len()
-    }
-
-    #[test]
-    fn a_record_at_its_acknowledged_offset_is_valid() {
-        let events =
-            vec![topic(true, Trim::Never), acked(0, 2, 10), final_read(10, &[0, 1]), read_back(0, 12)];
-        assert_eq!(verdict(events, &ctx()), 0);
+    /// The findings if a record of a synced topic is acknowledged at offset 10, and these events follow.
+    fn after_ack(rest: &[Event], ctx: &CheckContext) -> usize {
+        verdict_in(check, &[&[topic(true, Trim::Never), acked(0, 1, 10)], rest].concat(), ctx)
     }
 
     #[test]
     fn missing_and_misplaced_records_are_reported() {
-        let lost = vec![topic(true, Trim::Never), acked(0, 2, 10), final_read(10, &[0]), read_back(0, 11)];
-        assert_eq!(verdict(lost, &ctx()), 1);
-        let moved = vec![topic(true, Trim::Never), acked(0, 1, 10), final_read(11, &[0]), read_back(0, 12)];
-        assert_eq!(verdict(moved, &ctx()), 1);
-        let no_partition = |end| vec![topic(true, Trim::Never), acked(0, 1, 10), end];
-        assert_eq!(verdict(no_partition(Event::ReadBackEnded), &ctx()), 1);
+        let two = |found, end| [topic(true, Trim::Never), acked(0, 2, 10), found, read_back(0, end)];
+        assert_eq!(verdict(check, &two(final_read(10, &[0, 1]), 12)), 0);
+        assert_eq!(verdict(check, &two(final_read(10, &[0]), 11)), 1);
+        assert_eq!(after_ack(&[final_read(11, &[0]), read_back(0, 12)], &ctx()), 1);
+        assert_eq!(after_ack(&[Event::ReadBackEnded], &ctx()), 1);
         // An incomplete final read proves nothing.
-        assert_eq!(verdict(no_partition(final_read(0, &[])), &ctx()), 0);
+        assert_eq!(after_ack(&[final_read(0, &[])], &ctx()), 0);
     }
 
     #[test]
     fn a_declared_loss_excuses_only_earlier_records_of_its_partition_from_its_offset() {
         let found = |(partition, first, at)| {
-            let loss = crate::check::DeclaredLoss {
-                topic: "t".to_owned(),
-                partition,
-                first,
-                span: secs(at)..=secs(at),
-            };
-            let ctx = CheckContext { declared_losses: vec![loss], ..ctx() };
-            verdict(vec![topic(true, Trim::Never), acked(0, 1, 10), read_back(0, 10)], &ctx)
+            let loss =
+                crate::check::DeclaredLoss { topic: "t".into(), partition, first, span: secs(at)..=secs(at) };
+            after_ack(&[read_back(0, 10)], &CheckContext { declared_losses: vec![loss], ..ctx() })
         };
         assert_eq!([(0, 10, 5), (0, 11, 5), (1, 10, 5), (0, 10, 0)].map(found), [0, 1, 1, 1]);
     }
 
     #[test]
     fn a_power_loss_excuses_only_async_topics() {
-        let lost = |sync| vec![topic(sync, Trim::Never), acked(0, 1, 10), read_back(0, 10)];
-        let power = CheckContext { losses: vec![secs(50)..=secs(50)], ..ctx() };
-        assert_eq!(verdict(lost(true), &power), 1);
-        assert_eq!(verdict(lost(false), &power), 0);
-        assert_eq!(verdict(lost(false), &ctx()), 1);
-        let before = CheckContext { losses: vec![secs(0)..=secs(0)], ..ctx() };
-        assert_eq!(verdict(lost(false), &before), 1);
+        let lost = |sync, ctx| {
+            verdict_in(check, &[topic(sync, Trim::Never), acked(0, 1, 10), read_back(0, 10)], &ctx)
+        };
+        assert_eq!([lost(true, power_loss(50)), lost(false, power_loss(50))], [1, 0]);
+        assert_eq!([lost(false, ctx()), lost(false, power_loss(0))], [1, 1]);
     }
 
     #[test]
     fn records_may_be_deleted_up_to_the_requested_offset() {
-        let asked = |before| {
-            vec![
-                topic(true, Trim::Records),
-                acked(0, 1, 10),
-                Event::DeleteRecordsAsked { tp: tp(), before },
-                read_back(11, 11),
-            ]
+        let found = |before| {
+            let asked = Event::DeleteRecordsAsked { tp: tp(), before };
+            verdict(check, &[topic(true, Trim::Records), acked(0, 1, 10), asked, read_back(11, 11)])
         };
-        assert_eq!(verdict(asked(11), &ctx()), 0);
-        assert_eq!(verdict(asked(10), &ctx()), 1);
+        assert_eq!([11, 10].map(found), [0, 1]);
     }
 
     #[test]
     fn a_flip_excuses_offsets_reported_as_corrupt() {
-        let events = || vec![topic(true, Trim::Never), acked(0, 1, 10), corrupt(10), read_back(0, 11)];
-        assert_eq!(verdict(events(), &ctx()), 1);
-        assert_eq!(verdict(events(), &flipped(8..=10)), 0);
+        let reported = |ctx| after_ack(&[corrupt(10), read_back(0, 11)], &ctx);
         let in_cluster = CheckContext { is_replicated: true, ..flipped(8..=10) };
-        assert_eq!(verdict(events(), &in_cluster), 1);
-        let silent = vec![topic(true, Trim::Never), acked(0, 1, 10), read_back(0, 11)];
-        assert_eq!(verdict(silent, &flipped(8..=10)), 1);
+        assert_eq!([ctx(), flipped(8..=10), in_cluster].map(reported), [1, 0, 1]);
+        assert_eq!(after_ack(&[read_back(0, 11)], &flipped(8..=10)), 1);
     }
 
     #[test]
     fn a_flip_excuses_only_its_batch() {
-        let events =
-            vec![topic(true, Trim::Never), acked(0, 1, 10), corrupt(9), corrupt(10), read_back(0, 11)];
-        assert_eq!(verdict(events.clone(), &flipped(8..=9)), 1);
+        let reported = |ctx| after_ack(&[corrupt(9), corrupt(10), read_back(0, 11)], &ctx);
         let mut several = flipped(8..=9);
         several.flips.extend(flipped(10..=10).flips);
-        assert_eq!(verdict(events, &several), 0);
+        assert_eq!([flipped(8..=9), several].map(reported), [1, 0]);
     }
 
     #[test]
     fn a_flip_excuses_no_other_topic_of_the_same_name() {
-        let of = |mut event: Event| {
-            match &mut event {
-                Event::Acked { tp, .. } | Event::Corrupt { tp, .. } | Event::ReadBack { tp, .. } => {
-                    tp.id = uuid::Uuid::from_u128(1);
-                }
-                _ => {}
+        let mut events = [topic(true, Trim::Never), acked(0, 1, 10), corrupt(10), read_back(0, 11)];
+        for event in &mut events {
+            if let Event::Acked { tp, .. } | Event::Corrupt { tp, .. } | Event::ReadBack { tp, .. } = event {
+                tp.id = uuid::Uuid::from_u128(1);
             }
-            event
-        };
-        let events = [topic(true, Trim::Never), acked(0, 1, 10), corrupt(10), read_back(0, 11)].map(of);
+        }
         let mut ctx = flipped(10..=10);
-        assert_eq!(verdict(events.to_vec(), &ctx), 1);
+        assert_eq!(verdict_in(check, &events, &ctx), 1);
         ctx.flips[0].topic_id = "AAAAAAAAAAAAAAAAAAAAAQ".to_owned();
-        assert_eq!(verdict(events.to_vec(), &ctx), 0);
+        assert_eq!(verdict_in(check, &events, &ctx), 0);
     }
 
     #[test]
     fn a_deleted_topic_promises_nothing() {
-        let events = vec![
-            topic(true, Trim::Never),
-            acked(0, 1, 10),
-            Event::DeleteTopicAsked { topic: tp().topic, id: uuid::Uuid::nil() },
-        ];
-        assert_eq!(verdict(events, &ctx()), 0);
+        let deleted = Event::DeleteTopicAsked { topic: tp().topic, id: uuid::Uuid::nil() };
+        assert_eq!(after_ack(&[deleted, Event::ReadBackEnded], &ctx()), 0);
     }
 }

@@ -2,7 +2,7 @@
 //! anomaly. All checkers run.
 
 use super::testing::*;
-use super::{violations, Content, Event, Reader, Trim};
+use super::{violations, Content, Event};
 
 /// The findings in these events, followed by a final read of the records with these counters.
 fn findings(events: &[Event], counters: &[u64]) -> Vec<String> {
@@ -40,9 +40,7 @@ fn anomalies_of_readers_are_named() {
     tells_apart("poll-skip", of(&[read_at(2, 1, 1, &[1])]), of(&[read_at(2, 0, 1, &[1])]));
     tells_apart("nonmonotonic-poll", of(&[first(), read(2, 2, &[2])]), of(&[first(), read(2, 1, &[1])]));
     tells_apart("dirty-read", of(&[read(2, 2, &[2])]), of(&[read(2, 2, &[2, 3])]));
-    let reader = Reader { client: 2, pass: 0 };
-    let below =
-        |hw| Event::Read { reader, tp: tp(), position: 0, hw, records: vec![seen(0, 0)], span: span(3, 4) };
+    let below = |hw| read_of(2, 0, hw, vec![seen(0, 0)], span(3, 4));
     tells_apart("precommitted-read", of(&[below(1)]), of(&[below(0)]));
     let rejected =
         |first| Event::Rejected { tp: tp(), first: content(first), count: 2, error: 19, at: secs(1) };

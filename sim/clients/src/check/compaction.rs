@@ -137,7 +137,6 @@ impl Readers<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::{Reader, Trim};
     use super::super::testing::*;
     use super::super::violations;
     use super::*;
@@ -156,21 +155,13 @@ mod tests {
     /// A client reads from offset 0, and gets the records at these offsets.
     fn reads(client: u32, offsets: &[i64], at: u64) -> Event {
         let records = offsets.iter().map(|offset| seen(*offset, counters()[*offset as usize])).collect();
-        let reader = Reader { client, pass: 0 };
-        Event::Read { reader, tp: tp(), position: 0, hw: 4, records, span: span(at, at) }
+        read_of(client, 0, 4, records, span(at, at))
     }
 
     /// The checks that fail if those records are acknowledged at the offsets `written`, and the final read finds those `left`.
     fn failed(written: &[i64], events: &[Event], left: &[i64]) -> Vec<&'static str> {
-        let setting = |change, name: &str, value: &str| Event::SettingSent {
-            change,
-            topic: tp().topic,
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-            at: secs(0),
-        };
-        let mut all = vec![topic(true, Trim::Never), setting(1, "cleanup.policy", "compact")];
-        all.push(setting(2, "delete.retention.ms", "20000"));
+        let mut all = vec![topic(true, Trim::Never), setting_sent(1, "cleanup.policy", Some("compact"), 0)];
+        all.push(setting_sent(2, "delete.retention.ms", Some("20000"), 0));
         for (offset, counter) in written.iter().map(|offset| (*offset, counters()[*offset as usize])) {
             all.extend([produced(counter, 1), acked(counter, 1, offset)]);
         }

@@ -178,12 +178,9 @@ mod tests {
     #[test]
     fn a_coordinator_that_is_isolated_or_has_lost_records_may_not_know_of_the_fencing() {
         let found = |ctx: CheckContext| verdict(&ctx, &[], &[accepted(1, None, 12)]);
-        let isolated = |broker| CheckContext {
-            isolations: vec![(broker, secs(6)..=secs(20))],
-            ..CheckContext::default()
-        };
+        let isolations = |broker| vec![(broker, secs(6)..=secs(20))];
+        let isolated = |broker| CheckContext { isolations: isolations(broker), ..CheckContext::default() };
         assert_eq!([1, 3].map(isolated).map(found), [0, 1]);
-        let lost = |at| CheckContext { losses: vec![secs(at)..=secs(at)], ..ctx() };
-        assert_eq!([12, 14].map(lost).map(found), [0, 1]);
+        assert_eq!([12, 14].map(power_loss).map(found), [0, 1]);
     }
 }

@@ -86,64 +86,39 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::Trim;
     use super::super::testing::*;
-    use super::super::{TopicFacts, TopicPartition};
     use super::*;
 
-    fn offsets_topic() -> Event {
-        Event::Topic {
-            topic: OFFSETS_TOPIC.into(),
-            facts: TopicFacts { sync: true, trim: Trim::Never, append_time: false },
-        }
-    }
-
-    fn assigned(generation: i32, member: &str, partitions: &[i32], at: u64) -> Event {
-        let partitions = partitions.iter().map(|p| ("t".to_owned(), *p)).collect();
-        Event::Assigned { group: "g".into(), generation, member: member.to_owned(), partitions, at: secs(at) }
-    }
-
     fn commit(commit: u64, generation: i32, at: u64) -> [Event; 2] {
-        let tp = TopicPartition::new(&"t".into(), 0);
         [
-            Event::CommitSent { commit, group: "g".into(), tp, offset: 1, generation, at: secs(at) },
+            Event::CommitSent { commit, group: "g".into(), tp: tp(), offset: 1, generation, at: secs(at) },
             Event::CommitDone { commit, acked: true, at: secs(at + 1) },
         ]
     }
 
-    fn verdict(events: impl IntoIterator<Item = Event>) -> usize {
-        verdict_of_new_group(commit(0, -1, 0).into_iter().chain(events))
-    }
-
-    fn verdict_of_new_group(events: impl IntoIterator<Item = Event>) -> usize {
-        let events: Vec<_> = [offsets_topic()].into_iter().chain(events).collect();
-        check(&Log::of(&events), &ctx()).len()
+    /// The findings for a group that has offsets from the start, with these assignments and then commits.
+    fn found(assignments: &[Event], commits: &[Event]) -> usize {
+        verdict(check, &[&[offsets_topic(true)][..], &commit(0, -1, 0), assignments, commits].concat())
     }
 
     #[test]
     fn a_partition_has_one_owner_in_a_generation() {
-        assert_eq!(
-            verdict([assigned(1, "a", &[0, 1], 1), assigned(1, "b", &[2], 1), assigned(2, "b", &[0], 2)]),
-            0
-        );
-        assert_eq!(verdict([assigned(1, "a", &[0, 1], 1), assigned(1, "b", &[1], 1)]), 1);
+        let first = || assigned(1, "a", &[0, 1], 1);
+        assert_eq!(found(&[first(), assigned(1, "b", &[2], 1), assigned(2, "b", &[0], 2)], &[]), 0);
+        assert_eq!(found(&[first(), assigned(1, "b", &[1], 1)], &[]), 1);
     }
 
     #[test]
     fn only_a_group_without_offsets_may_begin_anew() {
-        let anew = || {
-            [assigned(1, "a", &[0], 1), assigned(2, "a", &[0], 2), assigned(1, "b", &[0], 5)]
-                .into_iter()
-                .chain(commit(7, 1, 6))
-        };
-        assert_eq!((verdict_of_new_group(anew()), verdict(anew())), (0, 2));
+        let anew = [assigned(1, "a", &[0], 1), assigned(2, "a", &[0], 2), assigned(1, "b", &[0], 5)];
+        assert_eq!(verdict(check, &[&[offsets_topic(true)][..], &anew, &commit(7, 1, 6)].concat()), 0);
+        assert_eq!(found(&anew, &commit(7, 1, 6)), 2);
     }
 
     #[test]
     fn a_commit_of_a_past_generation_is_not_accepted() {
-        let first = || assigned(1, "a", &[0], 1);
-        assert_eq!(verdict([first()].into_iter().chain(commit(7, 1, 2))), 0);
-        assert_eq!(verdict([first(), assigned(2, "b", &[0], 5)].into_iter().chain(commit(7, 1, 6))), 1);
-        assert_eq!(verdict([first(), assigned(2, "b", &[0], 5)].into_iter().chain(commit(7, 1, 4))), 0);
+        let generations = [assigned(1, "a", &[0], 1), assigned(2, "b", &[0], 5)];
+        assert_eq!(found(&generations[..1], &commit(7, 1, 2)), 0);
+        assert_eq!([6, 4].map(|at| found(&generations, &commit(7, 1, at))), [1, 0]);
     }
 }

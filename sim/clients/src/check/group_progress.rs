@@ -112,11 +112,8 @@ mod tests {
     #[test]
     fn a_consumer_group_settles_in_time() {
         let described = |lack: Option<&str>, at| {
-            Event::Group(GroupEvent::Described {
-                group: "g".into(),
-                lack: lack.map(str::to_owned),
-                at: secs(at),
-            })
+            let lack = lack.map(str::to_owned);
+            Event::Group(GroupEvent::Described { group: "g".into(), lack, at: secs(at) })
         };
         let stable_at = |at| {
             found(&[goal(), committed(9, 101), described(Some("t-1 has no owner"), 102), described(None, at)])
@@ -127,16 +124,9 @@ mod tests {
 
     #[test]
     fn the_owner_of_the_partition_is_reported() {
-        let assigned = |generation, partitions: &[i32]| Event::Assigned {
-            group: "g".into(),
-            generation,
-            member: "m".to_owned(),
-            partitions: partitions.iter().map(|partition| ("t".to_owned(), *partition)).collect(),
-            at: secs(90),
-        };
-        let owned = found(&[assigned(1, &[1]), assigned(2, &[0]), goal()]);
+        let owned = found(&[assigned(1, "m", &[1], 90), assigned(2, "m", &[0], 90), goal()]);
         assert!(owned[0].contains("its owner in generation 2 is m"));
-        let orphaned = found(&[assigned(1, &[0]), assigned(2, &[1]), goal()]);
+        let orphaned = found(&[assigned(1, "m", &[0], 90), assigned(2, "m", &[1], 90), goal()]);
         assert!(orphaned[0].contains("no owner"));
     }
 }

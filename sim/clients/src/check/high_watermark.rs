@@ -105,61 +105,51 @@ fn decreases(
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::Trim;
     use super::super::testing::*;
     use super::*;
 
-    fn verdict(sync: bool, mut events: Vec<Event>, ctx: &CheckContext) -> usize {
-        events.insert(0, topic(sync, Trim::Never));
-        check(&Log::of(&events), ctx).len()
+    /// The findings for a synced topic.
+    fn found(events: &[Event], ctx: &CheckContext) -> usize {
+        verdict_in(check, &[&[topic(true, Trim::Never)], events].concat(), ctx)
     }
 
     #[test]
     fn a_falling_high_watermark_is_reported() {
-        assert_eq!(
-            verdict(true, vec![bounds(1, 5, 1, 2), bounds(1, 5, 3, 4), bounds(2, 9, 5, 6)], &ctx()),
-            0
-        );
-        assert_eq!(verdict(true, vec![bounds(1, 5, 1, 2), bounds(1, 4, 3, 4)], &ctx()), 1);
+        assert_eq!(found(&[bounds(1, 5, 1, 2), bounds(1, 5, 3, 4), bounds(2, 9, 5, 6)], &ctx()), 0);
+        assert_eq!(found(&[bounds(1, 5, 1, 2), bounds(1, 4, 3, 4)], &ctx()), 1);
     }
 
     #[test]
     fn a_record_above_the_high_watermark_is_reported() {
-        let at = |base| vec![read(2, base, &[0, 1])];
-        assert_eq!(verdict(true, at(98), &ctx()), 0);
-        assert_eq!(verdict(true, at(99), &ctx()), 1);
+        assert_eq!([98, 99].map(|base| found(&[read(2, base, &[0, 1])], &ctx())), [0, 1]);
     }
 
     #[test]
     fn only_with_several_brokers_may_clients_disagree() {
-        let events = || vec![bounds(1, 5, 1, 2), bounds(2, 4, 3, 4)];
-        assert_eq!(verdict(true, events(), &ctx()), 1);
-        assert_eq!(verdict(true, events(), &CheckContext::default()), 0);
+        let events = [bounds(1, 5, 1, 2), bounds(2, 4, 3, 4)];
+        assert_eq!([ctx(), CheckContext::default()].map(|ctx| found(&events, &ctx)), [1, 0]);
     }
 
     #[test]
     fn some_time_after_all_faults_the_clients_of_a_cluster_agree() {
-        let late = |hw| vec![bounds(1, 5, 1, 2), bounds(2, hw, 30, 31)];
-        assert_eq!(verdict(true, late(4), &CheckContext::default()), 1);
-        assert_eq!(verdict(true, late(5), &CheckContext::default()), 0);
+        let late = |hw| found(&[bounds(1, 5, 1, 2), bounds(2, hw, 30, 31)], &CheckContext::default());
+        assert_eq!([4, 5].map(late), [1, 0]);
     }
 
     #[test]
     fn overlapping_requests_prove_nothing() {
-        assert_eq!(verdict(true, vec![bounds(1, 5, 1, 4), bounds(2, 4, 3, 5)], &ctx()), 0);
+        assert_eq!(found(&[bounds(1, 5, 1, 4), bounds(2, 4, 3, 5)], &ctx()), 0);
     }
 
     #[test]
     fn the_high_watermark_covers_acknowledged_records() {
-        assert_eq!(verdict(true, vec![acked(0, 2, 5), bounds(1, 7, 3, 4)], &ctx()), 0);
-        assert_eq!(verdict(true, vec![acked(0, 2, 5), bounds(1, 6, 3, 4)], &ctx()), 1);
+        assert_eq!([7, 6].map(|hw| found(&[acked(0, 2, 5), bounds(1, hw, 3, 4)], &ctx())), [0, 1]);
     }
 
     #[test]
     fn a_power_loss_excuses_only_async_topics() {
-        let power = CheckContext { losses: vec![secs(3)..=secs(3)], ..ctx() };
-        let events = || vec![bounds(1, 5, 1, 2), bounds(1, 4, 4, 5), bounds(1, 4, 6, 7)];
-        assert_eq!(verdict(false, events(), &power), 0);
-        assert_eq!(verdict(true, events(), &power), 2);
+        let events =
+            |sync| [topic(sync, Trim::Never), bounds(1, 5, 1, 2), bounds(1, 4, 4, 5), bounds(1, 4, 6, 7)];
+        assert_eq!([false, true].map(|sync| verdict_in(check, &events(sync), &power_loss(3))), [0, 2]);
     }
 }

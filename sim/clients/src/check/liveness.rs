@@ -45,17 +45,13 @@ mod tests {
     use super::super::testing::*;
     use super::*;
 
-    fn verdict(events: &[Event]) -> usize {
-        check(&Log::of(events), &ctx()).len()
-    }
-
     #[test]
     fn an_overdue_operation_is_reported_with_the_waits() {
         let began = Event::OpBegan { op: 1, client: 2, what: "flush".to_owned(), at: secs(1) };
         let (waits, errors) =
             (vec!["broker: partition t-0".to_owned()], vec!["Produce got error 19".to_owned()]);
         let overdue = Event::OpOverdue { op: 1, at: secs(99), waits, errors };
-        assert_eq!(verdict(&[began.clone(), Event::OpEnded { op: 1 }]), 0);
+        assert_eq!(verdict(check, &[began.clone(), Event::OpEnded { op: 1 }]), 0);
         assert_eq!(overdue.waits_when_overdue().unwrap(), ["broker: partition t-0"]);
         let found = check(&Log::of(&[began, overdue]), &ctx());
         assert!(found[0].contains("flush") && found[0].ends_with("its latest Produce got error 19"));
@@ -63,16 +59,13 @@ mod tests {
 
     #[test]
     fn a_response_may_be_missing_only_on_old_connections() {
-        let timed_out = |opened| Event::TimedOut {
-            client: 1,
-            what: "Fetch".to_owned(),
-            opened,
-            span: span(60, 90),
-            route: Default::default(),
+        let timed_out = |opened| {
+            let route = Default::default();
+            Event::TimedOut { client: 1, what: "Fetch".to_owned(), opened, span: span(60, 90), route }
         };
         let healed = Event::Healed { at: secs(50) };
-        assert_eq!(verdict(&[healed.clone(), timed_out(secs(40))]), 0);
-        assert_eq!(verdict(&[healed, timed_out(secs(55))]), 1);
-        assert_eq!(verdict(&[timed_out(secs(55))]), 0);
+        assert_eq!(verdict(check, &[healed.clone(), timed_out(secs(40))]), 0);
+        assert_eq!(verdict(check, &[healed, timed_out(secs(55))]), 1);
+        assert_eq!(verdict(check, &[timed_out(secs(55))]), 0);
     }
 }

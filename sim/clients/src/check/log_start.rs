@@ -84,7 +84,6 @@ fn decreases(
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::Reader;
     use super::super::testing::*;
     use super::*;
 
@@ -97,30 +96,25 @@ mod tests {
     }
 
     fn read_from(offset: i64, sent: u64, done: u64) -> Event {
-        let (reader, records) = (Reader { client: 2, pass: 0 }, vec![seen(offset, 0)]);
-        Event::Read { reader, tp: tp(), position: offset, hw: 100, records, span: span(sent, done) }
-    }
-
-    fn verdict(events: &[Event]) -> usize {
-        check(&Log::of(events), &ctx()).len()
+        read_of(2, offset, 100, vec![seen(offset, 0)], span(sent, done))
     }
 
     #[test]
     fn a_falling_log_start_is_reported() {
-        assert_eq!(verdict(&[start(3, 1, 2), start(3, 3, 4), with_a_fetch(9, 5, 6)]), 0);
-        assert_eq!(verdict(&[start(3, 1, 2), start(2, 3, 4)]), 1);
-        assert_eq!(verdict(&[with_a_fetch(3, 1, 2), with_a_fetch(2, 3, 4)]), 1);
+        assert_eq!(verdict(check, &[start(3, 1, 2), start(3, 3, 4), with_a_fetch(9, 5, 6)]), 0);
+        assert_eq!(verdict(check, &[start(3, 1, 2), start(2, 3, 4)]), 1);
+        assert_eq!(verdict(check, &[with_a_fetch(3, 1, 2), with_a_fetch(2, 3, 4)]), 1);
     }
 
     #[test]
     fn a_record_below_the_log_start_is_reported() {
-        assert_eq!(verdict(&[start(3, 1, 2), read_from(3, 3, 4)]), 0);
-        assert_eq!(verdict(&[start(3, 1, 2), read_from(2, 3, 4)]), 1);
+        assert_eq!(verdict(check, &[start(3, 1, 2), read_from(3, 3, 4)]), 0);
+        assert_eq!(verdict(check, &[start(3, 1, 2), read_from(2, 3, 4)]), 1);
     }
 
     #[test]
     fn overlapping_requests_prove_nothing() {
-        assert_eq!(verdict(&[start(3, 1, 4), start(2, 3, 5), read_from(0, 2, 6)]), 0);
+        assert_eq!(verdict(check, &[start(3, 1, 4), start(2, 3, 5), read_from(0, 2, 6)]), 0);
     }
 
     #[test]
@@ -134,16 +128,9 @@ mod tests {
 
     #[test]
     fn only_a_fault_since_the_deletion_excuses_a_former_leader() {
-        use super::super::context::{Causes, FaultSpan};
         let found = |faults: &[(u64, u64)]| {
-            let spans = faults
-                .iter()
-                .map(|(from, to)| FaultSpan { client: None, span: secs(*from)..=secs(*to) })
-                .collect();
-            let causes = Some(Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) });
             let deleted = Event::Start { tp: tp(), start: 3, deleted: true, span: span(10, 11) };
-            check(&Log::of(&[deleted, start(2, 20, 21)]), &CheckContext { causes, ..CheckContext::default() })
-                .len()
+            verdict_in(check, &[deleted, start(2, 20, 21)], &with_faults(faults, CheckContext::default()))
         };
         assert_eq!([found(&[]), found(&[(9, 15)]), found(&[(14, 22)])], [1, 1, 1]);
         assert_eq!([found(&[(9, 22)]), found(&[(9, 15), (14, 22)])], [0, 0]);
@@ -151,10 +138,8 @@ mod tests {
 
     #[test]
     fn a_recreated_topic_has_its_own_log_start() {
-        let mut other = start(0, 5, 6);
-        if let Event::Start { tp, .. } = &mut other {
-            tp.id = uuid::Uuid::from_u128(1);
-        }
-        assert_eq!(verdict(&[start(3, 1, 2), other]), 0);
+        let successor = TopicPartition { id: uuid::Uuid::from_u128(1), ..tp() };
+        let other = Event::Start { tp: successor, start: 0, deleted: false, span: span(5, 6) };
+        assert_eq!(verdict(check, &[start(3, 1, 2), other]), 0);
     }
 }

@@ -129,38 +129,30 @@ mod tests {
         [asked, Event::DeleteTopicAcked { topic: "t".into(), id: ID, at: secs(at) }]
     }
 
-    fn verdict_in(events: &[Event], ctx: &CheckContext) -> usize {
-        check(&Log::of(events), ctx).len()
-    }
-
-    fn verdict(events: &[Event]) -> usize {
-        verdict_in(events, &ctx())
-    }
-
     #[test]
     fn a_topic_is_listed_with_its_partitions() {
-        assert_eq!(verdict(&[created(2, 1), listed(ID, &[0, 1], 2)]), 0);
-        assert_eq!(verdict(&[created(2, 1), listed(ID, &[1, 0], 2)]), 0);
-        assert_eq!(verdict(&[created(2, 1), listed(ID, &[0], 2)]), 1);
-        assert_eq!(verdict(&[created(2, 1), listed(ID, &[0, 1, 2], 2)]), 1);
-        assert_eq!(verdict(&[created(2, 1), listed(ID, &[0, 2], 2)]), 1);
-        assert_eq!(verdict(&[created(2, 1), listed(Uuid::nil(), &[0, 1], 2)]), 0);
-        assert_eq!(verdict(&[created(2, 1), listed(Uuid::from_u128(8), &[0, 1], 2)]), 1);
-        assert_eq!(verdict(&[created(2, 1), nothing(2)]), 1);
-        assert_eq!(verdict(&[created(2, 3), nothing(2)]), 0);
+        assert_eq!(verdict(check, &[created(2, 1), listed(ID, &[0, 1], 2)]), 0);
+        assert_eq!(verdict(check, &[created(2, 1), listed(ID, &[1, 0], 2)]), 0);
+        assert_eq!(verdict(check, &[created(2, 1), listed(ID, &[0], 2)]), 1);
+        assert_eq!(verdict(check, &[created(2, 1), listed(ID, &[0, 1, 2], 2)]), 1);
+        assert_eq!(verdict(check, &[created(2, 1), listed(ID, &[0, 2], 2)]), 1);
+        assert_eq!(verdict(check, &[created(2, 1), listed(Uuid::nil(), &[0, 1], 2)]), 0);
+        assert_eq!(verdict(check, &[created(2, 1), listed(Uuid::from_u128(8), &[0, 1], 2)]), 1);
+        assert_eq!(verdict(check, &[created(2, 1), nothing(2)]), 1);
+        assert_eq!(verdict(check, &[created(2, 3), nothing(2)]), 0);
     }
 
     #[test]
     fn requested_partitions_may_exist_and_acknowledged_ones_must() {
         let asked = Event::PartitionsAsked { topic: "t".into(), id: ID, count: 3 };
-        let grown = |end: &[Event]| verdict(&[&[created(2, 1), asked.clone()], end].concat());
+        let grown = |end: &[Event]| verdict(check, &[&[created(2, 1), asked.clone()], end].concat());
         assert_eq!((grown(&[listed(ID, &[0, 1], 4)]), grown(&[listed(ID, &[0, 1, 2], 4)])), (0, 0));
         assert_eq!(grown(&[created(3, 3), listed(ID, &[0, 1], 4)]), 1);
     }
 
     #[test]
     fn a_deleted_topic_is_gone_but_not_its_successor() {
-        let then = |event: Event| verdict(&[&[created(2, 1)], &deleted(3)[..], &[event]].concat());
+        let then = |event: Event| verdict(check, &[&[created(2, 1)], &deleted(3)[..], &[event]].concat());
         assert_eq!((then(nothing(4)), then(listed(Uuid::from_u128(8), &[0], 4))), (0, 0));
         assert_eq!(then(listed(ID, &[0, 1], 4)), 1);
         // Not yet acknowledged.
@@ -174,10 +166,10 @@ mod tests {
             Event::OnDisk { logs, removed_after: secs(5), at: secs(at) }
         };
         let then = |event: Event| [&[created(2, 1)], &deleted(3)[..], &[event]].concat();
-        assert_eq!(verdict(&then(on_disk(ID, 18))), 0);
-        assert_eq!(verdict(&then(on_disk(ID, 19))), 1);
-        assert_eq!(verdict(&then(on_disk(Uuid::from_u128(8), 99))), 0);
+        assert_eq!(verdict(check, &then(on_disk(ID, 18))), 0);
+        assert_eq!(verdict(check, &then(on_disk(ID, 19))), 1);
+        assert_eq!(verdict(check, &then(on_disk(Uuid::from_u128(8), 99))), 0);
         let restarted = CheckContext { restarts: vec![(0, secs(10))], ..ctx() };
-        assert_eq!(verdict_in(&then(on_disk(ID, 19)), &restarted), 0);
+        assert_eq!(verdict_in(check, &then(on_disk(ID, 19)), &restarted), 0);
     }
 }

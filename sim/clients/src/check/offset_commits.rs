@@ -143,7 +143,6 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::{TopicFacts, Trim};
     use super::super::testing::*;
     use super::*;
 
@@ -159,26 +158,18 @@ mod tests {
         Event::Committed { group: "g".into(), tp: tp(), offset, broker: 0, span: span(at, at + 1) }
     }
 
-    fn verdict(sync: bool, mut events: Vec<Event>, ctx: &CheckContext) -> usize {
-        let facts = TopicFacts { sync, trim: Trim::Never, append_time: false };
-        events.insert(0, Event::Topic { topic: OFFSETS_TOPIC.into(), facts });
-        check(&Log::of(&events), ctx).len()
-    }
-
-    fn two_acked() -> Vec<Event> {
-        vec![sent(1, 10, 1), sent(2, 11, 1), done(1, true, 2), done(2, true, 2)]
+    fn verdict(sync: bool, events: Vec<Event>, ctx: &CheckContext) -> usize {
+        verdict_in(check, &[vec![offsets_topic(sync)], events].concat(), ctx)
     }
 
     fn two_acked_then(event: Event) -> Vec<Event> {
-        two_acked().into_iter().chain([event]).collect()
+        vec![sent(1, 10, 1), sent(2, 11, 1), done(1, true, 2), done(2, true, 2), event]
     }
 
     #[test]
     fn the_last_acknowledged_commit_takes_effect() {
-        assert_eq!(verdict(true, two_acked_then(fetched(11, 3)), &ctx()), 0);
-        assert_eq!(verdict(true, two_acked_then(fetched(10, 3)), &ctx()), 1);
-        assert_eq!(verdict(true, two_acked_then(fetched(-1, 3)), &ctx()), 1);
-        assert_eq!(verdict(true, two_acked_then(fetched(12, 3)), &ctx()), 1);
+        let found = |offset| verdict(true, two_acked_then(fetched(offset, 3)), &ctx());
+        assert_eq!([11, 10, -1, 12].map(found), [0, 1, 1, 1]);
     }
 
     #[test]
@@ -217,41 +208,22 @@ mod tests {
         // Its commit may have taken effect after the first fetch, during which it ended.
         let overlaps = vec![sent(1, 10, 1), sent(2, 11, 2), done(1, true, 4), fetched(11, 4), fetched(10, 6)];
         assert_eq!(verdict(true, overlaps, &ctx()), 0);
-        let power = CheckContext { losses: vec![secs(5)..=secs(5)], ..ctx() };
-        assert_eq!([false, true].map(|sync| verdict(sync, history(&[fetched(10, 6)]), &power)), [0, 1]);
+        let after_loss = |sync| verdict(sync, history(&[fetched(10, 6)]), &power_loss(5));
+        assert_eq!([false, true].map(after_loss), [0, 1]);
     }
 
     #[test]
     fn a_power_loss_excuses_only_async_topics() {
-        let power = CheckContext { losses: vec![secs(3)..=secs(3)], ..ctx() };
-        assert_eq!(verdict(false, two_acked_then(fetched(-1, 4)), &power), 0);
-        assert_eq!(verdict(true, two_acked_then(fetched(-1, 4)), &power), 1);
+        assert_eq!(verdict(false, two_acked_then(fetched(-1, 4)), &power_loss(3)), 0);
+        assert_eq!(verdict(true, two_acked_then(fetched(-1, 4)), &power_loss(3)), 1);
     }
 
     #[test]
     fn a_deleted_offset_is_gone_and_none_comes_from_nowhere() {
-        let group = || "g".into();
-        let commit = |commit, offset| {
-            [
-                Event::CommitSent {
-                    commit,
-                    group: group(),
-                    tp: tp(),
-                    offset,
-                    generation: -1,
-                    at: secs(commit),
-                },
-                Event::CommitDone { commit, acked: true, at: secs(commit) },
-            ]
-        };
-        let found = |before: &[Event], offset| {
-            let fetch = Event::Committed { group: group(), tp: tp(), offset, broker: 0, span: span(8, 9) };
-            check(&Log::of(&[before, &[fetch]].concat()), &ctx()).len()
-        };
-        let deleted = [commit(1, 5), commit(2, DELETED)].concat();
-        assert_eq!(
-            [found(&deleted, DELETED), found(&deleted, 5), found(&[], DELETED), found(&[], 5)],
-            [0, 1, 0, 1]
-        );
+        let found =
+            |before: &[Event], offset| verdict_in(check, &[before, &[fetched(offset, 8)]].concat(), &ctx());
+        let deleted = [sent(1, 5, 1), done(1, true, 1), sent(2, DELETED, 2), done(2, true, 2)];
+        assert_eq!([found(&deleted, DELETED), found(&deleted, 5)], [0, 1]);
+        assert_eq!([found(&[], DELETED), found(&[], 5)], [0, 1]);
     }
 }

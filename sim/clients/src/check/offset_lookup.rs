@@ -215,7 +215,6 @@ fn shown(seen: &Seen) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::context::FaultSpan;
-    use super::super::event::Reader;
     use super::super::testing::*;
     use super::*;
 
@@ -223,22 +222,20 @@ mod tests {
     fn world() -> Vec<Event> {
         let record = |(offset, epoch, timestamp)| Seen { epoch, timestamp, ..seen(offset, offset as u64) };
         let records = [(5, 1, 100), (6, 1, 90), (7, 3, 300), (8, 3, 200)].map(record).to_vec();
-        let reader = Reader { client: FINAL_READER, pass: 0 };
-        vec![
-            topic(true, Trim::Never),
-            bounds(1, 9, 9, 10),
-            Event::Read { reader, tp: tp(), position: 5, hw: 9, records, span: span(90, 91) },
-            read_back(5, 9),
-        ]
+        let read = read_of(FINAL_READER, 5, 9, records, span(90, 91));
+        vec![topic(true, Trim::Never), bounds(1, 9, 9, 10), read, read_back(5, 9)]
     }
 
     fn verdict_in(events: Vec<Event>, event: Event, ctx: &CheckContext) -> usize {
         check(&Log::of(&[events, vec![event]].concat()), ctx).len()
     }
 
+    fn answered(sent: u64, asked: AskedTime, found: Option<(i64, i64)>) -> Event {
+        Event::TimeFound { tp: tp(), asked, found, span: span(sent, sent + 1) }
+    }
+
     fn at(sent: u64, asked: AskedTime, found: Option<(i64, i64)>) -> usize {
-        let span = span(sent, sent + 1);
-        verdict_in(world(), Event::TimeFound { tp: tp(), asked, found, span }, &ctx())
+        verdict_in(world(), answered(sent, asked, found), &ctx())
     }
 
     fn since(time: i64, found: Option<(i64, i64)>) -> usize {
@@ -277,9 +274,7 @@ mod tests {
         let found = |start| {
             let mut events = world();
             events.push(Event::DeleteRecordsAsked { tp: tp(), before: start });
-            let found = Some((8, 200));
-            let largest = Event::TimeFound { tp: tp(), asked: AskedTime::Largest, found, span: span(20, 21) };
-            verdict_in(events, largest, &ctx())
+            verdict_in(events, answered(20, AskedTime::Largest, Some((8, 200))), &ctx())
         };
         assert_eq!((found(7), found(8)), (1, 0));
     }
@@ -288,8 +283,7 @@ mod tests {
     fn a_former_leader_may_have_deleted_more_by_retention() {
         let problems = |trim, single_broker, sent, found| {
             let events = [vec![topic(true, trim)], world().split_off(1)].concat();
-            let span = span(sent, sent + 1);
-            let event = Event::TimeFound { tp: tp(), asked: AskedTime::Since(95), found, span };
+            let event = answered(sent, AskedTime::Since(95), found);
             verdict_in(events, event, &CheckContext { single_broker, ..ctx() })
         };
         for found in [None, Some((7, 300))] {
@@ -304,20 +298,16 @@ mod tests {
 
     #[test]
     fn the_largest_may_have_been_lost_before_it_was_visible() {
-        let none = Event::TimeFound { tp: tp(), asked: AskedTime::Largest, found: None, span: span(20, 21) };
+        let none = answered(20, AskedTime::Largest, None);
         let mut trimmed = world();
         trimmed[0] = topic(true, Trim::Records);
         assert_eq!(verdict_in(trimmed, none.clone(), &ctx()), 1);
-        let power = CheckContext { losses: vec![secs(50)..=secs(50)], ..ctx() };
-        assert_eq!((verdict_in(world(), none.clone(), &power), verdict_in(world(), none, &ctx())), (0, 1));
+        assert_eq!([power_loss(50), ctx()].map(|ctx| verdict_in(world(), none.clone(), &ctx)), [0, 1]);
     }
 
     fn end(asked: i32, found: Option<(i32, i64)>) -> usize {
-        verdict_in(
-            world(),
-            Event::EpochEnd { tp: tp(), current: 3, asked, found, span: span(20, 21) },
-            &ctx(),
-        )
+        let end = Event::EpochEnd { tp: tp(), current: 3, asked, found, span: span(20, 21) };
+        verdict_in(world(), end, &ctx())
     }
 
     #[test]
@@ -330,10 +320,8 @@ mod tests {
         };
         assert_eq!((unknown(1, 3, 20), unknown(-1, 1, 20)), (0, 0));
         assert_eq!((unknown(1, 1, 20), unknown(3, 3, 20), unknown(1, 3, 80)), (1, 1, 1));
-        let largest = |found, sent| {
-            let (asked, span) = (AskedTime::Largest, span(sent, sent + 1));
-            verdict_in(world(), Event::TimeFound { tp: tp(), asked, found: Some(found), span }, &cluster)
-        };
+        let largest =
+            |found, sent| verdict_in(world(), answered(sent, AskedTime::Largest, Some(found)), &cluster);
         assert_eq!((largest((5, 100), 20), largest((6, 90), 20), largest((5, 100), 80)), (0, 1, 1));
     }
 
@@ -347,12 +335,7 @@ mod tests {
 
     #[test]
     fn flips_and_losses_excuse_only_affected_topics() {
-        let wrong = || Event::TimeFound {
-            tp: tp(),
-            asked: AskedTime::Largest,
-            found: Some((8, 200)),
-            span: span(20, 21),
-        };
+        let wrong = || answered(20, AskedTime::Largest, Some((8, 200)));
         assert_eq!(verdict_in(world(), wrong(), &flipped(7..=7)), 0);
         let mut elsewhere = flipped(7..=7);
         elsewhere.flips[0].partition = 1;
@@ -360,10 +343,9 @@ mod tests {
         let corrupt = || Event::TimeCorrupt { tp: tp(), span: span(20, 21) };
         assert_eq!(verdict_in(world(), corrupt(), &ctx()), 1);
         assert_eq!(verdict_in(world(), corrupt(), &flipped(7..=7)), 0);
-        let power = CheckContext { losses: vec![secs(50)..=secs(50)], ..ctx() };
-        assert_eq!(verdict_in(world(), wrong(), &power), 1);
+        assert_eq!(verdict_in(world(), wrong(), &power_loss(50)), 1);
         let mut unsynced = world();
         unsynced[0] = topic(false, Trim::Never);
-        assert_eq!(verdict_in(unsynced, wrong(), &power), 0);
+        assert_eq!(verdict_in(unsynced, wrong(), &power_loss(50)), 0);
     }
 }

@@ -235,12 +235,15 @@ mod tests {
     use super::super::testing::*;
     use super::*;
 
-    fn verdict(events: Vec<Event>) -> usize {
-        check(&Log::of(&events), &ctx()).len()
+    fn out(position: i64, without_epoch_at: Option<usize>, sent: u64) -> Event {
+        let reader = Reader { client: 2, pass: 0 };
+        Event::OutOfRange { reader, tp: tp(), position, without_epoch_at, span: span(sent, sent + 1) }
     }
 
-    fn verdict_in(events: Vec<Event>, ctx: &CheckContext) -> usize {
-        check(&Log::of(&events), ctx).len()
+    /// The client's record 3 is rejected at second 9.
+    fn rejected(client: u32, by: Option<(usize, Span)>) -> Event {
+        let first = Content { client, ..content(3) };
+        Event::SequenceRejected { tp: tp(), first, error: "45".to_owned(), at: secs(9), by }
     }
 
     /// Checks a read of these (offset, counter) pairs after a flip.
@@ -248,7 +251,7 @@ mod tests {
         let mut events = vec![topic(true, Trim::Never), produced(0, 9)];
         events.extend(records.iter().map(|(offset, counter)| final_read(*offset, &[*counter])));
         events.push(read_back(0, 9));
-        verdict_in(events, ctx)
+        verdict_in(check, &events, ctx)
     }
 
     #[test]
@@ -270,23 +273,18 @@ mod tests {
 
     #[test]
     fn a_flip_excuses_a_rejected_sequence_of_its_writer_after_a_restart() {
-        let rejected = |client| {
-            let first = Content { client, ..content(3) };
-            let error = "45".to_owned();
-            let rejected = Event::SequenceRejected { tp: tp(), first, error, at: secs(9), by: None };
-            vec![topic(true, Trim::Never), acked(0, 2, 2), rejected]
-        };
+        let events = |client| [topic(true, Trim::Never), acked(0, 2, 2), rejected(client, None)];
         let restarted = CheckContext { restarts: vec![(0, secs(7))], ..flipped(2..=3) };
-        assert_eq!(verdict_in(rejected(1), &restarted), 0);
-        assert_eq!(verdict_in(rejected(2), &restarted), 1);
-        assert_eq!(verdict_in(rejected(1), &flipped(2..=3)), 1);
+        assert_eq!(verdict_in(check, &events(1), &restarted), 0);
+        assert_eq!(verdict_in(check, &events(2), &restarted), 1);
+        assert_eq!(verdict_in(check, &events(1), &flipped(2..=3)), 1);
         let of_nobody = CheckContext { restarts: vec![(0, secs(7))], ..flipped(5..=6) };
-        assert_eq!(verdict_in(rejected(2), &of_nobody), 0);
+        assert_eq!(verdict_in(check, &events(2), &of_nobody), 0);
     }
 
     fn written(counters: &[u64]) -> usize {
-        let end = counters.len() as i64;
-        verdict(vec![topic(true, Trim::Never), produced(0, 9), final_read(0, counters), read_back(0, end)])
+        let ended = read_back(0, counters.len() as i64);
+        verdict(check, &[topic(true, Trim::Never), produced(0, 9), final_read(0, counters), ended])
     }
 
     #[test]
@@ -301,7 +299,7 @@ mod tests {
     #[test]
     fn a_plain_stream_may_have_only_gaps() {
         let written = |counters: &[u64]| {
-            verdict(vec![topic(true, Trim::Never), final_read(0, counters), read_back(0, 3)])
+            verdict(check, &[topic(true, Trim::Never), final_read(0, counters), read_back(0, 3)])
         };
         assert_eq!(written(&[1, 3, 4]), 0);
         assert_eq!(written(&[1, 4, 3]), 1);
@@ -310,105 +308,68 @@ mod tests {
 
     #[test]
     fn a_reader_sees_no_gaps() {
-        assert_eq!(verdict(vec![read(2, 5, &[0, 1]), read(2, 7, &[2])]), 0);
-        assert_eq!(verdict(vec![read_at(2, 5, 6, &[0, 1])]), 1);
-        assert_eq!(verdict(vec![read(2, 5, &[0, 1]), read(2, 5, &[0])]), 1);
+        assert_eq!(verdict(check, &[read(2, 5, &[0, 1]), read(2, 7, &[2])]), 0);
+        assert_eq!(verdict(check, &[read_at(2, 5, 6, &[0, 1])]), 1);
+        assert_eq!(verdict(check, &[read(2, 5, &[0, 1]), read(2, 5, &[0])]), 1);
     }
 
     #[test]
     fn a_position_within_bounds_is_in_range() {
-        let out = |position| {
-            let reader = Reader { client: 2, pass: 0 };
-            Event::OutOfRange { reader, tp: tp(), position, without_epoch_at: None, span: span(5, 6) }
-        };
-        assert_eq!(verdict(vec![topic(true, Trim::Never), out(3)]), 1);
+        assert_eq!(verdict(check, &[topic(true, Trim::Never), out(3, None, 5)]), 1);
         let asked = || Event::DeleteRecordsAsked { tp: tp(), before: 4 };
-        assert_eq!(verdict(vec![topic(true, Trim::Records), asked(), out(3)]), 0);
-        assert_eq!(verdict(vec![topic(true, Trim::Records), asked(), out(4)]), 1);
+        assert_eq!(verdict(check, &[topic(true, Trim::Records), asked(), out(3, None, 5)]), 0);
+        assert_eq!(verdict(check, &[topic(true, Trim::Records), asked(), out(4, None, 5)]), 1);
     }
 
     #[test]
     fn only_a_fetch_without_an_epoch_may_be_out_of_range_at_a_broker_that_lags() {
         let at = |without_epoch_at| {
-            let reader = Reader { client: 2, pass: 0 };
-            let out = Event::OutOfRange { reader, tp: tp(), position: 3, without_epoch_at, span: span(5, 6) };
             let ctx =
                 CheckContext { single_broker: false, metadata_lags: vec![(1, secs(4)..=secs(7))], ..ctx() };
-            verdict_in(vec![topic(true, Trim::Never), out], &ctx)
+            verdict_in(check, &[topic(true, Trim::Never), out(3, without_epoch_at, 5)], &ctx)
         };
         assert_eq!((at(Some(1)), at(Some(0)), at(None)), (0, 1, 1));
     }
 
     #[test]
     fn retention_removes_only_records_below_the_log_start() {
-        let reader = Reader { client: 2, pass: 0 };
-        let out = |position| Event::OutOfRange {
-            reader,
-            tp: tp(),
-            position,
-            without_epoch_at: None,
-            span: span(5, 6),
-        };
         let start = |start, sent| Event::Start { tp: tp(), start, deleted: true, span: span(sent, sent + 1) };
         let with = |position| {
-            verdict(vec![topic(true, Trim::Retention), start(3, 1), out(position), start(4, 7), start(9, 9)])
+            let out = out(position, None, 5);
+            verdict(check, &[topic(true, Trim::Retention), start(3, 1), out, start(4, 7), start(9, 9)])
         };
         assert_eq!((with(3), with(4), with(8)), (0, 1, 1));
-        assert_eq!(verdict(vec![topic(true, Trim::Retention), out(8)]), 0);
+        assert_eq!(verdict(check, &[topic(true, Trim::Retention), out(8, None, 5)]), 0);
         let with_isolation = |from, to| {
             let ctx =
                 CheckContext { single_broker: false, isolations: vec![(0, secs(from)..=secs(to))], ..ctx() };
-            verdict_in(vec![topic(true, Trim::Retention), out(8), start(4, 7)], &ctx)
+            verdict_in(check, &[topic(true, Trim::Retention), out(8, None, 5), start(4, 7)], &ctx)
         };
         assert_eq!((with_isolation(1, 4), with_isolation(1, 5), with_isolation(8, 9)), (1, 0, 1));
     }
 
     #[test]
     fn a_loss_excuses_only_earlier_positions_and_sequences() {
-        let reader = Reader { client: 2, pass: 0 };
-        let out =
-            Event::OutOfRange { reader, tp: tp(), position: 6, without_epoch_at: None, span: span(8, 9) };
-        let rejected = Event::SequenceRejected {
-            tp: tp(),
-            first: content(3),
-            error: "45".into(),
-            at: secs(9),
-            by: None,
-        };
-        let events =
-            |event: &Event| vec![topic(false, Trim::Never), produced(0, 3), read(2, 5, &[0]), event.clone()];
-        let lost = |at| CheckContext { losses: vec![secs(at)..=secs(at)], ..ctx() };
-        for event in [out, rejected] {
-            assert_eq!(verdict_in(events(&event), &lost(7)), 0);
-            assert_eq!(verdict_in(events(&event), &lost(0)), 1);
+        for event in [out(6, None, 8), rejected(1, None)] {
+            let events = [topic(false, Trim::Never), produced(0, 3), read(2, 5, &[0]), event];
+            assert_eq!([7, 0].map(|at| verdict_in(check, &events, &power_loss(at))), [0, 1]);
         }
     }
 
     #[test]
     fn only_a_broker_that_has_missed_an_acknowledgement_may_reject_the_next_sequence() {
         let found = |broker, lags_since| {
-            let by = Some((broker, span(8, 9)));
-            let rejected =
-                Event::SequenceRejected { tp: tp(), first: content(3), error: "45".into(), at: secs(9), by };
-            let ctx = CheckContext {
-                metadata_lags: vec![(0, secs(lags_since)..=secs(10))],
-                ..CheckContext::default()
-            };
-            verdict_in(vec![topic(true, Trim::Never), acked(0, 3, 0), rejected], &ctx)
+            let rejected = rejected(1, Some((broker, span(8, 9))));
+            let metadata_lags = vec![(0, secs(lags_since)..=secs(10))];
+            let ctx = CheckContext { metadata_lags, ..CheckContext::default() };
+            verdict_in(check, &[topic(true, Trim::Never), acked(0, 3, 0), rejected], &ctx)
         };
         assert_eq!([found(0, 1), found(0, 3), found(1, 1)], [0, 1, 1]);
     }
 
     #[test]
     fn the_next_sequence_is_not_rejected() {
-        let rejected = || Event::SequenceRejected {
-            tp: tp(),
-            first: content(3),
-            error: "45".to_owned(),
-            at: secs(9),
-            by: None,
-        };
-        assert_eq!(verdict(vec![topic(true, Trim::Never), rejected()]), 1);
-        assert_eq!(verdict(vec![topic(true, Trim::Records), rejected()]), 0);
+        assert_eq!(verdict(check, &[topic(true, Trim::Never), rejected(1, None)]), 1);
+        assert_eq!(verdict(check, &[topic(true, Trim::Records), rejected(1, None)]), 0);
     }
 }

@@ -95,49 +95,34 @@ fn append_time_problem(
 
 #[cfg(test)]
 mod tests {
-    use super::super::event::{Reader, TopicFacts, Trim};
     use super::super::testing::*;
+    use super::super::TopicFacts;
     use super::*;
 
-    fn topic_with(append_time: bool) -> Event {
-        Event::Topic { topic: tp().topic, facts: TopicFacts { sync: true, trim: Trim::Never, append_time } }
+    fn topic_with(sync: bool, append_time: bool) -> Event {
+        Event::Topic { topic: tp().topic, facts: TopicFacts { sync, trim: Trim::Never, append_time } }
     }
 
-    /// A topic without promises for power losses.
-    fn async_topic() -> Event {
-        Event::Topic {
-            topic: tp().topic,
-            facts: TopicFacts { sync: false, trim: Trim::Never, append_time: true },
-        }
+    /// The record at offset 5, after a change.
+    fn read_with(change: impl Fn(&mut Seen)) -> Event {
+        let mut seen = seen(5, 0);
+        change(&mut seen);
+        read_of(2, 5, 100, vec![seen], span(3, 4))
     }
 
-    fn read_of(seen: Seen) -> Event {
-        let reader = Reader { client: 2, pass: 0 };
-        Event::Read {
-            reader,
-            tp: tp(),
-            position: seen.offset,
-            hw: 100,
-            records: vec![seen],
-            span: span(3, 4),
-        }
+    fn appended_at(time: i64) -> Event {
+        read_with(|seen| (seen.timestamp, seen.appended, seen.created) = (time, true, 9))
     }
 
-    fn acked_with(append_time: Option<i64>) -> Event {
+    fn acked_with(append_time: Option<i64>, sent: u64) -> Event {
         let (first, base) = (content(0), Some(5));
-        Event::Acked { tp: tp(), first, count: 1, base, append_time, span: span(1, 2) }
-    }
-
-    fn verdict(events: &[Event]) -> usize {
-        check(&Log::of(events), &ctx()).len()
+        Event::Acked { tp: tp(), first, count: 1, base, append_time, span: span(sent, sent + 1) }
     }
 
     #[test]
     fn a_changed_record_is_reported() {
         let read = |change: fn(&mut Seen)| {
-            let mut seen = seen(5, 0);
-            change(&mut seen);
-            verdict(&[topic_with(false), acked_with(None), read_of(seen)])
+            verdict(check, &[topic_with(true, false), acked_with(None, 1), read_with(change)])
         };
         assert_eq!(read(|_| {}), 0);
         assert_eq!(read(|seen| seen.timestamp += 1), 1);
@@ -148,9 +133,8 @@ mod tests {
     #[test]
     fn an_old_client_is_excused_only_for_what_its_format_lacks() {
         let read = |client, has_timestamps, change: fn(&mut Seen)| {
-            let mut seen = seen(5, 0);
-            change(&mut seen);
-            verdict(&[topic_with(false), Event::OldClient { client, has_timestamps }, read_of(seen)])
+            let old = Event::OldClient { client, has_timestamps };
+            verdict(check, &[topic_with(true, false), old, read_with(change)])
         };
         let (writer, reader) = (content(0).client, 2);
         assert_eq!([false, true].map(|v1| read(writer, v1, |seen| seen.timestamp += 1)), [0, 1]);
@@ -161,36 +145,21 @@ mod tests {
 
     #[test]
     fn all_clients_see_the_same_append_time() {
-        let at = |timestamp| Seen { timestamp, appended: true, created: 9, ..seen(5, 0) };
-        let read = |append_time, seen: &[Seen]| {
-            let events = seen.iter().cloned().map(read_of);
-            verdict(
-                &[topic_with(true), acked_with(append_time)].into_iter().chain(events).collect::<Vec<_>>(),
-            )
+        let read = |append_time, reads: &[Event]| {
+            verdict(check, &[&[topic_with(true, true), acked_with(append_time, 1)], reads].concat())
         };
-        assert_eq!(read(Some(70), &[at(70), at(70)]), 0);
-        assert_eq!(read(Some(70), &[at(71)]), 1);
-        assert_eq!(read(Some(70), &[at(70), at(71)]), 1);
-        assert_eq!(read(None, &[at(70)]), 1);
-        assert_eq!(read(Some(70), &[Seen { appended: false, ..at(70) }]), 1);
-        assert_eq!(verdict(&[topic_with(false), acked_with(Some(70))]), 1);
+        assert_eq!(read(Some(70), &[appended_at(70), appended_at(70)]), 0);
+        assert_eq!(read(Some(70), &[appended_at(71)]), 1);
+        assert_eq!(read(Some(70), &[appended_at(70), appended_at(71)]), 1);
+        assert_eq!(read(None, &[appended_at(70)]), 1);
+        assert_eq!(read(Some(70), &[read_with(|seen| seen.timestamp = 70)]), 1);
+        assert_eq!(verdict(check, &[topic_with(true, false), acked_with(Some(70), 1)]), 1);
     }
 
     #[test]
     fn a_lost_record_does_not_affect_its_successor() {
-        let at = |timestamp| Seen { timestamp, appended: true, created: 9, ..seen(5, 0) };
-        let problems_after_loss = |lost: u64| {
-            let ctx = CheckContext { losses: vec![secs(lost)..=secs(lost)], ..ctx() };
-            let acked = match acked_with(Some(80)) {
-                Event::Acked { tp, first, count, base, append_time, .. } => {
-                    Event::Acked { tp, first, count, base, append_time, span: span(6, 7) }
-                }
-                other => other,
-            };
-            check(&Log::of(&[async_topic(), read_of(at(70)), acked]), &ctx).len()
-        };
         // Read from 3 to 4, acknowledged from 6 to 7.
-        assert_eq!(problems_after_loss(5), 0);
-        assert_eq!(problems_after_loss(2), 1);
+        let events = [topic_with(false, true), appended_at(70), acked_with(Some(80), 6)];
+        assert_eq!([5, 2].map(|lost| verdict_in(check, &events, &power_loss(lost))), [0, 1]);
     }
 }

@@ -61,12 +61,8 @@ mod tests {
     #[test]
     fn a_record_stays_until_it_is_old_by_the_fastest_clock() {
         let found = |gone_at, clock_max_ms| {
-            let (name, value) = ("retention.ms".to_owned(), Some("9000".to_owned()));
-            let events = [
-                Event::SettingSent { change: 1, topic: tp().topic, name, value, at: secs(0) },
-                read(2, 0, &[0, 1]),
-                Event::Start { tp: tp(), start: 1, deleted: false, span: span(5, gone_at) },
-            ];
+            let gone = Event::Start { tp: tp(), start: 1, deleted: false, span: span(5, gone_at) };
+            let events = [setting_sent(1, "retention.ms", Some("9000"), 0), read(2, 0, &[0, 1]), gone];
             check(&Log::of(&events), &CheckContext { clock_max_ms: Some(clock_max_ms), ..ctx() }).len()
         };
         assert_eq!([found(8, 0), found(9, 0), found(8, 1_000)], [1, 0, 0]);

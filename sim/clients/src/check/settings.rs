@@ -76,8 +76,7 @@ mod tests {
     use super::*;
 
     fn sent(change: u64, value: Option<&str>, at: u64) -> Event {
-        let (topic, name, value) = ("t".into(), "segment.ms".to_owned(), value.map(str::to_owned));
-        Event::SettingSent { change, topic, name, value, at: secs(at) }
+        setting_sent(change, "segment.ms", value, at)
     }
 
     fn done(change: u64, acked: bool, at: u64) -> Event {
@@ -85,22 +84,14 @@ mod tests {
     }
 
     fn described(value: Option<&str>, at: u64) -> Event {
-        let settings = value.map(|value| ("segment.ms".to_owned(), value.to_owned()));
-        Event::SettingsDescribed {
-            topic: "t".into(),
-            settings: settings.into_iter().collect(),
-            span: span(at, at + 1),
-        }
-    }
-
-    fn verdict(events: &[Event]) -> usize {
-        check(&Log::of(events), &ctx()).len()
+        let settings = BTreeMap::from_iter(value.map(|value| ("segment.ms".to_owned(), value.to_owned())));
+        Event::SettingsDescribed { topic: "t".into(), settings, span: span(at, at + 1) }
     }
 
     #[test]
     fn an_acknowledged_change_is_described() {
         let set = [sent(1, None, 0), done(1, true, 0), sent(2, Some("5"), 1), done(2, true, 2)];
-        let then = |event: Event| verdict(&[&set[..], &[event]].concat());
+        let then = |event: Event| verdict(check, &[&set[..], &[event]].concat());
         assert_eq!(then(described(Some("5"), 3)), 0);
         assert_eq!(then(described(Some("6"), 3)), 1);
         assert_eq!(then(described(None, 3)), 1);
@@ -112,24 +103,21 @@ mod tests {
     fn a_change_without_a_response_may_take_effect() {
         let open = [sent(1, Some("5"), 1), done(1, true, 2), sent(2, Some("6"), 3)];
         let rejected = [&open[..], &[done(2, false, 4)]].concat();
-        let then = |set: &[Event], event: Event| verdict(&[set, &[event]].concat());
-        assert_eq!((then(&open, described(Some("6"), 5)), then(&open, described(Some("5"), 5))), (0, 0));
-        assert_eq!(
-            (then(&rejected, described(Some("6"), 5)), then(&rejected, described(Some("5"), 5))),
-            (1, 0)
-        );
+        let then = |set: &[Event], value| verdict(check, &[set, &[described(Some(value), 5)]].concat());
+        assert_eq!((then(&open, "6"), then(&open, "5")), (0, 0));
+        assert_eq!((then(&rejected, "6"), then(&rejected, "5")), (1, 0));
     }
 
     #[test]
     fn an_unexpected_setting_is_reported() {
-        assert_eq!(verdict(&[described(Some("5"), 3)]), 1);
-        assert_eq!(verdict(&[described(None, 3)]), 0);
+        assert_eq!(verdict(check, &[described(Some("5"), 3)]), 1);
+        assert_eq!(verdict(check, &[described(None, 3)]), 0);
     }
 
     #[test]
     fn an_old_change_does_not_take_effect_again() {
         let events = [sent(1, Some("5"), 1), done(1, true, 2), sent(2, None, 3), done(2, true, 4)];
-        assert_eq!(verdict(&[&events[..], &[described(Some("5"), 5)]].concat()), 1);
-        assert_eq!(verdict(&[&events[..], &[described(None, 5)]].concat()), 0);
+        assert_eq!(verdict(check, &[&events[..], &[described(Some("5"), 5)]].concat()), 1);
+        assert_eq!(verdict(check, &[&events[..], &[described(None, 5)]].concat()), 0);
     }
 }

@@ -3,9 +3,19 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::context::{CheckContext, Flip};
-use super::event::{Content, Event, Reader, Seen, Span, TopicFacts, TopicPartition, Trim};
-use super::log::FINAL_READER;
+pub use super::Trim;
+use super::*;
+
+pub type Check = fn(&Log<'_>, &CheckContext) -> Vec<String>;
+
+/// The number of the checker's findings with a single broker and no faults.
+pub fn verdict(check: Check, events: &[Event]) -> usize {
+    verdict_in(check, events, &ctx())
+}
+
+pub fn verdict_in(check: Check, events: &[Event], ctx: &CheckContext) -> usize {
+    check(&Log::of(events), ctx).len()
+}
 
 pub fn secs(s: u64) -> Duration {
     Duration::from_secs(s)
@@ -25,6 +35,16 @@ pub fn content(counter: u64) -> Content {
 
 pub fn topic(sync: bool, trim: Trim) -> Event {
     Event::Topic { topic: tp().topic, facts: TopicFacts { sync, trim, append_time: false } }
+}
+
+pub fn offsets_topic(sync: bool) -> Event {
+    let facts = TopicFacts { sync, trim: Trim::Never, append_time: false };
+    Event::Topic { topic: OFFSETS_TOPIC.into(), facts }
+}
+
+pub fn setting_sent(change: u64, name: &str, value: Option<&str>, at: u64) -> Event {
+    let (name, value) = (name.to_owned(), value.map(str::to_owned));
+    Event::SettingSent { change, topic: tp().topic, name, value, at: secs(at) }
 }
 
 /// An acknowledgement between seconds 1 and 2.
@@ -53,8 +73,11 @@ pub fn read(client: u32, base: i64, counters: &[u64]) -> Event {
 }
 
 pub fn read_at(client: u32, position: i64, base: i64, counters: &[u64]) -> Event {
-    let reader = Reader { client, pass: 0 };
-    Event::Read { reader, tp: tp(), position, hw: 100, records: records(base, counters), span: span(3, 4) }
+    read_of(client, position, 100, records(base, counters), span(3, 4))
+}
+
+pub fn read_of(client: u32, position: i64, hw: i64, records: Vec<Seen>, span: Span) -> Event {
+    Event::Read { reader: Reader { client, pass: 0 }, tp: tp(), position, hw, records, span }
 }
 
 pub fn final_read(base: i64, counters: &[u64]) -> Event {
@@ -74,9 +97,27 @@ pub fn bounds(client: u32, hw: i64, sent: u64, done: u64) -> Event {
     Event::Bounds { client, tp: tp(), start: None, hw, span: span(sent, done) }
 }
 
+pub fn assigned(generation: i32, member: &str, partitions: &[i32], at: u64) -> Event {
+    let partitions = partitions.iter().map(|partition| ("t".to_owned(), *partition)).collect();
+    Event::Assigned { group: "g".into(), generation, member: member.to_owned(), partitions, at: secs(at) }
+}
+
 /// The context of a single broker without faults.
 pub fn ctx() -> CheckContext {
     CheckContext { single_broker: true, ..CheckContext::default() }
+}
+
+/// The context of a single broker that loses its unsynced bytes at this second.
+pub fn power_loss(at: u64) -> CheckContext {
+    CheckContext { losses: vec![secs(at)..=secs(at)], ..ctx() }
+}
+
+/// The context of a world that is known to have faults only between these seconds.
+pub fn with_faults(faults: &[(u64, u64)], ctx: CheckContext) -> CheckContext {
+    let spans = faults.iter().map(|&(from, to)| FaultSpan { client: None, span: secs(from)..=secs(to) });
+    let causes =
+        Causes { spans: spans.collect(), first_fault: None, lasting_since: None, idle_max: secs(600) };
+    CheckContext { causes: Some(causes), ..ctx }
 }
 
 /// A flip at second 5 in the batch with these offsets.

@@ -120,73 +120,55 @@ fn is_gap_before_a_flip(
 #[cfg(test)]
 mod tests {
     use super::super::context::Flip;
-    use super::super::event::Trim;
     use super::super::testing::*;
     use super::*;
 
-    fn verdict(events: Vec<Event>, ctx: &CheckContext) -> usize {
-        check(&Log::of(&events), ctx).len()
-    }
-
     #[test]
-    fn two_readers_of_one_record_agree() {
-        let events = vec![topic(true, Trim::Never), acked(0, 2, 5), read(2, 5, &[0, 1]), read(3, 5, &[0, 1])];
-        assert_eq!(verdict(events, &ctx()), 0);
-    }
-
-    #[test]
-    fn two_records_at_one_offset_are_reported() {
-        assert_eq!(verdict(vec![topic(true, Trim::Never), read(2, 5, &[0]), read(3, 5, &[1])], &ctx()), 1);
-        assert_eq!(verdict(vec![topic(true, Trim::Never), acked(0, 1, 5), read(3, 5, &[1])], &ctx()), 1);
-        assert_eq!(verdict(vec![topic(true, Trim::Never), acked(0, 1, 5), acked(1, 1, 5)], &ctx()), 1);
+    fn only_two_records_at_one_offset_are_reported() {
+        let found = |events: &[Event]| verdict(check, &[&[topic(true, Trim::Never)], events].concat());
+        assert_eq!(found(&[acked(0, 2, 5), read(2, 5, &[0, 1]), read(3, 5, &[0, 1])]), 0);
+        assert_eq!(found(&[read(2, 5, &[0]), read(3, 5, &[1])]), 1);
+        assert_eq!(found(&[acked(0, 1, 5), read(3, 5, &[1])]), 1);
+        assert_eq!(found(&[acked(0, 1, 5), acked(1, 1, 5)]), 1);
     }
 
     #[test]
     fn offsets_may_be_reused_only_after_a_loss() {
-        let power = CheckContext { losses: vec![secs(50)..=secs(50)], ..ctx() };
-        let events = |sync| vec![topic(sync, Trim::Never), acked(0, 1, 5), acked(1, 1, 5)];
-        assert_eq!(verdict(events(false), &power), 0);
-        assert_eq!(verdict(events(true), &power), 1);
+        let found =
+            |sync, one, other| verdict_in(check, &[topic(sync, Trim::Never), one, other], &power_loss(50));
+        assert_eq!([false, true].map(|sync| found(sync, acked(0, 1, 5), acked(1, 1, 5))), [0, 1]);
         // Within one epoch, an offset is never reused.
-        assert_eq!(verdict(vec![topic(false, Trim::Never), read(2, 5, &[0]), read(3, 5, &[1])], &power), 1);
+        assert_eq!(found(false, read(2, 5, &[0]), read(3, 5, &[1])), 1);
     }
 
     #[test]
     fn a_flip_explains_an_error_at_the_removed_records_before_it() {
         let values = || (0..).filter(|it| content(*it).key() == 0 && !content(*it).is_tombstone());
-        let (name, value) = ("cleanup.policy".to_owned(), Some("compact".to_owned()));
-        let compact = Event::SettingSent { change: 1, topic: tp().topic, name, value, at: secs(0) };
+        let compacted = [topic(true, Trim::Never), setting_sent(1, "cleanup.policy", Some("compact"), 0)];
         // So many values of one key from offset 4 on.
         let events = |count| {
             let written =
                 values().zip(4..).take(count).flat_map(|(it, at)| [produced(it, 1), acked(it, 1, at)]);
-            [topic(true, Trim::Never), compact.clone()]
-                .into_iter()
-                .chain(written)
-                .chain([corrupt(4)])
-                .collect()
+            Vec::from_iter(compacted.iter().cloned().chain(written).chain([corrupt(4)]))
         };
-        assert_eq!(verdict(events(2), &flipped(5..=5)), 0);
-        assert_eq!(verdict(events(1), &flipped(5..=5)), 1);
-        assert_eq!(verdict(events(2), &flipped(6..=6)), 1);
+        assert_eq!(verdict_in(check, &events(2), &flipped(5..=5)), 0);
+        assert_eq!(verdict_in(check, &events(1), &flipped(5..=5)), 1);
+        assert_eq!(verdict_in(check, &events(2), &flipped(6..=6)), 1);
     }
 
     #[test]
     fn unexplained_corruption_is_reported() {
         let reader = Reader { client: 1, pass: 0 };
         let bad = Event::BadBytes { reader, tp: tp(), offset: 3, detail: "crc".to_owned(), span: span(8, 9) };
-        assert_eq!(verdict(vec![bad.clone()], &ctx()), 1);
-        assert_eq!(verdict(vec![bad.clone()], &flipped(2..=3)), 0);
-        assert_eq!(verdict(vec![bad.clone()], &flipped(4..=5)), 1);
+        let found = |event: &Event, ctx| verdict_in(check, std::slice::from_ref(event), &ctx);
         let verified_anew = CheckContext { restarts: vec![(0, secs(7))], ..flipped(2..=3) };
-        assert_eq!(verdict(vec![bad], &verified_anew), 1);
-        assert_eq!(verdict(vec![corrupt(4)], &ctx()), 1);
-        assert_eq!(verdict(vec![corrupt(4)], &flipped(4..=5)), 0);
-        assert_eq!(verdict(vec![corrupt(4)], &flipped(5..=6)), 1);
+        assert_eq!([ctx(), flipped(2..=3), flipped(4..=5)].map(|ctx| found(&bad, ctx)), [1, 0, 1]);
+        assert_eq!(found(&bad, verified_anew), 1);
+        assert_eq!([ctx(), flipped(4..=5), flipped(5..=6)].map(|ctx| found(&corrupt(4), ctx)), [1, 0, 1]);
         let torn = CheckContext { losses: vec![secs(50)..=secs(50)], ..flipped(3..=3) };
-        assert_eq!(verdict(vec![topic(false, Trim::Never), corrupt(4)], &torn), 0);
-        assert_eq!(verdict(vec![topic(true, Trim::Never), corrupt(4)], &torn), 1);
+        assert_eq!(verdict_in(check, &[topic(false, Trim::Never), corrupt(4)], &torn), 0);
+        assert_eq!(verdict_in(check, &[topic(true, Trim::Never), corrupt(4)], &torn), 1);
         let later = Flip { at: secs(92), ..flipped(4..=5).flips.remove(0) };
-        assert_eq!(verdict(vec![corrupt(4)], &CheckContext { flips: vec![later], ..ctx() }), 1);
+        assert_eq!(verdict_in(check, &[corrupt(4)], &CheckContext { flips: vec![later], ..ctx() }), 1);
     }
 }

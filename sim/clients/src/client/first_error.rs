@@ -107,15 +107,20 @@ mod tests {
 
     use super::*;
 
+    fn frame(version: i16, response: impl Encodable) -> Bytes {
+        let mut frame = BytesMut::new();
+        ResponseHeader::default().encode(&mut frame, 0).unwrap();
+        response.encode(&mut frame, version).unwrap();
+        frame.freeze()
+    }
+
     #[test]
     fn the_error_of_any_partition_is_named() {
         let error_of = |codes: [i16; 2]| {
             let partitions = codes.map(|code| PartitionProduceResponse::default().with_error_code(code));
             let topic = TopicProduceResponse::default().with_partition_responses(partitions.to_vec());
-            let mut frame = BytesMut::new();
-            ResponseHeader::default().encode(&mut frame, 0).unwrap();
-            ProduceResponse::default().with_responses(vec![topic]).encode(&mut frame, 7).unwrap();
-            first_error(ApiKey::Produce as i16, 7, &frame.freeze())
+            let response = ProduceResponse::default().with_responses(vec![topic]);
+            first_error(ApiKey::Produce as i16, 7, &frame(7, response))
         };
         assert_eq!(error_of([0, 0]), None);
         assert_eq!(error_of([0, 6]).as_deref(), Some("NotLeaderOrFollower"));
@@ -126,14 +131,8 @@ mod tests {
         let error_of = |whole: i16, partition: i16| {
             let partitions = vec![PartitionData::default().with_error_code(partition)];
             let topics = vec![FetchableTopicResponse::default().with_partitions(partitions)];
-            let mut frame = BytesMut::new();
-            ResponseHeader::default().encode(&mut frame, 0).unwrap();
-            FetchResponse::default()
-                .with_error_code(whole)
-                .with_responses(topics)
-                .encode(&mut frame, 11)
-                .unwrap();
-            first_error(ApiKey::Fetch as i16, 11, &frame.freeze())
+            let response = FetchResponse::default().with_error_code(whole).with_responses(topics);
+            first_error(ApiKey::Fetch as i16, 11, &frame(11, response))
         };
         assert_eq!(error_of(0, 0), None);
         assert_eq!(error_of(0, 1).as_deref(), Some("OffsetOutOfRange"));
@@ -144,10 +143,8 @@ mod tests {
     fn only_the_latest_response_of_the_client_itself_is_reported() {
         let mut latest = LatestResponses::default();
         for (client, code, at_s) in [(1, 25, 3), (1, 27, 4), (2, 27, 5), (2, 0, 6)] {
-            let mut frame = BytesMut::new();
-            ResponseHeader::default().encode(&mut frame, 0).unwrap();
-            HeartbeatResponse::default().with_error_code(code).encode(&mut frame, 3).unwrap();
-            latest.note(client, (ApiKey::Heartbeat as i16, 3), frame.freeze(), Duration::from_secs(at_s));
+            let frame = frame(3, HeartbeatResponse::default().with_error_code(code));
+            latest.note(client, (ApiKey::Heartbeat as i16, 3), frame, Duration::from_secs(at_s));
         }
         assert_eq!(latest.errors(1), ["Heartbeat got error 27 at 4.000 s"]);
         assert!(latest.errors(2).is_empty());

@@ -231,15 +231,8 @@ mod tests {
 
     fn spec(compression: Compression) -> BatchSpec {
         let first = Content { client: 3, stream: 1, counter: 7 };
-        BatchSpec {
-            first,
-            count: 4,
-            padding: 50,
-            compression,
-            producer: None,
-            timestamp: 1_000,
-            scatter_ms: 50,
-        }
+        let (count, padding, timestamp) = (4, 50, 1_000);
+        BatchSpec { first, count, padding, compression, producer: None, timestamp, scatter_ms: 50 }
     }
 
     #[test]

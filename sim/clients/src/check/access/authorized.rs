@@ -99,26 +99,14 @@ mod tests {
     fn granted() -> Vec<AccessEvent> {
         let rule = (Rule::Acl(grant()), 1);
         let sent = AccessEvent::ChangeSent { change: 1, rule: rule.0.clone(), value: Some(1), at: secs(9) };
-        vec![
-            holds(0, 1, None, 0),
-            holds(1, 1, None, 0),
-            sent,
-            holds(1, 2, Some(rule.clone()), 10),
-            holds(0, 2, Some(rule), 20),
-        ]
+        let applied = [holds(1, 2, Some(rule.clone()), 10), holds(0, 2, Some(rule), 20)];
+        [[holds(0, 1, None, 0), holds(1, 1, None, 0), sent].as_slice(), &applied].concat()
     }
 
     fn decided(ctx: &CheckContext, is_allowed: bool, sent: u64, done: u64) -> usize {
-        let (what, question, span) = ("Fetch".to_owned(), question(), span(sent, done));
-        let event = AccessEvent::Decided {
-            client: 1,
-            broker: 0,
-            what,
-            question,
-            is_allowed,
-            is_in_session: false,
-            span,
-        };
+        let (what, question, span, is_in_session) = ("Fetch".to_owned(), question(), span(sent, done), false);
+        let event =
+            AccessEvent::Decided { client: 1, broker: 0, what, question, is_allowed, is_in_session, span };
         verdict(check, ctx, [granted(), vec![event]].concat())
     }
 

@@ -52,15 +52,8 @@ mod tests {
         let found = |amount, changed_at| {
             let (quota, burst, span) = (Quota::Produce, secs(2), span(10, 18));
             let used = AccessEvent::Used { client: 1, broker: 0, quota, amount, burst, span };
-            verdict(
-                check,
-                &ctx(),
-                vec![
-                    holds(0, 1, Some((Rule::Quota(quota), 100_000)), 0),
-                    holds(0, 2, None, changed_at),
-                    used,
-                ],
-            )
+            let limited = holds(0, 1, Some((Rule::Quota(quota), 100_000)), 0);
+            verdict(check, &ctx(), vec![limited, holds(0, 2, None, changed_at), used])
         };
         assert_eq!([found(1_000, 20), found(1_100, 20), found(1_100, 15), found(1_100, 5)], [0, 1, 0, 0]);
     }

@@ -71,17 +71,13 @@ mod tests {
     use super::super::event::ShareEvent;
     use super::super::testing::*;
     use super::*;
-    use crate::check::testing::{ctx, secs, topic};
+    use crate::check::testing::{ctx, power_loss, topic};
     use crate::check::Trim;
 
     /// Offset 5 is acknowledged at second 3, with this answer, and acquired again at second 20.
     fn returns(kind: AckType, error: i16) -> Vec<ShareEvent> {
-        vec![
-            fetched(1, &[(5, 1)], 1),
-            ack_sent(1, &[5], kind, 3),
-            ack_done(1, error, 3),
-            fetched(2, &[(5, 1)], 20),
-        ]
+        let acquired = |session, at| fetched(session, &[(5, 1)], at);
+        vec![acquired(1, 1), ack_sent(1, &[5], kind, 3), ack_done(1, error, 3), acquired(2, 20)]
     }
 
     fn problems(ctx: &CheckContext, events: &[ShareEvent]) -> usize {
@@ -109,8 +105,7 @@ mod tests {
             let mut events = returns(AckType::Accept, 0);
             let Some(ShareEvent::Fetched { deliveries, .. }) = events.last_mut() else { unreachable!() };
             deliveries[0].epoch = Some(epoch);
-            let ctx = CheckContext { losses: vec![secs(10)..=secs(10)], ..ctx() };
-            verdict(check, &[topic(sync, Trim::Never)], &ctx, &events)
+            verdict(check, &[topic(sync, Trim::Never)], &power_loss(10), &events)
         };
         assert_eq!([found(false, 1), found(false, 0), found(true, 1)], [0, 1, 1]);
     }

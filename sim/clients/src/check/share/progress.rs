@@ -151,11 +151,8 @@ mod tests {
 
     /// All offsets are acquired and acknowledged at second 5.
     fn consumed(kind: AckType, error: i16) -> Vec<ShareEvent> {
-        vec![
-            fetched(1, &[(0, 1), (1, 1), (2, 1)], 5),
-            ack_sent(1, &[0, 1, 2], kind, 5),
-            ack_done(1, error, 5),
-        ]
+        let acquired = fetched(1, &[(0, 1), (1, 1), (2, 1)], 5);
+        vec![acquired, ack_sent(1, &[0, 1, 2], kind, 5), ack_done(1, error, 5)]
     }
 
     #[test]
@@ -183,10 +180,8 @@ mod tests {
     #[test]
     fn records_are_consumed_again_from_the_last_reset_on() {
         let after = |to, acked| problems(&[consumed(AckType::Accept, 0), reset(to, acked, 10)].concat());
-        assert_eq!(
-            [after(2, Some(true)), after(3, Some(true)), after(2, Some(false)), after(2, None)],
-            [1, 0, 0, 0]
-        );
+        assert_eq!([after(2, Some(true)), after(3, Some(true))], [1, 0]);
+        assert_eq!([after(2, Some(false)), after(2, None)], [0, 0]);
     }
 
     #[test]
@@ -203,12 +198,8 @@ mod tests {
     fn deleted_records_may_be_skipped() {
         let found = |before| {
             let deleted = Event::DeleteRecordsAsked { tp: tp(), before };
-            verdict(
-                check,
-                &[topic(true, Trim::Records), deleted, final_read(0, &[0, 1, 2])],
-                &ctx(),
-                &[drained(3, false)],
-            )
+            let log = [topic(true, Trim::Records), deleted, final_read(0, &[0, 1, 2])];
+            verdict(check, &log, &ctx(), &[drained(3, false)])
         };
         assert_eq!([2, 3].map(found), [1, 0]);
     }

@@ -1,21 +1,12 @@
 //! Helpers to write histories of one share-partition in tests. Requests go to the first broker and take no time. Locks last 10 s, and
 //! each session sends one acknowledgement at most.
 
-use super::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
-use crate::check::group_owners::OFFSETS_TOPIC;
-use crate::check::log::Log;
-use crate::check::testing::{secs, span, tp};
-use crate::check::{CheckContext, Event, TopicFacts, Trim};
+use crate::check::testing::{offsets_topic, secs, span, tp, Check};
+use crate::check::{AckType, CheckContext, Delivery, Event, Log, ShareCall, ShareEvent, SharePartition};
 
 /// The number of the checker's findings. `others` are the events about the log.
-pub fn verdict(
-    check: fn(&Log<'_>, &CheckContext) -> Vec<String>,
-    others: &[Event],
-    ctx: &CheckContext,
-    events: &[ShareEvent],
-) -> usize {
-    let facts = TopicFacts { sync: true, trim: Trim::Never, append_time: false };
-    let mut all = [&[Event::Topic { topic: OFFSETS_TOPIC.into(), facts }][..], others].concat();
+pub fn verdict(check: Check, others: &[Event], ctx: &CheckContext, events: &[ShareEvent]) -> usize {
+    let mut all = [&[offsets_topic(true)], others].concat();
     let partition = SharePartition { group: "g".into(), tp: tp() };
     all.extend(events.iter().map(|event| Event::Share(partition.clone(), event.clone())));
     check(&Log::of(&all), ctx).len()

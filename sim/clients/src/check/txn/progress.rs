@@ -25,8 +25,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 mod tests {
     use super::super::testing::verdict;
     use super::*;
-    use crate::check::testing::{ctx, flipped, secs, span, tp};
-    use crate::check::{Causes, FaultSpan};
+    use crate::check::testing::{ctx, flipped, secs, span, tp, with_faults};
 
     #[test]
     fn only_a_flip_in_its_partition_explains_a_reader_that_is_stuck() {
@@ -40,10 +39,8 @@ mod tests {
     #[test]
     fn a_transaction_fails_only_with_a_fault() {
         let problems = |end| {
-            let spans = vec![FaultSpan { client: None, span: secs(1)..=secs(end) }];
-            let causes = Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(600) };
             let failed = TxnEvent::Failed { txn: 1, client: 1, error: 90, span: span(5, 6) };
-            verdict(check, true, &CheckContext { causes: Some(causes), ..ctx() }, &[failed])
+            verdict(check, true, &with_faults(&[(1, end)], ctx()), &[failed])
         };
         assert_eq!([4, 5].map(problems), [1, 0]);
     }

@@ -156,9 +156,7 @@ mod tests {
                 TxnEvent::Unreadable { client: 3, tp: tp(), offset: 0, detail: "x".into(), at: secs(at) };
             verdict(check, true, ctx, &[event])
         };
-        assert_eq!(
-            [problems(&ctx(), 9), problems(&flipped(2..=3), 4), problems(&flipped(2..=3), 9)],
-            [1, 1, 0]
-        );
+        assert_eq!(problems(&ctx(), 9), 1);
+        assert_eq!([4, 9].map(|at| problems(&flipped(2..=3), at)), [1, 0]);
     }
 }

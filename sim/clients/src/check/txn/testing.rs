@@ -2,16 +2,11 @@
 
 use std::ops::Range;
 
-use crate::check::testing::{secs, span, topic, tp};
+use crate::check::testing::{secs, span, topic, tp, Check};
 use crate::check::{CheckContext, Event, Log, Trim, TxnEvent, TxnRecord};
 
 /// The number of the checker's findings. `sync` is the promise of the topic.
-pub fn verdict(
-    check: fn(&Log<'_>, &CheckContext) -> Vec<String>,
-    sync: bool,
-    ctx: &CheckContext,
-    events: &[TxnEvent],
-) -> usize {
+pub fn verdict(check: Check, sync: bool, ctx: &CheckContext, events: &[TxnEvent]) -> usize {
     let events = [topic(sync, Trim::Never)].into_iter().chain(events.iter().cloned().map(Event::Txn));
     check(&Log::of(&Vec::from_iter(events)), ctx).len()
 }
