@@ -29,6 +29,12 @@ impl TopicPartition {
     pub fn new(topic: &Arc<str>, partition: i32) -> Self {
         Self { topic: topic.clone(), id: Uuid::nil(), partition }
     }
+
+    /// The first `count` partitions of such a topic.
+    pub(crate) fn all(topic: &str, count: i32) -> Vec<Self> {
+        let topic: Arc<str> = topic.into();
+        (0..count).map(|partition| Self::new(&topic, partition)).collect()
+    }
 }
 
 impl fmt::Display for TopicPartition {

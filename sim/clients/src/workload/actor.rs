@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use norn_env::{clock, select};
 use tokio::sync::watch;
-use uuid::Uuid;
 
 use super::{ClientPlan, Phase, Plan, TopicPlan};
 use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition};
@@ -142,14 +141,7 @@ impl Actor {
 
     /// All partitions of these topics.
     pub fn partitions(&self, indices: &[usize]) -> Vec<TopicPartition> {
-        let of_topic = |topic: TopicPlan| {
-            let name: Arc<str> = topic.name.into();
-            (0..topic.partitions).map(move |partition| TopicPartition {
-                topic: name.clone(),
-                id: Uuid::nil(),
-                partition,
-            })
-        };
+        let of_topic = |topic: TopicPlan| TopicPartition::all(&topic.name, topic.partitions);
         self.topics(indices).into_iter().flat_map(of_topic).collect()
     }
 

@@ -15,10 +15,8 @@ const TIME_PER_COMMIT: Duration = Duration::from_millis(30);
 /// Commits until the end of the faults, and once more. Then all commits must be present.
 pub async fn run(actor: &mut Actor) {
     let Role::Committer { partitions, .. } = actor.me.role else { return };
-    let topic: Arc<str> = actor.plan.topics[0].name.as_str().into();
-    let partitions: Vec<TopicPartition> = (0..partitions.min(actor.plan.topics[0].partitions))
-        .map(|p| TopicPartition::new(&topic, p))
-        .collect();
+    let topic = &actor.plan.topics[0];
+    let partitions = TopicPartition::all(&topic.name, partitions.min(topic.partitions));
     let client = actor.cluster.client();
     let name = |process: u32| -> Arc<str> { format!("{REWINDING}{client}-{process}").into() };
     for process in 0..actor.process {

@@ -3,7 +3,7 @@
 use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::plan::{Plan, Role, TopicPlan, TrimPlan};
+use super::plan::{Plan, Role, TopicPlan};
 
 /// The names of these topics begin with this. They have no records.
 pub const PREFIX: &str = "sub-";
@@ -45,10 +45,8 @@ impl Plan {
             let classic_percent = *rng.pick(&[0, 0, 20, 60]);
             for _ in 0..*size {
                 let (group, is_static) = (group(number), rng.chance(0.25));
-                self.add_client(
-                    rng,
-                    Role::Grouped(GroupRole::Subscribe { group, is_static, classic_percent }),
-                );
+                let role = GroupRole::Subscribe { group, is_static, classic_percent };
+                self.add_client(rng, Role::Grouped(role));
             }
         }
         if rng.chance(0.7) {
@@ -62,14 +60,7 @@ impl Plan {
     pub fn group_topics(&self) -> Vec<TopicPlan> {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Grouped(_)));
         let Some(groups) = self.groups.as_ref().filter(|_| is_used) else { return vec![] };
-        let topic = |(name, partitions): (&str, i32)| TopicPlan {
-            name: name.to_owned(),
-            partitions,
-            auto: false,
-            sync: self.default_sync,
-            trim: TrimPlan::Never,
-            configs: Default::default(),
-        };
+        let topic = |(name, partitions)| TopicPlan::new(name, partitions, self.default_sync);
         LASTING.into_iter().zip(groups.partitions).map(topic).collect()
     }
 }

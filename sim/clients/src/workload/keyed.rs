@@ -54,8 +54,7 @@ impl Plan {
         }
         let mut add_producer = |window, records_max, padding_max, think_ms| {
             let role = Role::Idempotent { topics: vec![index], window, acks: -1, records_max, padding_max };
-            self.add_client(rng, role);
-            self.clients.iter_mut().rev().take(1).for_each(|client| client.think_ms = think_ms);
+            self.add_paced(rng, role, think_ms);
         };
         add_producer(rng.range(2..6) as usize, *rng.pick(&[2, 6, 12]), *rng.pick(&[20, 100]), 300);
         (0..3).for_each(|_| add_producer(1, 1, 20, DORMANT_MS));

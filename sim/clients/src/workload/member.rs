@@ -297,9 +297,9 @@ impl<'a> Generation<'a> {
 }
 
 /// Determines the ends of the partitions as the group's goal.
-async fn determine_goal(actor: &mut Actor, group: &Arc<str>, topic: &Arc<str>, partitions: i32) -> Goal {
+async fn determine_goal(actor: &mut Actor, group: &Arc<str>, topic: &str, partitions: i32) -> Goal {
     let mut goal = BTreeMap::new();
-    for tp in (0..partitions).map(|partition| TopicPartition::new(topic, partition)) {
+    for tp in TopicPartition::all(topic, partitions) {
         let end = latest(actor, &tp).await;
         // An empty partition may never get a commit.
         if end > 0 {

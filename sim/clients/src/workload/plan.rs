@@ -136,6 +136,12 @@ pub enum Role {
 }
 
 impl TopicPlan {
+    /// A topic with the default configuration that is created at the start, and keeps its records.
+    pub(super) fn new(name: &str, partitions: i32, sync: bool) -> Self {
+        let (name, configs) = (name.to_owned(), BTreeMap::new());
+        Self { name, partitions, auto: false, sync, trim: TrimPlan::Never, configs }
+    }
+
     /// What the topic promises about its records. `default_append_time` applies if the topic does not configure the
     /// timestamp type.
     pub fn facts(&self, default_append_time: bool) -> TopicFacts {
@@ -221,17 +227,11 @@ impl Plan {
 
     /// The topics with the idle partitions.
     pub fn idle_topics(&self) -> Vec<TopicPlan> {
-        let first = (0..self.idle_partitions).step_by(IDLE_PER_TOPIC as usize);
-        first
-            .map(|first| TopicPlan {
-                name: format!("{IDLE_TOPIC}{first:04}"),
-                partitions: IDLE_PER_TOPIC.min(self.idle_partitions - first),
-                auto: false,
-                sync: self.default_sync,
-                trim: TrimPlan::Never,
-                configs: BTreeMap::new(),
-            })
-            .collect()
+        let topic = |first: i32| {
+            let partitions = IDLE_PER_TOPIC.min(self.idle_partitions - first);
+            TopicPlan::new(&format!("{IDLE_TOPIC}{first:04}"), partitions, self.default_sync)
+        };
+        (0..self.idle_partitions).step_by(IDLE_PER_TOPIC as usize).map(topic).collect()
     }
 
     /// Adds a client with this role, and draws its behaviour.
@@ -255,18 +255,9 @@ impl Plan {
     /// The topics of transactions, if a client uses them.
     pub fn txn_topics(&self) -> Vec<TopicPlan> {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Transactional(_)));
-        let Some(TxnPlan { partitions, sync, configs, .. }) = self.transactions.as_ref().filter(|_| is_used)
-        else {
-            return vec![];
-        };
-        Vec::from_iter(txn_plan::TOPICS.map(|name| TopicPlan {
-            name: name.to_owned(),
-            partitions: *partitions,
-            auto: false,
-            sync: *sync,
-            trim: TrimPlan::Never,
-            configs: configs.clone(),
-        }))
+        let Some(all) = self.transactions.as_ref().filter(|_| is_used) else { return vec![] };
+        let topic = |name| TopicPlan::new(name, all.partitions, all.sync);
+        Vec::from_iter(txn_plan::TOPICS.map(|name| TopicPlan { configs: all.configs.clone(), ..topic(name) }))
     }
 
     /// The topics with transactions that a power loss may harm.
@@ -288,15 +279,8 @@ fn topics(rng: &Stream, default_sync: bool, append_time: bool) -> Vec<TopicPlan>
     topics[0].trim = TrimPlan::Never;
     topics[0].configs.retain(|name, _| !name.starts_with("retention"));
     if rng.chance(0.3) {
-        topics.push(TopicPlan {
-            name: "auto".to_owned(),
-            // The number of partitions is the broker's default; at least one exists.
-            partitions: 1,
-            auto: true,
-            sync: default_sync,
-            trim: TrimPlan::Never,
-            configs: BTreeMap::new(),
-        });
+        // The number of partitions is the broker's default; at least one exists.
+        topics.push(TopicPlan { auto: true, ..TopicPlan::new("auto", 1, default_sync) });
     }
     topics
 }
@@ -399,25 +383,15 @@ fn some(rng: &Stream, topics: &[TopicPlan]) -> Vec<usize> {
 fn idempotent(rng: &Stream, topics: &[TopicPlan]) -> Role {
     let acks = if rng.chance(0.8) { -1 } else { 1 };
     let (records_max, padding_max) = sizes(rng);
-    Role::Idempotent {
-        topics: some(rng, topics),
-        window: rng.range(1..6) as usize,
-        acks,
-        records_max,
-        padding_max,
-    }
+    let topics = some(rng, topics);
+    Role::Idempotent { topics, window: rng.range(1..6) as usize, acks, records_max, padding_max }
 }
 
 fn plain(rng: &Stream, topics: &[TopicPlan]) -> Role {
     let acks = [-1, -1, 1, 0][rng.below(4) as usize];
     let (records_max, padding_max) = sizes(rng);
-    Role::Plain {
-        topics: some(rng, topics),
-        window: rng.range(1..20) as usize,
-        acks,
-        records_max,
-        padding_max,
-    }
+    let topics = some(rng, topics);
+    Role::Plain { topics, window: rng.range(1..20) as usize, acks, records_max, padding_max }
 }
 
 fn sizes(rng: &Stream) -> (u64, u64) {
@@ -452,7 +426,6 @@ fn client(rng: &Stream, number: usize, role: Role) -> ClientPlan {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

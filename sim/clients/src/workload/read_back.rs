@@ -111,9 +111,8 @@ async fn read(actor: &mut Actor, tp: &TopicPartition) {
 /// Waits at the end of a topic to which nobody writes any more, as idle consumers do. Errors are ignored.
 async fn wait_for_news(actor: &mut Actor) {
     let Some(topic) = actor.plan.topics.iter().find(|topic| !topic.auto).cloned() else { return };
-    let name: Arc<str> = topic.name.as_str().into();
     let mut reading = Reading::new(true);
-    for tp in (0..topic.partitions).map(|partition| TopicPartition::new(&name, partition)) {
+    for tp in TopicPartition::all(&topic.name, topic.partitions) {
         let end = latest(actor, &tp).await;
         reading.seek(actor, &tp, end);
     }

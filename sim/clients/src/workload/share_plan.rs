@@ -1,7 +1,5 @@
 //! Share groups and their members, as data.
 
-use std::sync::Arc;
-
 use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +68,7 @@ impl Plan {
         }
     }
 
-    fn add_paced(&mut self, rng: &Stream, role: Role, think_ms: u64) {
+    pub(super) fn add_paced(&mut self, rng: &Stream, role: Role, think_ms: u64) {
         self.add_client(rng, role);
         self.clients.iter_mut().rev().take(1).for_each(|client| client.think_ms = think_ms);
     }
@@ -110,13 +108,9 @@ impl Plan {
 
     /// All partitions that the group consumes.
     pub fn shared_partitions(&self, group: &ShareGroupPlan) -> Vec<TopicPartition> {
-        let mut partitions = vec![];
-        for topic in self.topics.iter().chain(&self.txn_topics()).filter(|it| group.topics.contains(&it.name))
-        {
-            let name: Arc<str> = topic.name.as_str().into();
-            partitions.extend((0..topic.partitions).map(|partition| TopicPartition::new(&name, partition)));
-        }
-        partitions
+        let transactional = self.txn_topics();
+        let consumed = self.topics.iter().chain(&transactional).filter(|it| group.topics.contains(&it.name));
+        consumed.flat_map(|topic| TopicPartition::all(&topic.name, topic.partitions)).collect()
     }
 }
 

@@ -90,12 +90,7 @@ impl TxnPlan {
 
     /// All partitions of these topics.
     pub fn partitions_of(&self, topics: &[&str]) -> Vec<TopicPartition> {
-        let mut partitions = vec![];
-        for topic in topics {
-            let topic = (*topic).into();
-            partitions.extend((0..self.partitions).map(|partition| TopicPartition::new(&topic, partition)));
-        }
-        partitions
+        topics.iter().flat_map(|topic| TopicPartition::all(topic, self.partitions)).collect()
     }
 }
 

@@ -19,7 +19,7 @@ pub use realm::{
 use self::realm::{CLUSTER_NAME, GUEST_TOPICS};
 use super::access_plan::AccessRole;
 use super::names::SETUP;
-use super::{Actor, Plan, Role, TopicPlan, TrimPlan};
+use super::{Actor, Plan, Role, TopicPlan};
 use crate::check::{Acl, History, Operation, Resource, Rule, WILDCARD};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{ClientOptions, Cluster, VersionChoice};
@@ -83,22 +83,9 @@ impl<'a> SetUp<'a> {
     pub async fn create_topics(&mut self, plan: &Plan) {
         let has = |acts_as| plan.clients.iter().any(|client| client.role == Role::Access { acts_as });
         let of_guests = GUEST_TOPICS.into_iter().filter(|_| has(AccessRole::Guest));
-        let topics =
-            of_guests.chain(has(AccessRole::Throttled).then_some(throttled::TOPIC)).map(|name| TopicPlan {
-                name: name.to_owned(),
-                partitions: 1,
-                auto: false,
-                sync: plan.default_sync,
-                trim: TrimPlan::Never,
-                configs: Default::default(),
-            });
-        let plan = Plan {
-            topics: topics.collect(),
-            idle_partitions: 0,
-            transactions: None,
-            groups: None,
-            ..plan.clone()
-        };
+        let names = of_guests.chain(has(AccessRole::Throttled).then_some(throttled::TOPIC));
+        let topics = names.map(|name| TopicPlan::new(name, 1, plan.default_sync)).collect();
+        let plan = Plan { topics, idle_partitions: 0, transactions: None, groups: None, ..plan.clone() };
         // ACLs may hide these topics from the workload, so the history does not promise that they are listed.
         let login = self.realm.login(TOOLS_USER, Mechanism::Plain, Framing::Requests(2));
         super::setup::create_topics(&mut self.cluster.logged_in_as(login, History::new()), &plan).await;

@@ -85,11 +85,8 @@ impl Seat {
 
     /// The partitions for which members commit.
     pub fn committed_partitions(&self) -> Vec<TopicPartition> {
-        let mut partitions = vec![];
-        for (topic, count) in LASTING.into_iter().zip(self.plan.partitions) {
-            partitions.extend((0..count).map(|partition| TopicPartition::new(&topic.into(), partition)));
-        }
-        partitions
+        let topics = LASTING.into_iter().zip(self.plan.partitions);
+        topics.flat_map(|(topic, count)| TopicPartition::all(topic, count)).collect()
     }
 
     /// Whether the member commits now. Rarely that is after its session.
