@@ -23,72 +23,39 @@ pub const REPORT_MARK: &str = "report=";
 const FINDING_LINES_MAX: usize = 12;
 
 /// The verdicts. Their numbers are exit codes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Verdict {
-    Pass,
+    Pass = 0,
     /// A checker found a broken promise.
-    Correctness,
+    Correctness = 10,
     /// An operation did not end within its limit of virtual time.
-    Liveness,
+    Liveness = 11,
     /// Virtual time made no progress.
-    Hang,
+    Hang = 12,
     /// A panic, or the death of the process.
-    Crash,
+    Crash = 13,
     /// One seed produced two traces.
-    Nondeterminism,
+    Nondeterminism = 14,
     /// The simulator failed, or the run did too little to prove anything.
-    Harness,
+    Harness = 15,
     /// The run ended before the checkers ran.
-    NotJudged,
+    #[default]
+    NotJudged = 16,
 }
 
 impl Verdict {
-    /// The exit code of a process with this verdict.
-    pub fn code(self) -> u8 {
-        match self {
-            Self::Pass => 0,
-            Self::Correctness => 10,
-            Self::Liveness => 11,
-            Self::Hang => 12,
-            Self::Crash => 13,
-            Self::Nondeterminism => 14,
-            Self::Harness => 15,
-            Self::NotJudged => 16,
-        }
-    }
-
-    /// The verdict with this exit code; an unknown code counts as a crash.
-    pub fn of_code(code: i32) -> Self {
-        let all =
-            [Self::Pass, Self::Correctness, Self::Liveness, Self::Hang, Self::Nondeterminism, Self::Harness];
-        all.into_iter().find(|verdict| i32::from(verdict.code()) == code).unwrap_or(Self::Crash)
-    }
-
     /// The name that reports and mutants' headers use.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Correctness => "correctness",
-            Self::Liveness => "liveness",
-            Self::Hang => "hang",
-            Self::Crash => "crash",
-            Self::Nondeterminism => "nondeterminism",
-            Self::Harness => "harness",
-            Self::NotJudged => "not-judged",
-        }
-    }
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        self.into()
     }
 }
 
 impl From<Verdict> for ExitCode {
     fn from(verdict: Verdict) -> Self {
-        Self::from(verdict.code())
+        Self::from(verdict as u8)
     }
 }
 
@@ -175,7 +142,7 @@ impl fmt::Display for RunId {
 }
 
 /// The result of one seed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
     /// Only in the reports of a guided sweep.
@@ -250,37 +217,8 @@ pub struct Report {
 impl Report {
     /// A report with a verdict and a finding only.
     pub fn bare(seed: u64, verdict: Verdict, finding: Finding) -> Self {
-        Self {
-            seed,
-            fork: None,
-            commit: COMMIT.to_owned(),
-            build: String::new(),
-            verdict,
-            findings: vec![finding],
-            hash: "none".to_owned(),
-            events: 0,
-            chain: vec![],
-            captured: vec![],
-            history: vec![],
-            virtual_s: 0.0,
-            wall_s: 0.0,
-            cpu_s: 0.0,
-            aslr: false,
-            faults: BTreeMap::new(),
-            probes: BTreeMap::new(),
-            moments: BTreeMap::new(),
-            reached: BTreeSet::new(),
-            judged_percent: 0,
-            acked_records: 0,
-            acks: BTreeMap::new(),
-            fetched_records: 0,
-            commits: 0,
-            terms: None,
-            waits: vec![],
-            errors: vec![],
-            timeline: None,
-            exported: None,
-        }
+        let (commit, hash) = (COMMIT.to_owned(), "none".to_owned());
+        Self { seed, commit, verdict, findings: vec![finding], hash, ..Self::default() }
     }
 
     pub fn id(&self) -> RunId {
@@ -327,15 +265,5 @@ mod tests {
         let detail = "sent at 7.500 s to broker-2, known at 3.000 s, took 9.0 s\nmore".to_owned();
         let shown = Finding::of_violation(Violation { checker: "order", detail }).to_string();
         assert!(shown.ends_with("took 9.0 s (at 7.500 s on broker-2)\nmore"), "{shown}");
-    }
-
-    #[test]
-    fn exit_codes_name_their_verdicts() {
-        for verdict in
-            [Verdict::Pass, Verdict::Hang, Verdict::Crash, Verdict::Nondeterminism, Verdict::Harness]
-        {
-            assert_eq!(Verdict::of_code(i32::from(verdict.code())), verdict);
-        }
-        assert_eq!(Verdict::of_code(101), Verdict::Crash);
     }
 }

@@ -25,12 +25,13 @@ use crate::tape::{broker_ip, BrokerNode};
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// The state of the process on a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Process {
     Running,
     /// The process ended on its own.
     Exited,
     /// The process was killed, or the host lost power.
+    #[default]
     Dead,
 }
 
@@ -48,6 +49,7 @@ pub struct Exit {
     pub explained: bool,
 }
 
+#[derive(Default)]
 struct State {
     presence: Presence,
     joined_at: Duration,
@@ -115,39 +117,14 @@ impl BrokerHost {
     pub fn build(index: usize, spec: BrokerNode) -> Result<Self, ConfigRejected> {
         process::config(&spec.config)?;
         let spec = Arc::new(spec);
-        let is_spare = spec.is_newcomer();
-        let state = State {
-            presence: if is_spare { Presence::Spare } else { Presence::Member },
-            joined_at: Duration::ZERO,
-            removed_at: None,
-            settings: spec.config.clone(),
-            former_settings: vec![],
-            process: if is_spare { Process::Dead } else { Process::Running },
-            incarnation: u64::from(!is_spare),
-            trigger: None,
-            monitor: None,
-            told_to_stop: false,
-            served: false,
-            starts: vec![],
-            failing: 0,
-            disk_failed: false,
-            full: 0,
-            met_full_disk: false,
-            stop_requests: 0,
-            power_lost: false,
-            was_suspended: false,
-            exits: vec![],
-            restarts: vec![],
-        };
-        let state = Arc::new(Mutex::new(state));
-        let (changed, _) = watch::channel(0);
-        let changed = Arc::new(changed);
+        let mut state = State { settings: spec.config.clone(), ..State::default() };
+        if !spec.is_newcomer() {
+            (state.presence, state.process, state.incarnation) = (Presence::Member, Process::Running, 1);
+        }
+        let (state, changed) = (Arc::new(Mutex::new(state)), Arc::new(watch::Sender::new(0)));
         let process = {
             let (state, changed) = (state.clone(), changed.clone());
-            move || {
-                let main = process::run(index, state.clone(), changed.clone());
-                task::supervised("process", main)
-            }
+            move || task::supervised("process", process::run(index, state.clone(), changed.clone()))
         };
         let name = broker_name(index);
         let built = Handle::current().create_node().name(&name).init(process).build();

@@ -11,9 +11,10 @@ use super::BrokerHost;
 use crate::tape::broker_ip;
 
 /// A host's part in the cluster, as the operator sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
     /// It has never run.
+    #[default]
     Spare,
     Member,
     /// Its removal has begun.
