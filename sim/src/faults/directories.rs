@@ -59,14 +59,8 @@ impl Mistake {
 }
 
 impl FaultInjector {
-    pub(super) async fn bad_start(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        mistake: Mistake,
-        choice: u64,
-        for_ms: u64,
-    ) {
+    pub(super) async fn bad_start(&self, fault: &Fault) {
+        let Fault::BadStart { broker, mistake, choice, for_ms } = *fault else { return };
         let host = &self.brokers[broker];
         if !host.is_running() || !host.served() || host.met_failing_disk() || host.met_full_disk() {
             return;
@@ -146,14 +140,8 @@ impl FaultInjector {
         }
     }
 
-    pub(super) async fn disk_restore(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        dir: usize,
-        age_ms: u64,
-        down_ms: u64,
-    ) {
+    pub(super) async fn disk_restore(&self, fault: &Fault) {
+        let Fault::DiskRestore { broker, dir, age_ms, down_ms } = *fault else { return };
         let (host, disks) = (&self.brokers[broker], DiskCtl::current());
         // A voter must not forget its votes, so the directory of the metadata log is never restored.
         if dir == 0 || host.met_failing_disk() {
@@ -165,13 +153,12 @@ impl FaultInjector {
         self.when_redundant(fault, broker, down_ms, || disks.restore(host.key, root, copy)).await;
     }
 
-    pub(super) async fn disk_replace(&self, fault: &Fault, broker: usize, dir: usize, down_ms: u64) {
+    pub(super) async fn disk_replace(&self, fault: &Fault) {
+        let Fault::DiskReplace { broker, dir, down_ms } = *fault else { return };
         let host = &self.brokers[broker];
         if host.spec.replaceable_dirs().contains(&dir) {
-            self.when_redundant(fault, broker, down_ms, || {
-                DiskCtl::current().replace(host.key, &host.data_dirs()[dir])
-            })
-            .await;
+            let replace = || DiskCtl::current().replace(host.key, &host.data_dirs()[dir]);
+            self.when_redundant(fault, broker, down_ms, replace).await;
         }
     }
 

@@ -30,13 +30,12 @@ impl FaultInjector {
         self.keep_active(&[Target::Disk(host.key)], factor, for_ms, set).await;
     }
 
-    pub(super) async fn disk_stall(&self, fault: &Fault, broker: usize, dir: Option<usize>, for_ms: u64) {
+    pub(super) fn disk_stall(&self, fault: &Fault, broker: usize, dir: Option<usize>, for_ms: u64) {
         let host = &self.brokers[broker];
         self.note(fault);
         let dirs = host.data_dirs();
         let prefix = dir.and_then(|dir| dirs.get(dir)).map_or("", String::as_str);
-        let until = self.after_ms(for_ms);
-        DiskCtl::current().stall(host.key, prefix, until);
+        DiskCtl::current().stall(host.key, prefix, self.after_ms(for_ms));
     }
 
     pub(super) fn log_stall(&self, fault: &Fault, broker: usize, log: &str, for_ms: u64) {
@@ -56,13 +55,8 @@ impl FaultInjector {
         }
     }
 
-    pub(super) async fn disk_error(
-        &self,
-        fault: &Fault,
-        (broker, op, count): (usize, DiskVerb, u64),
-        for_ms: u64,
-        stays_ms: u64,
-    ) {
+    pub(super) async fn disk_error(&self, fault: &Fault) {
+        let Fault::DiskError { broker, op, count, for_ms, stays_ms } = *fault else { return };
         let host = &self.brokers[broker];
         self.announce(fault);
         let began = world().elapsed();
@@ -98,7 +92,8 @@ impl FaultInjector {
         DiskCtl::current().stall_only(host.key, &host.data_dirs()[dir], DiskOp::Write, self.after_ms(for_ms));
     }
 
-    pub(super) async fn disk_full(&self, fault: &Fault, broker: usize, room_bytes: u64, for_ms: u64) {
+    pub(super) async fn disk_full(&self, fault: &Fault) {
+        let Fault::DiskFull { broker, room_bytes, for_ms } = *fault else { return };
         let host = &self.brokers[broker];
         self.announce(fault);
         let no_space = || DiskCtl::current().stats(host.key).no_space;

@@ -51,13 +51,8 @@ impl FileKind {
 }
 
 impl FaultInjector {
-    pub(super) async fn file_damage(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        (kind, is_lost, choice): (FileKind, bool, u64),
-        down_ms: u64,
-    ) {
+    pub(super) async fn file_damage(&self, fault: &Fault) {
+        let Fault::FileDamage { broker, file: kind, is_lost, choice, down_ms } = *fault else { return };
         let (host, disks) = (&self.brokers[broker], DiskCtl::current());
         if !host.is_running() || !host.served() {
             return;

@@ -11,8 +11,7 @@ use norn_env::{clock, sim};
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
-use super::links::Peers;
-use super::{operator, slow_network, tls, Fault, Unclean};
+use super::{operator, tls, Fault, Unclean};
 use crate::tape::Timed;
 use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};
@@ -83,23 +82,7 @@ impl FaultLog {
             self.corrupted.iter().filter(move |it| it.topic == topic && it.partition == partition);
         of_partition.filter(move |it| (it.first_offset..=it.last_offset).contains(&offset))
     }
-}
 
-/// A fault and when it was active.
-#[derive(Clone, Debug)]
-pub struct FaultPeriod {
-    pub fault: Fault,
-    pub span: RangeInclusive<Duration>,
-}
-
-impl FaultPeriod {
-    /// Whether the fault was active at any time between the two.
-    pub fn meets(&self, from: Duration, to: Duration) -> bool {
-        *self.span.start() <= to && *self.span.end() >= from
-    }
-}
-
-impl FaultLog {
     /// The number of applied faults of each kind.
     pub fn counts(&self) -> BTreeMap<String, u64> {
         let mut counts = BTreeMap::new();
@@ -118,6 +101,20 @@ impl FaultLog {
     /// Whether a fault of one of these kinds was applied.
     pub fn any(&self, kinds: &[&str]) -> bool {
         self.applied.iter().any(|fault| kinds.contains(&fault.kind()))
+    }
+}
+
+/// A fault and when it was active.
+#[derive(Clone, Debug)]
+pub struct FaultPeriod {
+    pub fault: Fault,
+    pub span: RangeInclusive<Duration>,
+}
+
+impl FaultPeriod {
+    /// Whether the fault was active at any time between the two.
+    pub fn meets(&self, from: Duration, to: Duration) -> bool {
+        *self.span.start() <= to && *self.span.end() >= from
     }
 }
 
@@ -175,12 +172,12 @@ impl FaultInjector {
             broker.heal();
         }
         self.clients.heal();
-        self.fault_log.lock().expect("no holder panics").healed = sim::world().elapsed();
+        self.log(|log| log.healed = sim::world().elapsed());
     }
 
     /// The record so far.
     pub fn fault_log(&self) -> FaultLog {
-        self.fault_log.lock().expect("no holder panics").clone()
+        self.log(|log| log.clone())
     }
 
     pub(super) fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
@@ -195,8 +192,7 @@ impl FaultInjector {
 
     /// Whether the host may lose its metadata log, as far as the changes of the cluster go. One that leaves would join anew.
     pub(super) fn may_forget_votes(&self, host: &BrokerHost) -> bool {
-        host.presence() == Presence::Member
-            && !self.fault_log.lock().expect("no holder panics").needs_all_voters
+        host.presence() == Presence::Member && !self.log(|log| log.needs_all_voters)
     }
 
     /// Logs `fault` and records that it was applied.
@@ -263,109 +259,54 @@ impl FaultInjector {
         let began = sim::world().elapsed();
         let lasts = Duration::from_millis(fault.lasts_ms());
         let ends = began + lasts.min(self.end.saturating_duration_since(clock::now()));
-        let fault_log = || self.fault_log.lock().expect("no holder panics");
-        let index = {
-            let mut fault_log = fault_log();
-            fault_log.periods.push(FaultPeriod { fault: fault.clone(), span: began..=ends });
-            fault_log.periods.len() - 1
-        };
+        let index = self.log(|log| {
+            log.periods.push(FaultPeriod { fault: fault.clone(), span: began..=ends });
+            log.periods.len() - 1
+        });
         // A stall ends on its own, after the call.
         let is_stall =
             matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });
-        self.apply(fault).await;
+        self.apply(&fault).await;
         let ended = if is_stall { ends } else { sim::world().elapsed() };
-        if let Some(period) = fault_log().periods.get_mut(index) {
-            period.span = began..=ended;
-        }
+        self.log(|log| log.periods[index].span = began..=ended);
     }
 
-    async fn apply(&self, fault: Fault) {
-        if fault.lasts_no_time() {
-            return;
-        }
-        match &fault {
-            Fault::Kill { broker, down_ms } => self.kill(&fault, *broker, *down_ms).await,
-            Fault::Restart { broker } => self.kill(&fault, *broker, 0).await,
-            Fault::Pause { broker, for_ms } => self.pause(&fault, *broker, *for_ms).await,
-            Fault::GracefulStop { broker, down_ms } => self.graceful_stop(&fault, *broker, *down_ms).await,
-            Fault::Reconfigure { broker, settings, down_ms } => {
-                self.reconfigure(&fault, *broker, settings, *down_ms).await;
-            }
-            Fault::PowerLoss { broker, down_ms } => self.power_loss(&fault, *broker, *down_ms).await,
-            Fault::ClientCrash { client, down_ms } => self.client_crash(&fault, *client, *down_ms).await,
-            Fault::ClockJump { broker, by_ms } => self.clock_jump(&fault, *broker, *by_ms),
-            Fault::ClockDrift { broker, ppm } => self.clock_drift(&fault, *broker, *ppm),
-            Fault::ClientPause { client, for_ms } => self.client_pause(&fault, *client, *for_ms).await,
-            Fault::AcceptError { broker, for_ms } => self.accept_error(&fault, *broker, *for_ms).await,
-            Fault::LinkSlow { broker, client, factor, for_ms } => {
-                self.link_slow(&fault, *broker, Peers::Clients(*client), *factor, *for_ms).await;
-            }
-            Fault::LinkLoss { broker, client, percent, for_ms } => {
-                self.link_loss(&fault, *broker, Peers::Clients(*client), *percent, *for_ms).await;
-            }
-            Fault::LinkCut { broker, client, cut, for_ms } => {
-                self.link_cut(&fault, *broker, Peers::Clients(*client), *cut, *for_ms).await;
-            }
-            Fault::LinkReset { broker, client } => {
-                self.link_reset(&fault, *broker, Peers::Clients(*client));
-            }
-            Fault::PeerSlow { broker, other, factor, for_ms } => {
-                self.link_slow(&fault, *broker, Peers::Broker(*other), *factor, *for_ms).await;
-            }
-            Fault::PeerLoss { broker, other, percent, for_ms } => {
-                self.link_loss(&fault, *broker, Peers::Broker(*other), *percent, *for_ms).await;
-            }
-            Fault::AddressChange { broker, for_ms } => self.address_change(&fault, *broker, *for_ms).await,
-            Fault::PeerCut { broker, other, cut, for_ms } => {
-                self.link_cut(&fault, *broker, Peers::Broker(*other), *cut, *for_ms).await;
-            }
-            _ if slow_network::KINDS.contains(&fault.kind()) => self.slow_network(&fault).await,
-            Fault::PeerReset { broker, other } => {
-                self.link_reset(&fault, *broker, Peers::Broker(*other));
-            }
-            Fault::PeerMisresolved { broker, other, to, for_ms } => {
-                self.misresolve(&fault, [*broker, *other, *to], *for_ms).await
-            }
-            Fault::Copies { .. } => self.copies(&fault).await,
-            Fault::FailPoint { .. } => self.fail_point(&fault).await,
-            _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(&fault).await,
-            _ => self.apply_to_disk(fault).await,
-        }
-    }
-
-    async fn apply_to_disk(&self, fault: Fault) {
-        match &fault {
-            Fault::DiskSlow { broker, factor, for_ms } => {
-                self.disk_slow(&fault, *broker, *factor, *for_ms).await;
-            }
-            Fault::LogStall { broker, log, for_ms } => self.log_stall(&fault, *broker, log, *for_ms),
-            Fault::DiskStall { broker, dir, for_ms } => self.disk_stall(&fault, *broker, *dir, *for_ms).await,
-            Fault::DiskError { broker, op, count, for_ms, stays_ms } => {
-                self.disk_error(&fault, (*broker, *op, *count), *for_ms, *stays_ms).await;
-            }
-            Fault::DiskFull { broker, room_bytes, for_ms } => {
-                self.disk_full(&fault, *broker, *room_bytes, *for_ms).await;
-            }
-            Fault::DiskReplace { broker, dir, down_ms } => {
-                self.disk_replace(&fault, *broker, *dir, *down_ms).await;
-            }
-            Fault::BitFlip { .. } => self.bit_flip(&fault),
-            Fault::SegmentLoss { .. } => self.segment_loss(&fault).await,
-            Fault::LogDamage { .. } => self.log_damage(&fault).await,
-            Fault::WriteStall { broker, dir, for_ms } => self.write_stall(&fault, *broker, *dir, *for_ms),
-            Fault::FileDamage { broker, file, is_lost, choice, down_ms } => {
-                self.file_damage(&fault, *broker, (*file, *is_lost, *choice), *down_ms).await;
-            }
-            Fault::BadStart { broker, mistake, choice, for_ms } => {
-                self.bad_start(&fault, *broker, *mistake, *choice, *for_ms).await
-            }
-            Fault::MetadataDamage { broker, harm, choice, down_ms } => {
-                self.metadata_damage(&fault, *broker, (*harm, *choice), *down_ms).await;
-            }
-            Fault::DiskRestore { broker, dir, age_ms, down_ms } => {
-                self.disk_restore(&fault, *broker, *dir, *age_ms, *down_ms).await;
-            }
-            other => unreachable!("{other:?} is no fault of a disk"),
+    async fn apply(&self, fault: &Fault) {
+        match *fault {
+            _ if fault.lasts_no_time() => {}
+            Fault::Kill { broker, down_ms } => self.kill(fault, broker, down_ms).await,
+            Fault::Restart { broker } => self.kill(fault, broker, 0).await,
+            Fault::Pause { broker, for_ms } => self.pause(fault, broker, for_ms).await,
+            Fault::GracefulStop { broker, down_ms } => self.graceful_stop(fault, broker, down_ms).await,
+            Fault::Reconfigure { .. } => self.reconfigure(fault).await,
+            Fault::PowerLoss { broker, down_ms } => self.power_loss(fault, broker, down_ms).await,
+            Fault::AddressChange { broker, for_ms } => self.address_change(fault, broker, for_ms).await,
+            Fault::ClientCrash { client, down_ms } => self.client_crash(fault, client, down_ms).await,
+            Fault::ClientPause { client, for_ms } => self.client_pause(fault, client, for_ms).await,
+            Fault::ClockJump { broker, by_ms } => self.clock_jump(fault, broker, by_ms),
+            Fault::ClockDrift { broker, ppm } => self.clock_drift(fault, broker, ppm),
+            Fault::DiskSlow { broker, factor, for_ms } => self.disk_slow(fault, broker, factor, for_ms).await,
+            Fault::DiskStall { broker, dir, for_ms } => self.disk_stall(fault, broker, dir, for_ms),
+            Fault::LogStall { broker, ref log, for_ms } => self.log_stall(fault, broker, log, for_ms),
+            Fault::WriteStall { broker, dir, for_ms } => self.write_stall(fault, broker, dir, for_ms),
+            Fault::DiskError { .. } => self.disk_error(fault).await,
+            Fault::DiskFull { .. } => self.disk_full(fault).await,
+            Fault::DiskReplace { .. } => self.disk_replace(fault).await,
+            Fault::DiskRestore { .. } => self.disk_restore(fault).await,
+            Fault::BitFlip { .. } => self.bit_flip(fault),
+            Fault::SegmentLoss { .. } => self.segment_loss(fault).await,
+            Fault::LogDamage { .. } => self.log_damage(fault).await,
+            Fault::FileDamage { .. } => self.file_damage(fault).await,
+            Fault::MetadataDamage { .. } => self.metadata_damage(fault).await,
+            Fault::BadStart { .. } => self.bad_start(fault).await,
+            Fault::Copies { .. } => self.copies(fault).await,
+            Fault::FailPoint { .. } => self.fail_point(fault).await,
+            Fault::PeerMisresolved { .. } => self.misresolve(fault).await,
+            Fault::AcceptError { broker, .. }
+            | Fault::SlowResolver { broker, .. }
+            | Fault::DeadAddress { broker, .. } => self.hinder_connections(fault, broker).await,
+            _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(fault).await,
+            _ => self.link_fault(fault).await,
         }
     }
 }

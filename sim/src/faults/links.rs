@@ -3,7 +3,8 @@
 use norn_env::sim::{node, NetCtl};
 use serde::{Deserialize, Serialize};
 
-use super::active::Target;
+use self::Direction::{Both, FromBroker, ToBroker};
+use super::active::Target::{self, Cut, Loss, Slow, Throttle};
 use super::injector::FaultInjector;
 use super::Fault;
 
@@ -16,98 +17,42 @@ pub enum Direction {
     FromBroker,
 }
 
-/// The other ends of the affected links.
-#[derive(Clone, Copy)]
-pub(super) enum Peers {
-    /// One client, or all.
-    Clients(Option<usize>),
-    Broker(usize),
-}
-
 impl FaultInjector {
-    /// The nodes of these peers.
-    fn peers(&self, of: Peers) -> Vec<u64> {
-        match of {
-            Peers::Clients(Some(client)) => self.clients.key(client).into_iter().collect(),
-            Peers::Clients(None) => self.clients.keys(),
-            Peers::Broker(other) => self.brokers.get(other).map(|host| host.key).into_iter().collect(),
-        }
-    }
-
-    pub(super) async fn link_slow(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        peers: Peers,
-        factor: u32,
-        for_ms: u64,
-    ) {
-        let (broker, peers) = (self.brokers[broker].key, self.peers(peers));
-        if peers.is_empty() {
-            return;
-        }
-        self.note(fault);
-        let set = |target, factor: Option<u32>| {
-            if let Target::Slow(from, to) = target {
-                NetCtl::current().slow(from, to, factor.map_or(1.0, f64::from));
+    /// Applies a fault to the links of a broker with another one, with one client, or with all clients.
+    pub(super) async fn link_fault(&self, fault: &Fault) {
+        let broker = self.brokers[fault.broker().expect("a link ends at a broker")].key;
+        let peers = match (fault.number("other"), fault.client()) {
+            (Some(other), _) => Vec::from_iter(self.brokers.get(other as usize).map(|host| host.key)),
+            (None, Some(client)) => Vec::from_iter(self.clients.key(client)),
+            (None, None) => self.clients.keys(),
+        };
+        let ways = |target: fn(u64, u64) -> Target, direction: Direction| {
+            let mut targets = vec![];
+            for peer in &peers {
+                targets.extend((direction != ToBroker).then_some(target(broker, *peer)));
+                targets.extend((direction != FromBroker).then_some(target(*peer, broker)));
             }
+            targets
         };
-        let ways = peers.iter().flat_map(|peer| [Target::Slow(broker, *peer), Target::Slow(*peer, broker)]);
-        self.keep_active(&ways.collect::<Vec<_>>(), factor, for_ms, set).await;
-    }
-
-    pub(super) async fn link_loss(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        peers: Peers,
-        percent: u32,
-        for_ms: u64,
-    ) {
-        let (broker, peers) = (self.brokers[broker].key, self.peers(peers));
-        if peers.is_empty() {
-            return;
+        let (targets, strength) = match *fault {
+            Fault::LinkSlow { factor, .. } | Fault::PeerSlow { factor, .. } => (ways(Slow, Both), factor),
+            Fault::LinkLoss { percent, .. } | Fault::PeerLoss { percent, .. } => (ways(Loss, Both), percent),
+            Fault::LinkCut { cut, .. } | Fault::PeerCut { cut, .. } => (ways(Cut, cut), 1),
+            // The lowest rate is the strongest fault.
+            Fault::PeerThrottle { bytes_per_s, .. } => (ways(Throttle, ToBroker), u32::MAX - bytes_per_s),
+            Fault::LinkReset { .. } | Fault::PeerReset { .. } => return self.reset(fault, broker, &peers),
+            _ => unreachable!("{fault:?} is no fault of a link"),
+        };
+        if !targets.is_empty() {
+            self.note(fault);
+            self.keep_active(&targets, strength, fault.lasts_ms(), set_strength).await;
         }
-        self.note(fault);
-        let set = |target, percent: Option<u32>| {
-            if let Target::Loss(from, to) = target {
-                NetCtl::current().lose(from, to, f64::from(percent.unwrap_or_default()) / 100.0);
-            }
-        };
-        let ways = peers.iter().flat_map(|peer| [Target::Loss(broker, *peer), Target::Loss(*peer, broker)]);
-        self.keep_active(&ways.collect::<Vec<_>>(), percent, for_ms, set).await;
     }
 
-    pub(super) async fn link_cut(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        peers: Peers,
-        cut: Direction,
-        for_ms: u64,
-    ) {
-        let (broker, peers) = (self.brokers[broker].key, self.peers(peers));
-        if peers.is_empty() {
-            return;
-        }
-        self.note(fault);
-        let set = |target, cut: Option<u32>| match (target, cut) {
-            (Target::Cut(from, to), Some(_)) => NetCtl::current().cut(from, to),
-            (Target::Cut(from, to), None) => NetCtl::current().heal(from, to),
-            _ => {}
-        };
-        let ways = peers.iter().flat_map(|peer| {
-            let to_broker = (cut != Direction::FromBroker).then_some(Target::Cut(*peer, broker));
-            let from_broker = (cut != Direction::ToBroker).then_some(Target::Cut(broker, *peer));
-            from_broker.into_iter().chain(to_broker)
-        });
-        self.keep_active(&ways.collect::<Vec<_>>(), 1, for_ms, set).await;
-    }
-
-    pub(super) async fn misresolve(&self, fault: &Fault, brokers: [usize; 3], for_ms: u64) {
-        let [Some(asking), Some(named), Some(to)] = brokers.map(|at| Some(self.brokers.get(at)?.key)) else {
-            return;
-        };
+    pub(super) async fn misresolve(&self, fault: &Fault) {
+        let Fault::PeerMisresolved { broker, other, to, for_ms } = *fault else { return };
+        let keys = [broker, other, to].map(|at| Some(self.brokers.get(at)?.key));
+        let [Some(asking), Some(named), Some(to)] = keys else { return };
         self.note(fault);
         node::resolve_to(asking, named, to);
         NetCtl::current().reset_connections(asking, Some(named));
@@ -115,14 +60,26 @@ impl FaultInjector {
         node::resolve_to(asking, named, named);
     }
 
-    pub(super) fn link_reset(&self, fault: &Fault, broker: usize, peers: Peers) {
-        let (net, broker) = (NetCtl::current(), self.brokers[broker].key);
+    fn reset(&self, fault: &Fault, broker: u64, peers: &[u64]) {
+        let net = NetCtl::current();
         let before = net.stats().resets;
-        for peer in self.peers(peers) {
-            net.reset_connections(broker, Some(peer));
-        }
+        peers.iter().for_each(|peer| net.reset_connections(broker, Some(*peer)));
         if net.stats().resets > before {
             self.note(fault);
         }
+    }
+}
+
+/// Gives one direction of a link the strength of its strongest fault.
+fn set_strength(target: Target, strength: Option<u32>) {
+    let net = NetCtl::current();
+    match (target, strength) {
+        (Slow(from, to), factor) => net.slow(from, to, factor.map_or(1.0, f64::from)),
+        (Loss(from, to), percent) => net.lose(from, to, f64::from(percent.unwrap_or_default()) / 100.0),
+        (Cut(from, to), Some(_)) => net.cut(from, to),
+        (Cut(from, to), None) => net.heal(from, to),
+        (Throttle(from, to), Some(strength)) => net.throttle(from, to, (u32::MAX - strength).into()),
+        (Throttle(from, to), None) => net.unthrottle(from, to),
+        _ => unreachable!("{target:?} is no link"),
     }
 }

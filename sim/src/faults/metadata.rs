@@ -51,13 +51,8 @@ impl MetadataHarm {
 }
 
 impl FaultInjector {
-    pub(super) async fn metadata_damage(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        (harm, choice): (MetadataHarm, u64),
-        down_ms: u64,
-    ) {
+    pub(super) async fn metadata_damage(&self, fault: &Fault) {
+        let Fault::MetadataDamage { broker, harm, choice, down_ms } = *fault else { return };
         let host = &self.brokers[broker];
         if !serves(host) || host.met_failing_disk() || host.met_full_disk() {
             return;

@@ -1,11 +1,10 @@
 //! Faults of processes, hosts and clocks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_env::clock;
-use norn_env::sim::{node, world, ClockCtl, NetCtl};
+use norn_env::sim::{node, world, ClockCtl};
 
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
@@ -47,24 +46,16 @@ impl FaultInjector {
         self.keep_active(&[Target::Paused(host.key, process)], 1, for_ms, set).await;
     }
 
-    pub(super) async fn reconfigure(
-        &self,
-        fault: &Fault,
-        broker: usize,
-        settings: &BTreeMap<String, String>,
-        down_ms: u64,
-    ) {
+    pub(super) async fn reconfigure(&self, fault: &Fault) {
+        let Fault::Reconfigure { broker, ref settings, down_ms } = *fault else { return };
         // There is no way back to the old build once the level may have risen.
         let fault_log = self.fault_log();
         let needed = match fault_log.any(&["upgrade"]) {
             true => level_max(&self.brokers[broker]),
             false => fault_log.newest.image().feature_level().0,
         };
-        if settings
-            .get(LEVEL_MAX)
-            .and_then(|level| level.parse().ok())
-            .is_some_and(|level: u16| level < needed)
-        {
+        let level = settings.get(LEVEL_MAX).and_then(|level| level.parse::<u16>().ok());
+        if level.is_some_and(|level| level < needed) {
             return;
         }
         self.note(fault);
@@ -163,12 +154,6 @@ impl FaultInjector {
             None => Handle::current().resume(id),
         };
         self.keep_active(&[Target::Paused(node::key(id), 0)], 1, for_ms, set).await;
-    }
-
-    pub(super) async fn accept_error(&self, fault: &Fault, broker: usize, for_ms: u64) {
-        self.note(fault);
-        NetCtl::current().fail_accepts(self.brokers[broker].key, self.after_ms(for_ms));
-        self.wait_ms(for_ms).await;
     }
 
     pub(super) fn clock_jump(&self, fault: &Fault, broker: usize, by_ms: i64) {

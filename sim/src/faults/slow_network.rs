@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use norn_env::sim::{NetCtl, Stream};
 
-use super::active::Target;
 use super::injector::FaultInjector;
 use super::Fault;
 
@@ -21,31 +20,18 @@ pub fn draw(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms: u
 }
 
 impl FaultInjector {
-    /// Applies a fault of one of [`KINDS`].
-    pub(super) async fn slow_network(&self, fault: &Fault) {
-        let (net, until) = (NetCtl::current(), self.after_ms(fault.lasts_ms()));
-        let key = |broker: usize| self.brokers[broker].key;
-        match *fault {
-            Fault::PeerThrottle { other, .. } if other >= self.brokers.len() => return,
-            Fault::PeerThrottle { broker, other, bytes_per_s, for_ms } => {
-                self.note(fault);
-                let (from, to) = (key(other), key(broker));
-                // The lowest rate is the strongest fault.
-                let set = |_, strength: Option<u32>| match strength {
-                    Some(strength) => NetCtl::current().throttle(from, to, (u32::MAX - strength).into()),
-                    None => NetCtl::current().unthrottle(from, to),
-                };
-                return self
-                    .keep_active(&[Target::Throttle(from, to)], u32::MAX - bytes_per_s, for_ms, set)
-                    .await;
-            }
-            Fault::SlowResolver { broker, delay_ms, .. } => {
-                net.slow_lookups(key(broker), Duration::from_millis(delay_ms), until);
-            }
-            Fault::DeadAddress { broker, .. } => net.add_dead_address(key(broker), until),
-            _ => unreachable!("{fault:?} does not slow the network down"),
-        }
+    /// Delays or prevents the new connections of a broker.
+    pub(super) async fn hinder_connections(&self, fault: &Fault, broker: usize) {
+        let (net, key, until) =
+            (NetCtl::current(), self.brokers[broker].key, self.after_ms(fault.lasts_ms()));
         self.note(fault);
+        match *fault {
+            Fault::SlowResolver { delay_ms, .. } => {
+                net.slow_lookups(key, Duration::from_millis(delay_ms), until)
+            }
+            Fault::DeadAddress { .. } => net.add_dead_address(key, until),
+            _ => net.fail_accepts(key, until),
+        }
         self.wait_ms(fault.lasts_ms()).await;
     }
 }
