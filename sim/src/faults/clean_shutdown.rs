@@ -1,15 +1,26 @@
-//! Checks that a clean shutdown leaves a marker in each data directory without disk faults.
+//! Checks that a clean shutdown ends in time, and leaves a marker in each data directory without disk faults.
+
+use std::time::Duration;
 
 use norn_env::sim::DiskCtl;
 
 use super::injector::FaultLog;
 use crate::report::Finding;
+use crate::run::waits;
 use crate::world::BrokerHost;
 
+/// The time limit for a clean shutdown, whatever the clients do.
+pub const STOP_MAX: Duration = Duration::from_secs(60);
 const MARKER: &str = ".norn-clean-shutdown";
 
 /// Disk faults that may affect any data directory.
 const ANYWHERE: [&str; 4] = ["disk-stall", "write-stall", "log-stall", "disk-slow"];
+
+/// Reports a process that has not ended within [`STOP_MAX`].
+pub async fn overdue(host: &BrokerHost) -> Finding {
+    let waits = waits::culprits(host.key).await;
+    Finding::new("liveness", format!("the broker did not stop within {STOP_MAX:?}\n{waits}"))
+}
 
 /// Reports data directories without a marker after a clean shutdown of a process that had started completely. Only a
 /// directory with a failed operation may lack its marker.

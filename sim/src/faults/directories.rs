@@ -62,7 +62,7 @@ impl FaultInjector {
     pub(super) async fn bad_start(&self, fault: &Fault) {
         let Fault::BadStart { broker, mistake, choice, for_ms } = *fault else { return };
         let host = &self.brokers[broker];
-        if !host.is_running() || !host.served() || host.met_failing_disk() || host.met_full_disk() {
+        if !host.serves() || host.met_failing_disk() || host.met_full_disk() {
             return;
         }
         // Such a node does not wait for the operator's repair: that is the fault `metadata-damage`.
@@ -70,8 +70,7 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         DiskCtl::current().sync_all(host.key);
         let Some(repair) = self.make(mistake, broker, choice) else { return host.allow_start() };
         self.count(fault);
@@ -79,13 +78,11 @@ impl FaultInjector {
         host.allow_start();
         self.wait_ms(for_ms).await;
         let must_refuse = !matches!(mistake, Mistake::MissingDir | Mistake::SwappedDirs);
-        if must_refuse && host.is_running() && host.served() {
+        if must_refuse && host.serves() {
             let detail = format!("{} serves in spite of {mistake:?}", broker_name(broker));
-            let finding = Finding::new("start-refused", detail);
-            self.log(|log| log.findings.push(finding));
+            self.log(|log| log.findings.push(Finding::new("start-refused", detail)));
         }
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         repair();
         host.disk_fault_ended();
         host.allow_start();
@@ -98,10 +95,8 @@ impl FaultInjector {
         let last = dirs.pop()?;
         match mistake {
             Mistake::MissingDir => {
-                let rule = disks.fail(
-                    key,
-                    Failure { op: DiskOp::Meta, path: last, when: When::Next(u64::MAX), errno: libc::EACCES },
-                );
+                let (op, when) = (DiskOp::Meta, When::Next(u64::MAX));
+                let rule = disks.fail(key, Failure { op, path: last, when, errno: libc::EACCES });
                 Some(Box::new(move || _ = disks.end_failure(key, rule)))
             }
             Mistake::SwappedDirs => {
@@ -113,21 +108,17 @@ impl FaultInjector {
                 }))
             }
             Mistake::ForeignDir => {
-                let is_sound =
-                    |other: &&BrokerHost| other.is_running() && other.served() && !other.met_failing_disk();
+                let is_sound = |other: &&BrokerHost| other.serves() && !other.met_failing_disk();
                 let (other, own) = (self.brokers.iter().find(is_sound)?, disks.copy(key, &last));
                 disks.restore(key, &last, disks.copy(other.key, &last));
                 Some(Box::new(move || disks.restore(key, &last, own)))
             }
             Mistake::LostSnapshot | Mistake::LostWal => {
                 let first = dirs.into_iter().next().unwrap_or(last);
-                let (whole, files) = (disks.copy(key, &first), disks.files(key));
-                let lost = files
-                    .iter()
-                    .filter(|file| mistake.concerns(&file.path) && disks.remove(key, &file.path))
-                    .count();
+                let (whole, mut lost) = (disks.copy(key, &first), disks.files(key));
+                lost.retain(|file| mistake.concerns(&file.path) && disks.remove(key, &file.path));
                 disks.sync_all(key);
-                (lost > 0).then(|| Box::new(move || disks.restore(key, &first, whole)) as Repair)
+                (!lost.is_empty()).then(|| Box::new(move || disks.restore(key, &first, whole)) as Repair)
             }
             Mistake::CorruptSnapshot | Mistake::CorruptWal => {
                 let mut files = disks.files(key);
@@ -170,8 +161,7 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         self.wait_ms(down_ms).await;
         // What another replica has may be corrupt there.
         let has_new_id = matches!(fault, Fault::DiskReplace { .. });

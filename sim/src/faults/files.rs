@@ -54,7 +54,7 @@ impl FaultInjector {
     pub(super) async fn file_damage(&self, fault: &Fault) {
         let Fault::FileDamage { broker, file: kind, is_lost, choice, down_ms } = *fault else { return };
         let (host, disks) = (&self.brokers[broker], DiskCtl::current());
-        if !host.is_running() || !host.served() {
+        if !host.serves() {
             return;
         }
         self.announce(fault);

@@ -96,7 +96,7 @@ impl FaultInjector {
             older = files_of_logs(host);
             self.wait_ms(age_ms).await;
         }
-        if !host.is_running() || !host.served() || !self.keeps_evidence(broker) {
+        if !host.serves() || !self.keeps_evidence(broker) {
             return;
         }
         self.announce(fault);

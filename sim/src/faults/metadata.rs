@@ -54,7 +54,7 @@ impl FaultInjector {
     pub(super) async fn metadata_damage(&self, fault: &Fault) {
         let Fault::MetadataDamage { broker, harm, choice, down_ms } = *fault else { return };
         let host = &self.brokers[broker];
-        if !serves(host) || host.met_failing_disk() || host.met_full_disk() {
+        if !host.serves() || host.met_failing_disk() || host.met_full_disk() {
             return;
         }
         if harm == MetadataHarm::FlipLeaderSnapshot {
@@ -64,8 +64,7 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         let identity = meta_properties(host);
         let mut is_loss = false;
         // The end of all faults may have started the node meanwhile.
@@ -81,7 +80,7 @@ impl FaultInjector {
         }
         self.wait_ms(down_ms).await;
         host.allow_start();
-        if is_loss && self.comes_true(self.end, || serves(host)).await && meta_properties(host) == identity {
+        if is_loss && self.comes_true(self.end, || host.serves()).await && meta_properties(host) == identity {
             let detail =
                 format!("{} takes part as its former self in spite of {harm:?}", broker_name(broker));
             self.log(|log| log.findings.push(Finding::new("start-refused", detail)));
@@ -91,15 +90,13 @@ impl FaultInjector {
     /// Keeps the follower stopped until it needs the leader's snapshot, for `down_ms` at most.
     async fn flip_leader_snapshot(&self, fault: &Fault, broker: usize, choice: u64, down_ms: u64) {
         let follower = &self.brokers[broker];
-        let leads = |host: &&BrokerHost| host.monitor().is_some_and(|monitor| monitor.is_controller());
-        let Some(leader) = self.brokers.iter().find(leads) else { return };
+        let Some(leader) = self.brokers.iter().find(|host| host.is_controller()) else { return };
         let takes_snapshots = leader.setting("internal.metadata.snapshot.entries").is_some();
         if leader.key == follower.key || !takes_snapshots || !leader.spec.can_lose_metadata() {
             return;
         }
         self.announce(fault);
-        follower.keep_stopped();
-        follower.kill();
+        follower.take_down();
         let needed_from = log_end(leader).unwrap_or(0) + QUEUED_ENTRIES_MAX;
         let index = |file: DiskFile| file.path.rsplit('-').next()?.parse::<u64>().ok();
         let is_needed = || snapshots(leader).pop().and_then(index) > Some(needed_from);
@@ -119,15 +116,14 @@ impl FaultInjector {
         };
         let content = |file: &DiskFile| disks.read_raw(host.key, &file.path, 0, file.len as usize);
         let mut last: Option<(DiskFile, Bytes)> = None;
-        while clock::now() < until && serves(host) && self.may_forget_votes(host) {
+        while clock::now() < until && host.serves() && self.may_forget_votes(host) {
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
                 self.note_damaged_metadata(host);
-                if !host.monitor().is_some_and(|monitor| monitor.is_controller()) {
+                if !host.is_controller() {
                     let name = file.path.rsplit('/').next().unwrap_or_default().to_owned();
-                    let mut fault_log = self.fault_log.lock().expect("no holder panics");
-                    fault_log.flipped_in_followers.push((host.index, name));
+                    self.log(|log| log.flipped_in_followers.push((host.index, name)));
                 }
                 let flipped = content(&file);
                 last = Some((file, flipped));
@@ -138,8 +134,7 @@ impl FaultInjector {
         let Some((file, flipped)) = last else { return false };
         // A snapshot that nobody has read stays corrupt, which the checks of the disks would report.
         if content(&file) == flipped && flip(&file) && host.is_running() && !host.served() {
-            host.keep_stopped();
-            host.kill();
+            host.take_down();
             host.allow_start();
         }
         true
@@ -195,10 +190,6 @@ fn is_needed(host: &BrokerHost, files: &[DiskFile], file: &DiskFile, position: u
         false => files.iter().filter(|file| !is_wal(file)).count() == 1,
     };
     is_needed_file && position < protected_len(host.key, file)
-}
-
-fn serves(host: &BrokerHost) -> bool {
-    host.is_running() && host.served()
 }
 
 /// The index of the last entry in the metadata log of a node that serves.

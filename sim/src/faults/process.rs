@@ -10,11 +10,6 @@ use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
 use super::operator::{level_max, LEVEL_MAX};
 use super::{clean_shutdown, Fault};
-use crate::report::Finding;
-use crate::run::waits;
-
-/// The time limit for a clean shutdown, whatever the clients do.
-const STOP_MAX: Duration = Duration::from_secs(60);
 
 impl FaultInjector {
     /// Kills the broker, if it runs, and restarts it. This may interrupt a clean shutdown.
@@ -24,8 +19,7 @@ impl FaultInjector {
             return;
         }
         self.note(fault);
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         self.wait_ms(down_ms).await;
         host.allow_start();
     }
@@ -70,9 +64,9 @@ impl FaultInjector {
         // The addresses of the founding voters are in the settings of other nodes.
         let peer_port = if host.spec.is_voter() { ":5001" } else { ":5002" };
         let mut moved = usual.clone();
-        moved
-            .values_mut()
-            .for_each(|value| *value = value.replace(":9092", ":9093").replace(":5001", peer_port));
+        for value in moved.values_mut() {
+            *value = value.replace(":9092", ":9093").replace(":5001", peer_port);
+        }
         self.note(fault);
         let restart = Fault::Restart { broker };
         host.change_settings(&moved);
@@ -90,7 +84,7 @@ impl FaultInjector {
         self.note(fault);
         let requested_at = world().elapsed();
         host.keep_stopped();
-        match clock::timeout_at(clock::now() + STOP_MAX, host.ended()).await {
+        match clock::timeout_at(clock::now() + clean_shutdown::STOP_MAX, host.ended()).await {
             Ok(true) => {
                 let missing = clean_shutdown::missing(host, &self.fault_log());
                 self.log(|log| log.findings.extend(missing));
@@ -106,7 +100,6 @@ impl FaultInjector {
 
     /// Reports a shutdown that takes too long, unless a disk fault or a pause explains it.
     async fn stop_overdue(&self, broker: usize, requested_at: Duration) {
-        let host = &self.brokers[broker];
         let excuses = |period: &FaultPeriod| {
             let kind = period.fault.kind();
             let holds_up =
@@ -117,9 +110,8 @@ impl FaultInjector {
             holds_up && here && period.meets(requested_at, world().elapsed())
         };
         if !self.fault_log().periods.iter().any(excuses) {
-            let waits = waits::culprits(host.key).await;
-            let detail = format!("the broker did not stop within {STOP_MAX:?}\n{waits}");
-            self.log(|log| log.findings.push(Finding::new("liveness", detail)));
+            let overdue = clean_shutdown::overdue(&self.brokers[broker]).await;
+            self.log(|log| log.findings.push(overdue));
         }
     }
 

@@ -157,6 +157,15 @@ impl BrokerHost {
         self.with(|state| state.monitor.clone().filter(|_| state.process == Process::Running))
     }
 
+    /// Whether a process is running, and has started completely.
+    pub fn serves(&self) -> bool {
+        self.is_running() && self.served()
+    }
+
+    pub fn is_controller(&self) -> bool {
+        self.monitor().is_some_and(|monitor| monitor.is_controller())
+    }
+
     /// The number of the current process, from 1.
     pub fn incarnation(&self) -> u64 {
         self.with(|state| state.incarnation)
@@ -215,6 +224,12 @@ impl BrokerHost {
         self.with(|state| state.stop_requests += 1);
     }
 
+    /// Kills the process, and prevents restarts like `keep_stopped`.
+    pub fn take_down(&self) {
+        self.keep_stopped();
+        self.kill();
+    }
+
     /// Reverts one call of `keep_stopped`. The last one starts a process.
     pub fn allow_start(&self) {
         let free = self.with(|state| {
@@ -249,9 +264,7 @@ impl BrokerHost {
     pub fn tell_to_stop(&self) -> bool {
         self.with(|state| {
             let is_first = state.process == Process::Running && !state.told_to_stop;
-            if is_first {
-                state.told_to_stop = true;
-            }
+            state.told_to_stop |= is_first;
             if let Some(trigger) = state.trigger.as_ref().filter(|_| is_first) {
                 trigger.signal();
             }
@@ -263,13 +276,9 @@ impl BrokerHost {
     /// it restarts it.
     pub async fn ended(&self) -> bool {
         let mut changed = self.changed.subscribe();
-        let incarnation = self.with(|state| state.incarnation);
+        let incarnation = self.incarnation();
         let runs = |state: &mut State| state.incarnation == incarnation && state.process == Process::Running;
-        while self.with(runs) {
-            if changed.changed().await.is_err() {
-                break;
-            }
-        }
+        while self.with(runs) && changed.changed().await.is_ok() {}
         self.with(|state| state.incarnation == incarnation && state.process == Process::Exited)
     }
 
@@ -307,10 +316,9 @@ impl BrokerHost {
 
     /// Changes the configuration of later processes.
     pub fn change_settings(&self, settings: &BTreeMap<String, String>) {
-        let settings = settings.iter().map(|(name, value)| (name.clone(), value.clone()));
         self.with(|state| {
             state.former_settings.push(state.settings.clone());
-            state.settings.extend(settings);
+            state.settings.extend(settings.clone());
         });
     }
 
@@ -362,11 +370,8 @@ impl BrokerHost {
 
     /// The data directories, in configured order.
     pub fn data_dirs(&self) -> Vec<String> {
-        self.spec
-            .config
-            .get("log.dirs")
-            .map(|dirs| dirs.split(',').map(str::to_owned).collect())
-            .unwrap_or_default()
+        let dirs = self.spec.config.get("log.dirs");
+        dirs.map(|dirs| dirs.split(',').map(str::to_owned).collect()).unwrap_or_default()
     }
 
     /// `log.dir.stall.timeout.ms`.
@@ -425,29 +430,16 @@ impl BrokerHost {
 
     /// When the next process after `at` had started completely, or else when the node was removed; `Duration::MAX` if neither was.
     pub fn served_since(&self, at: Duration) -> Duration {
-        self.with(|state| {
-            state
-                .starts
-                .iter()
-                .copied()
-                .find(|start| *start >= at)
-                .or(state.removed_at.map(|removed| removed.max(at)))
-        })
-        .unwrap_or(Duration::MAX)
+        let start = self.with(|state| state.starts.iter().copied().find(|start| *start >= at));
+        start.or(self.with(|state| state.removed_at)).map_or(Duration::MAX, |since| since.max(at))
     }
 
     /// Restarts each process that ends on its own. Never returns.
     pub async fn manage(self) {
         let mut changed = self.changed.subscribe();
-        loop {
-            if changed.changed().await.is_err() {
-                return;
-            }
-            let Some(ended) =
-                self.with(|state| (state.process == Process::Exited).then_some(state.incarnation))
-            else {
-                continue;
-            };
+        while changed.changed().await.is_ok() {
+            let exited = self.with(|state| (state.process == Process::Exited).then_some(state.incarnation));
+            let Some(ended) = exited else { continue };
             // Killing the node releases the resources of the process.
             Handle::current().kill(self.id);
             clock::sleep(RESTART_AFTER).await;

@@ -19,7 +19,7 @@ use norn_env::sim::{DiskCtl, NetCtl, Stream};
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use super::{addresses, changes, members, metadata_logs, stability, BrokerHost};
+use super::{addresses, changes, members, metadata_logs, on_host, stability, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
 use crate::report::Finding;
@@ -66,7 +66,7 @@ const SESSION_MARGIN: Duration = Duration::from_millis(500);
 /// How long a change of the metadata may take once the producers go on. A controller whose disks hang leads for 10 s more.
 const CHANGED_WITHIN: Duration = Duration::from_secs(20);
 /// The time limit for the producers, and for the return of a broker, which may recover thousands of segments.
-const LASTS_MAX: Duration = Duration::from_secs(75);
+pub(super) const LASTS_MAX: Duration = Duration::from_secs(75);
 
 /// How a broker is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,23 +97,20 @@ const LOSSES: [Loss; 9] = [
 impl Loss {
     /// How long a partition may be without an acknowledgement. Asked before the broker is lost. A response takes at most `latency`.
     fn gap_max(self, brokers: &[BrokerHost], broker: &BrokerHost, latency: Duration) -> Duration {
-        let has_hard_disk = |broker: &BrokerHost| broker.spec.disk.sync_us.end > FAST_SYNC_US_MAX;
-        let is_controller = || broker.monitor().is_some_and(|monitor| monitor.is_controller());
+        let has_hard_disk = brokers.iter().any(|broker| broker.spec.disk.sync_us.end > FAST_SYNC_US_MAX);
         match self {
             // One slow sync of a vote takes most of the time for which a broker lets clients wait for the new leaders.
-            Self::Killed | Self::Stopped if is_controller() && brokers.iter().any(has_hard_disk) => {
-                2 * GAP_MAX
-            }
+            Self::Killed | Self::Stopped if broker.is_controller() && has_hard_disk => 2 * GAP_MAX,
             Self::Killed | Self::Stopped => GAP_MAX.min(NOTICED_WITHIN + latency * RESPONSES),
-            Self::Wiped if !brokers.iter().any(has_hard_disk) => SUCCEEDED_GAP_MAX,
+            Self::Wiped if !has_hard_disk => SUCCEEDED_GAP_MAX,
             Self::Wiped => SUCCEEDED_GAP_WITH_HARD_DISKS_MAX,
             Self::Suspended => {
                 brokers.iter().map(BrokerHost::silence_timeout).max().unwrap_or_default()
                     + SUSPENDED_GAP_MARGIN
             }
-            Self::Hung if is_controller() => HUNG_CONTROLLER_GAP_MAX,
+            Self::Hung if broker.is_controller() => HUNG_CONTROLLER_GAP_MAX,
             Self::Hung => broker.stall_timeout() + HUNG_GAP_MARGIN,
-            Self::LeftDark if brokers.iter().any(has_hard_disk) => DARK_GAP_WITH_HARD_DISKS_MAX,
+            Self::LeftDark if has_hard_disk => DARK_GAP_WITH_HARD_DISKS_MAX,
             Self::LeftDark => DARK_GAP_MAX,
         }
     }
@@ -145,7 +142,7 @@ pub async fn check(
     let (stage, mut stages) = watch::channel(Stage::Prepare);
     let longest = LongestGap::default();
     let producers = longest.clone().measure(tape.seed, bootstrap, stage.clone(), loss == Loss::Hung);
-    let mut producers = task::spawn("failover", super::client_hosts::on_host("failover", 3, producers));
+    let mut producers = task::spawn("failover", on_host("failover", 3, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
     let measured = async {
@@ -199,7 +196,7 @@ fn has_only_replica(host: &BrokerHost, fault_log: &FaultLog) -> bool {
 }
 
 /// The result of `work`. If that takes longer than [`LASTS_MAX`], `waits` gets the wait-for report instead.
-async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> Option<T> {
+pub(super) async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<String>) -> Option<T> {
     let ended = clock::timeout_at(clock::now() + LASTS_MAX, work).await.ok();
     if ended.is_none() {
         *waits = waits::lines().await;
@@ -224,7 +221,7 @@ async fn go_on(
             brokers.iter().filter(|host| host.key != lost.key).map(|host| (host.node().0, host.address()));
         let down = Down { node: lost.node().0, was_stopped: loss == Loss::Stopped };
         let work = node_down::administer(seed, others.collect(), down);
-        let done = in_time(super::client_hosts::on_host("node-down", 20, work), waits).await.flatten();
+        let done = in_time(on_host("node-down", 20, work), waits).await.flatten();
         let overdue = || Err(format!("no topic is created, grown and filled within {LASTS_MAX:?}"));
         done.unwrap_or_else(overdue).map_err(failed)?;
     }
@@ -241,10 +238,9 @@ async fn bring_back(seed: u64, brokers: &[BrokerHost], lost: &BrokerHost) {
     lost.allow_start();
     let host = lost.clone();
     let load = failover::load_until_in_sync(seed, addresses(brokers), move || host.served());
-    super::client_hosts::on_host("failover-load", 6, load).await;
+    on_host("failover-load", 6, load).await;
     if lost.is_broker() {
-        super::client_hosts::on_host("node-back", 21, node_down::until_in_sync(seed, addresses(brokers)))
-            .await;
+        on_host("node-back", 21, node_down::until_in_sync(seed, addresses(brokers))).await;
     }
 }
 
@@ -268,8 +264,7 @@ fn occasion(lost: &BrokerHost, loss: Loss, lost_at: Option<Duration>) -> String 
 
 /// The loss of the controller costs the most, and one whose disks hang must notice it by itself.
 fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
-    let controller =
-        brokers.iter().position(|broker| broker.monitor().is_some_and(|monitor| monitor.is_controller()));
+    let controller = brokers.iter().position(BrokerHost::is_controller);
     let controller = controller.filter(|_| loss == Loss::Hung || rng.chance(0.4));
     controller.unwrap_or(rng.below(brokers.len() as u64) as usize)
 }
@@ -277,8 +272,7 @@ fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
 /// Whether the brokers other than the `lost` one change the metadata in time.
 async fn changes_metadata(seed: u64, nodes: &[BrokerHost], lost: &BrokerHost) -> bool {
     let bootstrap = addresses(nodes.iter().filter(|host| host.is_broker() && host.key != lost.key));
-    let changed =
-        super::client_hosts::on_host("failover-admin", 5, failover::change_metadata(seed, bootstrap));
+    let changed = on_host("failover-admin", 5, failover::change_metadata(seed, bootstrap));
     clock::timeout_at(clock::now() + CHANGED_WITHIN, changed).await.is_ok()
 }
 
@@ -297,18 +291,18 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
 /// be fenced while its session lasts.
 async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Duration) -> Option<Finding> {
     let (outage, resets) = (Duration::from_millis(rng.range(OUTAGE_FOR_MS)), rng.chance(0.5));
-    let others = || brokers.iter().enumerate().filter(|(other, _)| *other != index);
+    let (net, own) = (NetCtl::current(), brokers[index].key);
+    let others = || brokers.iter().map(|host| host.key).filter(|key| *key != own);
     let fenced_before = stability::fenced_brokers(brokers);
-    others().for_each(|(_, other)| NetCtl::current().cut_both(brokers[index].key, other.key));
+    others().for_each(|other| net.cut_both(own, other));
     if resets {
-        others()
-            .for_each(|(_, other)| NetCtl::current().reset_connections(brokers[index].key, Some(other.key)));
+        others().for_each(|other| net.reset_connections(own, Some(other)));
     }
     clock::sleep(outage).await;
     let session = brokers.iter().map(BrokerHost::silence_timeout).min()?;
     let is_early =
         outage + latency + SESSION_MARGIN < session && stability::fenced_brokers(brokers) > fenced_before;
-    others().for_each(|(_, other)| NetCtl::current().heal_both(brokers[index].key, other.key));
+    others().for_each(|other| net.heal_both(own, other));
     clock::sleep(OUTAGE_AGO).await;
     let detail =
         format!("a broker is fenced after {outage:?} without network, and a session lasts {session:?}");
@@ -325,8 +319,7 @@ async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
         Loss::LeftDark => {
             brokers.iter().for_each(|broker| _ = broker.lose_power());
             clock::sleep(DARK_FOR).await;
-            let others = brokers.iter().enumerate().filter(|(other, _)| *other != index);
-            others.for_each(|(_, broker)| broker.regain_power());
+            brokers.iter().filter(|other| other.key != broker.key).for_each(BrokerHost::regain_power);
         }
         Loss::Wiped => {
             broker.lose_power();

@@ -97,7 +97,7 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss:
             });
             Ok(is_nowhere)
         };
-        if !other.is_running() || !other.served() || read_stored(other, lists_it_nowhere).await != Ok(true) {
+        if !other.serves() || read_stored(other, lists_it_nowhere).await != Ok(true) {
             return false;
         }
     }
@@ -112,12 +112,12 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
         let newest = |stored: StoredMetadata| {
             Ok(Image::clone(stored.state(stored.last()).map_err(|error| error.to_string())?.image()))
         };
-        if !other.is_running() || !other.served() {
+        if !other.serves() {
             return None;
         }
         images.push(read_stored(other, newest).await.ok()?);
     }
-    others().all(|other| other.is_running() && other.served()).then_some(images)
+    others().all(BrokerHost::serves).then_some(images)
 }
 
 /// Whether the others can do without the broker's metadata log: all serve with logs that can be read, and vote if they should.

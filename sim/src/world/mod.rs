@@ -58,9 +58,6 @@ use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{Experiment, Tape};
 
-/// The time limit for the clean shutdown at the end.
-const STOP_MAX: Duration = Duration::from_secs(60);
-
 /// Each idle partition adds so much to the time of a response while the logs are created.
 const OPENED_WITHIN: Duration = Duration::from_millis(15);
 /// Without a record of their troubles, `buggify!` may delay any response of such a world.
@@ -351,14 +348,10 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
     for broker in brokers {
         broker.keep_stopped();
         broker.tell_to_stop();
-        match clock::timeout_at(clock::now() + STOP_MAX, broker.ended()).await {
+        match clock::timeout_at(clock::now() + clean_shutdown::STOP_MAX, broker.ended()).await {
             Ok(true) => findings.extend(clean_shutdown::missing(broker, fault_log)),
             Ok(false) => {}
-            Err(_) => {
-                let waits = waits::culprits(broker.key).await;
-                let detail = format!("the broker did not stop within {STOP_MAX:?}\n{waits}");
-                findings.push(Finding::new("liveness", detail));
-            }
+            Err(_) => findings.push(clean_shutdown::overdue(broker).await),
         }
     }
     findings

@@ -12,17 +12,16 @@ use norn_env::clock;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{DiskCtl, Stream};
 
+use super::failover::{in_time, LASTS_MAX};
 use super::{addresses, client_hosts, metadata_logs, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::run::{logs, waits};
+use crate::run::logs;
 use crate::tape::{Experiment, Tape};
 
 /// The probability of this check, if the tape lists no experiments.
 const SHARE: f64 = 0.25;
 const SYNC_MS: std::ops::Range<u64> = 700..1_000;
-/// The time limit for the client, and for the return of the former controller.
-const LASTS_MAX: Duration = Duration::from_secs(75);
 /// Under lower limits for a disk or a follower, replicas leave their ISRs as the settings demand.
 const REPLICA_LIMIT_MIN: Duration = Duration::from_secs(8);
 
@@ -44,7 +43,7 @@ pub async fn check(
     {
         return None;
     }
-    let index = brokers.iter().position(|broker| broker.monitor().is_some_and(|it| it.is_controller()))?;
+    let index = brokers.iter().position(BrokerHost::is_controller)?;
     let (lost, name, sync) =
         (&brokers[index], brokers[index].name(), Duration::from_millis(rng.range(SYNC_MS)));
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
@@ -53,19 +52,14 @@ pub async fn check(
             Latency { sync: sync..sync + Duration::from_millis(1), slow: 0.0, ..broker.spec.disk.latency(1) };
         DiskCtl::current().set_latency(broker.key, latency);
     }
-    lost.keep_stopped();
-    lost.kill();
+    lost.take_down();
     let others = addresses(brokers.iter().filter(|host| host.is_broker() && host.key != lost.key));
     let limit =
         |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
     let has_topic = fault_log.newest.image().topic_by_name(failover::TOPIC).is_some();
     let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
     let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
-    let mut failure =
-        clock::timeout_at(clock::now() + LASTS_MAX, client).await.err().map(|_| "clients do not go on");
-    if failure.is_some() {
-        *waits = waits::lines().await;
-    }
+    let mut failure = in_time(client, waits).await.is_none().then_some("clients do not go on");
     brokers.iter().for_each(|broker| DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1)));
     tracing::info!(target: logs::LOSSES, "the lost broker is started again");
     lost.heal();

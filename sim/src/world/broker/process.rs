@@ -62,15 +62,8 @@ pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<wat
             state.presence != Presence::Member && error.as_ref().is_none_or(|it| it.contains(REMOVED));
         let explained =
             state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
-        let (incarnation, served) = (state.incarnation, state.served);
-        state.exits.push(Exit {
-            broker: index,
-            incarnation,
-            served,
-            at: world().elapsed(),
-            error,
-            explained,
-        });
+        let (incarnation, served, at) = (state.incarnation, state.served, world().elapsed());
+        state.exits.push(Exit { broker: index, incarnation, served, at, error, explained });
         incarnation
     };
     changed.send_replace(incarnation);
