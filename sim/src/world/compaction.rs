@@ -13,7 +13,7 @@ use norn_core::metadata::FeatureLevel;
 use norn_env::clock;
 use norn_log::LogId;
 
-use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::replicas::{lasting, AGREED_WITHIN};
 use super::stored::{self, StoredLog};
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
@@ -37,8 +37,8 @@ pub async fn check(
     fault_log: &FaultLog,
 ) -> Option<Finding> {
     let (observed, deadline) = (history.with(observations), clock::now() + AGREED_WITHIN);
-    loop {
-        let finding = stored::partitions(brokers).iter().find_map(|((name, _), replicas)| {
+    let look = || async {
+        stored::partitions(brokers).iter().find_map(|((name, _), replicas)| {
             let (topic, partition) = LogId::parse_dir_name(name)?;
             let plan = tape.clients.topics.iter().find(|plan| plan.name == topic && plan.is_compacted());
             let is_cleaned = replicas.iter().any(|(_, log)| log.cleaned_end > 0);
@@ -50,12 +50,9 @@ pub async fn check(
             let finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log)
                 .or_else(|| lost_marker(replicas).filter(|_| keeps_markers(tape, topic, fault_log)))?;
             Some(Finding { detail: format!("{name}: {}", finding.detail), ..finding })
-        })?;
-        if clock::now() >= deadline {
-            return Some(finding);
-        }
-        clock::sleep(POLL_INTERVAL).await;
-    }
+        })
+    };
+    lasting(deadline, look).await
 }
 
 fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
@@ -127,10 +124,8 @@ fn lost_marker(replicas: &[(String, StoredLog)]) -> Option<Finding> {
             }
             open.insert(header.producer_id.0, (header.producer_epoch, header.base_offset));
             let (_, offset) = earlier.filter(|(epoch, _)| *epoch != header.producer_epoch)?;
-            Some(Finding::new(
-                "compaction",
-                format!("the transaction at offset {offset} has no marker on {broker}"),
-            ))
+            let detail = format!("the transaction at offset {offset} has no marker on {broker}");
+            Some(Finding::new("compaction", detail))
         })
     })
 }

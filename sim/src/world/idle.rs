@@ -30,11 +30,16 @@ impl Busy {
         Self(pending::tables().into_iter().filter(|(table, _)| counts(table)).collect())
     }
 
-    pub fn look_again(&mut self) {
+    fn look_again(&mut self) {
         self.0 = pending::tables().into_iter().filter(|(table, _)| self.0.contains_key(table)).collect();
     }
 
-    pub fn is_empty(&self) -> bool {
+    /// Whether each table has been empty by the deadline.
+    pub async fn empties(&mut self, deadline: clock::Instant, interval: Duration) -> bool {
+        while !self.0.is_empty() && clock::now() < deadline {
+            clock::sleep(interval).await;
+            self.look_again();
+        }
         self.0.is_empty()
     }
 }
@@ -61,17 +66,13 @@ pub async fn check(
             && !is_of_corrupt_log(table)
             && (seed.is_multiple_of(SESSIONS_ONE_IN) || !table.owner.ends_with(" sessions"))
     });
-    let deadline = clock::now() + EMPTY_WITHIN;
-    while !busy.is_empty() && clock::now() < deadline {
-        clock::sleep(POLL_INTERVAL).await;
-        busy.look_again();
-    }
+    let is_empty = busy.empties(clock::now() + EMPTY_WITHIN, POLL_INTERVAL).await;
     let describe = |(table, len): (&Table, &usize)| {
         format!("{}, {}: {len} {}", node::name(table.node), table.owner, table.name)
     };
     let named = Vec::from_iter(busy.0.iter().take(NAMED_MAX).map(describe)).join("; ");
     let detail = format!("work is pending for {EMPTY_WITHIN:?} in an idle cluster: {named}");
-    (!busy.is_empty()).then(|| Finding::new("idle-empty", detail))
+    (!is_empty).then(|| Finding::new("idle-empty", detail))
 }
 
 #[cfg(test)]

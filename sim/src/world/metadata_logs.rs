@@ -15,11 +15,13 @@ use norn_protocol::topic::TopicName;
 use norn_protocol::types::NodeId;
 
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::stored::pairs;
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 
 /// The metadata log of one broker.
+#[derive(Default)]
 struct StoredLog {
     broker: String,
     /// Index of the last entry that the broker knew to be committed.
@@ -163,9 +165,7 @@ pub async fn replicas_of(broker: &BrokerHost) -> Result<BTreeMap<String, String>
         let mut replicas = BTreeMap::new();
         for topic in state.image().topics() {
             let here = topic.partitions().filter(|(_, partition)| partition.replicas.contains(&node));
-            replicas.extend(
-                here.map(|(partition, _)| (format!("{}-{partition}", topic.name), topic.id.to_string())),
-            );
+            replicas.extend(here.map(|(index, _)| (format!("{}-{index}", topic.name), topic.id.to_string())));
         }
         Ok(replicas)
     })
@@ -222,14 +222,12 @@ fn contradiction(logs: &[StoredLog]) -> Option<String> {
 
 /// Logs that do not end alike, or metadata that differ.
 fn difference(logs: &[StoredLog]) -> Option<String> {
-    pairs(logs).find(|(one, other)| (one.last, one.digest) != (other.last, other.digest)).map(
-        |(one, other)| {
-            let [one, other] = [one, other].map(|log| {
-                format!("those of {} after entry {} have checksum {:08x}", log.broker, log.last, log.digest)
-            });
-            format!("the metadata differ: {one}, {other}")
-        },
-    )
+    let (one, other) =
+        pairs(logs).find(|(one, other)| (one.last, one.digest) != (other.last, other.digest))?;
+    let [one, other] = [one, other].map(|StoredLog { broker, last, digest, .. }| {
+        format!("those of {broker} after entry {last} have checksum {digest:08x}")
+    });
+    Some(format!("the metadata differ: {one}, {other}"))
 }
 
 fn partitions_out_of_sync(image: &Image) -> Vec<(TopicName, i32)> {
@@ -246,19 +244,13 @@ fn under_replicated(logs: &[StoredLog], fault_log: &FaultLog) -> Option<String> 
     let lacking = logs.first()?.under_replicated.iter();
     let mut found = lacking.filter(|(topic, index)| !fault_log.has_flipped(topic, *index));
     let (topic, index) = found.next()?;
-    Some(format!(
-        "not all replicas of {topic}-{index} are in sync, nor of {} other partitions",
-        found.count()
-    ))
+    let others = found.count();
+    Some(format!("not all replicas of {topic}-{index} are in sync, nor of {others} other partitions"))
 }
 
 fn without_vote(logs: &[StoredLog]) -> Option<String> {
     let node = logs.iter().find_map(|log| log.without_vote.first())?;
     Some(format!("node {node} has a new disk, and its former one still has the vote"))
-}
-
-fn pairs(logs: &[StoredLog]) -> impl Iterator<Item = (&StoredLog, &StoredLog)> {
-    logs.iter().enumerate().flat_map(|(at, one)| logs[at + 1..].iter().map(move |other| (one, other)))
 }
 
 #[cfg(test)]
@@ -273,15 +265,8 @@ mod tests {
             (index, StoredBatch { index, term: *term, committed: index <= committed, records })
         };
         let entries: BTreeMap<_, _> = (1..).zip(terms).map(entry).collect();
-        StoredLog {
-            broker: broker_name(broker),
-            committed,
-            last: terms.len() as u64,
-            entries,
-            digest,
-            under_replicated: vec![],
-            without_vote: vec![],
-        }
+        let (broker, last) = (broker_name(broker), terms.len() as u64);
+        StoredLog { broker, committed, last, entries, digest, ..StoredLog::default() }
     }
 
     #[test]

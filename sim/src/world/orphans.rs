@@ -7,7 +7,7 @@ use norn_env::sim::DiskCtl;
 use norn_log::segment::SegmentName;
 use norn_log::LogId;
 
-use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::replicas::{lasting, AGREED_WITHIN};
 use super::{metadata_logs, topic_id, BrokerHost};
 use crate::report::Finding;
 
@@ -18,13 +18,10 @@ const OTHER_FILES_OF_A_LOG: [&str; 4] =
 pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
     let deadline = clock::now() + AGREED_WITHIN;
     for broker in brokers {
-        while let Err(detail) =
-            metadata_logs::replicas_of(broker).await.and_then(|replicas| compare(broker, replicas))
-        {
-            if clock::now() >= deadline {
-                return Some(Finding::new("disk-equal", format!("{}: {detail}", broker.name())));
-            }
-            clock::sleep(POLL_INTERVAL).await;
+        let look =
+            || async { metadata_logs::replicas_of(broker).await.and_then(|it| compare(broker, it)).err() };
+        if let Some(detail) = lasting(deadline, look).await {
+            return Some(Finding::new("disk-equal", format!("{}: {detail}", broker.name())));
         }
     }
     None

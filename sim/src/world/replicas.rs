@@ -4,7 +4,8 @@
 //! Each replica cleans its own log. Below the highest cleaned offset, only the leader epochs and the records that two have must agree.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::future::{ready, Future};
+use std::time::{Duration, Instant};
 
 use norn_env::clock;
 use norn_log::LogId;
@@ -30,17 +31,22 @@ struct Batches {
 }
 
 /// Waits until all replicas agree, and reports those that do not.
-pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Finding> {
-    let deadline = clock::now() + AGREED_WITHIN;
+pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
+    let look = || ready(Some(compare(brokers, fault_log)).filter(|different| !different.is_empty()));
+    let different = lasting(clock::now() + AGREED_WITHIN, look).await?;
+    let named = different[..different.len().min(NAMED_MAX)].join("; ");
+    Some(Finding::new("log-matching", format!("{} partitions differ: {named}", different.len())))
+}
+
+/// Looks until nothing is wrong any more. Returns what is still wrong at the deadline.
+pub(super) async fn lasting<T, F: Future<Output = Option<T>>>(
+    deadline: Instant,
+    look: impl Fn() -> F,
+) -> Option<T> {
     loop {
-        let different = compare(brokers, fault_log);
-        if different.is_empty() {
-            return vec![];
-        }
+        let wrong = look().await?;
         if clock::now() >= deadline {
-            let count = different.len();
-            let named = different.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join("; ");
-            return vec![Finding::new("log-matching", format!("{count} partitions differ: {named}"))];
+            return Some(wrong);
         }
         clock::sleep(POLL_INTERVAL).await;
     }

@@ -8,7 +8,7 @@ use norn_env::sim::{ClockCtl, DiskCtl};
 use norn_log::LogId;
 use norn_protocol::batch::BatchIter;
 
-use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
+use super::replicas::{lasting, AGREED_WITHIN};
 use super::{disks, segment_name, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
@@ -28,13 +28,10 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
     let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
     let (began, now_ms) = (clock::now(), clock::wall_ms());
     let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
-    while let Some(detail) = logs().find_map(|log| log.keeps_too_much(now_ms)) {
-        if began.elapsed() >= limit {
-            return Some(Finding::new("retention", detail));
-        }
-        clock::sleep(POLL_INTERVAL).await;
-    }
-    Some(Finding::new("retention", logs().filter(|_| !can_lose).find_map(|log| log.keeps_too_little())?))
+    let too_much =
+        lasting(began + limit, || async { logs().find_map(|log| log.keeps_too_much(now_ms)) }).await;
+    let too_little = || logs().filter(|_| !can_lose).find_map(|log| log.keeps_too_little());
+    Some(Finding::new("retention", too_much.or_else(too_little)?))
 }
 
 fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLog) -> Vec<RetainedLog<'a>> {
@@ -45,11 +42,8 @@ fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLo
         let prefix = format!("{dir}/");
         let is_segment = |file: &&DiskFile| file.path.starts_with(&prefix) && file.path.ends_with(".log");
         let segments: Vec<DiskFile> = files.iter().filter(is_segment).cloned().collect();
-        (!segments.is_empty() && !fault_log.has_flipped(topic, partition)).then_some(RetainedLog {
-            broker,
-            plan,
-            segments,
-        })
+        let is_judged = !segments.is_empty() && !fault_log.has_flipped(topic, partition);
+        is_judged.then_some(RetainedLog { broker, plan, segments })
     };
     disks::logs(broker).into_iter().filter_map(of_dir).collect()
 }

@@ -23,16 +23,12 @@ const RECOVERS_FOR: Duration = Duration::from_secs(2);
 pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> Option<Finding> {
     let (keys, rng) = (Secured::current().keys?, Stream::detached(seed, "tls-check"));
     tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
-    let ports = |host: &BrokerHost| {
-        let open =
-            [(false, host.is_broker()), (true, is_cluster)].into_iter().filter(|(_, is_open)| *is_open);
-        Vec::from_iter(open.map(|(at_peer_port, _)| Visitor {
-            keys: keys.clone(),
-            host: host.clone(),
-            at_peer_port,
-        }))
-    };
-    let visitors = Vec::from_iter(nodes.iter().flat_map(ports));
+    let mut visitors = vec![];
+    for host in nodes {
+        let visitor = |at_peer_port| Visitor { keys: keys.clone(), host: host.clone(), at_peer_port };
+        visitors.extend(host.is_broker().then(|| visitor(false)));
+        visitors.extend(is_cluster.then(|| visitor(true)));
+    }
     let mut stalls = Tasks::new();
     for visitor in &visitors {
         let (name, until) = (visitor.port_name(), clock::now() + STALL_ENDS_WITHIN);
@@ -42,10 +38,8 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
     keys.replace_authority().await;
     while let Some((_, ended)) = stalls.join_next().await {
         if let Ok(Some(port)) = ended {
-            return Some(Finding::new(
-                "bounded",
-                format!("{port} keeps a stalled handshake for {STALL_ENDS_WITHIN:?}"),
-            ));
+            let detail = format!("{port} keeps a stalled handshake for {STALL_ENDS_WITHIN:?}");
+            return Some(Finding::new("bounded", detail));
         }
     }
     if let Some(finding) = reconnect(nodes).await {
@@ -68,12 +62,8 @@ async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
     let mut closed = Busy::now(|table| {
         table.name == "connections to open" && nodes.iter().any(|host| host.key == table.node)
     });
-    while !closed.is_empty() && clock::now() < deadline {
-        clock::sleep(POLL_INTERVAL).await;
-        closed.look_again();
-    }
     let detail = format!("the nodes do not connect again within {CONNECTED_WITHIN:?} with a new authority");
-    (!closed.is_empty()).then(|| Finding::new("liveness", detail))
+    (!closed.empties(deadline, POLL_INTERVAL).await).then(|| Finding::new("liveness", detail))
 }
 
 /// A port that admitted nobody would pass the strangers' tests.
