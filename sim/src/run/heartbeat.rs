@@ -2,7 +2,6 @@
 //! further task would change the schedule of a seed.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use norn_env::{clock, sim};
 use super::watchdog::Pulse;
 use super::{errors, logs};
 use crate::faults::injector::FaultLog;
-use crate::tape::{Reseed, Tape};
+use crate::tape::Tape;
 
 /// The virtual time between two heartbeats.
 const BEAT: Duration = Duration::from_millis(500);
@@ -20,40 +19,25 @@ const BEAT: Duration = Duration::from_millis(500);
 pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// Feeds the watchdog, reseeds the world at the times of its tape, judges new error lines, and notes when probes are hit.
-pub struct Heartbeat {
-    pulse: Pulse,
-    reseeds: Vec<Reseed>,
-    chaos_ms: Range<u64>,
-    moments: Moments,
-    fault_log: Arc<Mutex<FaultLog>>,
-}
-
-impl Heartbeat {
-    pub fn new(tape: &Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) -> Self {
-        Self { pulse, reseeds: tape.reseeds.clone(), chaos_ms: tape.world.phases.chaos(), moments, fault_log }
-    }
-
-    /// Beats until the task is dropped.
-    pub async fn run(mut self) {
-        let mut judged = 0;
-        loop {
-            self.pulse.beat();
-            let now_ms = sim::world().elapsed().as_millis() as u64;
-            self.reseeds
-                .extract_if(.., |reseed| reseed.at_ms <= now_ms)
-                .for_each(|due| sim::reseed(due.salt));
-            let before = self.chaos_ms.contains(&now_ms).then(sim::probes);
-            clock::sleep(BEAT).await;
-            let lines = logs::errors(judged);
-            judged += lines.len();
-            let found = errors::judge(&lines, &self.fault_log.lock().expect("no holder panics"));
-            found.iter().for_each(|finding| sim::probes::observe(finding));
-            let Some(before) = before else { continue };
-            let mut moments = self.moments.lock().expect("no holder panics");
-            for (probe, hits) in sim::probes() {
-                if before.get(probe) != Some(&hits) && !moments.contains_key(probe) {
-                    moments.insert(probe.to_owned(), now_ms);
-                }
+/// Beats until the task is dropped.
+pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) {
+    let (chaos_ms, mut reseeds) = (tape.world.phases.chaos(), tape.reseeds);
+    let mut judged = 0;
+    loop {
+        pulse.beat();
+        let now_ms = sim::world().elapsed().as_millis() as u64;
+        reseeds.extract_if(.., |reseed| reseed.at_ms <= now_ms).for_each(|due| sim::reseed(due.salt));
+        let before = chaos_ms.contains(&now_ms).then(sim::probes);
+        clock::sleep(BEAT).await;
+        let lines = logs::errors(judged);
+        judged += lines.len();
+        let found = errors::judge(&lines, &fault_log.lock().expect("no holder panics"));
+        found.iter().for_each(|finding| sim::probes::observe(finding));
+        let Some(before) = before else { continue };
+        let mut moments = moments.lock().expect("no holder panics");
+        for (probe, hits) in sim::probes() {
+            if before.get(probe) != Some(&hits) && !moments.contains_key(probe) {
+                moments.insert(probe.to_owned(), now_ms);
             }
         }
     }

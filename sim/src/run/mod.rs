@@ -20,7 +20,7 @@ use norn_clients::workload::names::with_names;
 use norn_env::sim::{self, trace, Options};
 use norn_env::task;
 
-use self::heartbeat::{Heartbeat, Moments};
+use self::heartbeat::Moments;
 use self::watchdog::{Pulse, Stopped};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
@@ -108,10 +108,8 @@ fn hang(seed: u64, stack: &str, node: Option<u64>, shared: SharedWorld, run_opti
         started.complete(&mut report, &run_options);
         Some(report)
     };
-    watchdog::watch("stuck world".to_owned(), Some(READ_STUCK_MAX), read)
-        .ok()
-        .flatten()
-        .unwrap_or(without_world)
+    let with_world = watchdog::watch("stuck world".to_owned(), Some(READ_STUCK_MAX), read);
+    with_world.ok().flatten().unwrap_or(without_world)
 }
 
 fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWorld) -> Report {
@@ -124,9 +122,9 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
         rt.block_on(async move {
             let started = Started::now();
             let (history, faults) = (started.history.clone(), started.faults.clone());
-            let heartbeat = Heartbeat::new(&tape, pulse, started.moments.clone(), faults.clone());
+            let heartbeat = heartbeat::run(tape.clone(), pulse, started.moments.clone(), faults.clone());
             *keep.lock().expect("no holder panics") = Some(started);
-            let heartbeat = task::spawn("watchdog's beat", heartbeat.run());
+            let heartbeat = task::spawn("watchdog's beat", heartbeat);
             let mut outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
             drop(heartbeat);
             outcome.iter_mut().for_each(errors::judge_all);
@@ -142,11 +140,8 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             let judged = outcome.as_ref().ok().filter(|outcome| outcome.judged && run_options.exports);
             let exported =
                 judged.zip(started.as_ref()).map(|(outcome, started)| started.export(seed, outcome));
-            let mut report = Report { exported, ..report_of(seed, outcome) };
-            report.probes = probes.into_iter().map(|(name, hits)| (name.to_owned(), hits)).collect();
-            report.chain = chain;
-            report.captured = captured;
-            report
+            let probes = probes.into_iter().map(|(name, hits)| (name.to_owned(), hits)).collect();
+            Report { exported, probes, chain, captured, ..report_of(seed, outcome) }
         }
         Err(_) => {
             let (verdict, finding) = panics::last();
@@ -212,12 +207,8 @@ impl Started {
             span: since(span.start())..=since(span.end()),
         });
         let run = Run { seed, end: since(&self.world.elapsed()), context: outcome.context.clone() };
-        Box::new(HistoryFile {
-            run,
-            events: self.history.with(<[_]>::to_vec),
-            faults: faults.collect(),
-            log: vec![],
-        })
+        let events = self.history.with(<[_]>::to_vec);
+        Box::new(HistoryFile { run, events, faults: faults.collect(), log: vec![] })
     }
 
     /// Adds what was observed to the report.
@@ -229,10 +220,9 @@ impl Started {
         report.hash = format!("{:016x}", hash.hash);
         report.events = hash.events;
         report.virtual_s = world.elapsed().as_secs_f64();
-        report
-            .findings
-            .iter_mut()
-            .for_each(|it| _ = it.at_ms.get_or_insert(world.elapsed().as_millis() as u64));
+        for finding in &mut report.findings {
+            finding.at_ms.get_or_insert(world.elapsed().as_millis() as u64);
+        }
         history.with(|history| {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();

@@ -23,11 +23,7 @@ pub fn record() {
         if !std::thread::current().name().is_some_and(|name| name.starts_with(super::THREAD)) {
             return before(info);
         }
-        let message = match (info.payload().downcast_ref::<&str>(), info.payload().downcast_ref::<String>()) {
-            (Some(message), _) => (*message).to_owned(),
-            (_, Some(message)) => message.clone(),
-            _ => "(no message)".to_owned(),
-        };
+        let message = info.payload_as_str().unwrap_or("(no message)");
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         let location = without_registry(&location).to_owned();
         let mut first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

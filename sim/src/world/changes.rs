@@ -67,11 +67,8 @@ impl Moved {
     }
 
     async fn create(&mut self, replicas: &[i32]) {
-        while !self
-            .tools
-            .create(self.name, replicas, &[ONE_IN_SYNC, ALL_THROTTLED[0], ALL_THROTTLED[1]])
-            .await
-        {
+        let configs = [ONE_IN_SYNC, ALL_THROTTLED[0], ALL_THROTTLED[1]];
+        while !self.tools.create(self.name, replicas, &configs).await {
             clock::sleep(POLL_INTERVAL).await;
         }
         for _ in 0..BATCHES {
@@ -107,11 +104,10 @@ impl Moved {
         self.set_rate(Some(BYTES_PER_S)).await;
         self.aim_at(&nodes, false).await;
         for _ in 0..BATCHES {
-            let acked =
-                clock::timeout_at(clock::now() + ACKED_WITHIN, self.tools.produce(self.name, BATCH_BYTES))
-                    .await;
-            acked
-                .map_err(|_| format!("a throttle delays an acknowledgement by more than {ACKED_WITHIN:?}"))?;
+            let acked = self.tools.produce(self.name, BATCH_BYTES);
+            if clock::timeout_at(clock::now() + ACKED_WITHIN, acked).await.is_err() {
+                return Err(format!("a throttle delays an acknowledgement by more than {ACKED_WITHIN:?}"));
+            }
             clock::sleep(KNOWN_WITHIN / 4).await;
             let isr =
                 self.partition().map(|partition| Vec::from_iter(partition.isr.iter().map(|node| node.0)));
@@ -159,10 +155,8 @@ async fn run(
 ) -> Option<Finding> {
     let in_time = async move { clock::timeout_at(clock::now() + LASTS_MAX, script).await };
     let ended = on_host(checker, number, in_time).await?;
-    let wrong = ended
-        .unwrap_or_else(|_| Err(format!("a move or a removal does not end within {LASTS_MAX:?}")))
-        .err()?;
-    Some(Finding::new(checker, wrong))
+    let overdue = |_| Err(format!("a move or a removal does not end within {LASTS_MAX:?}"));
+    Some(Finding::new(checker, ended.unwrap_or_else(overdue).err()?))
 }
 
 /// The check `throttle`, for a stable cluster.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
@@ -34,21 +34,8 @@ pub(super) fn client_ip(client: usize) -> IpAddr {
 struct FinishedClients(Arc<Mutex<BTreeSet<usize>>>);
 
 impl FinishedClients {
-    fn set(&self, client: usize, done: bool) {
-        let mut finished = self.0.lock().expect("no holder panics");
-        if done {
-            finished.insert(client);
-        } else {
-            finished.remove(&client);
-        }
-    }
-
-    fn done(&self) -> usize {
-        self.0.lock().expect("no holder panics").len()
-    }
-
-    fn is_done(&self, client: usize) -> bool {
-        self.0.lock().expect("no holder panics").contains(&client)
+    fn lock(&self) -> MutexGuard<'_, BTreeSet<usize>> {
+        self.0.lock().expect("no holder panics")
     }
 }
 
@@ -75,7 +62,7 @@ pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
     }
     history.record(Event::Healed { at: history.now() });
     let bound = clock::now() + HEAL_MAX;
-    while finished.done() < plan.clients.len() {
+    while finished.lock().len() < plan.clients.len() {
         if clock::now() > bound {
             record_unfinished_clients(&plan, &finished, &history).await;
             return;
@@ -104,9 +91,9 @@ fn start(me: ClientPlan, workload: Workload, finished: FinishedClients) {
         let work = workload.clone().run_client(me.clone(), processes.fetch_add(1, Ordering::Relaxed));
         let finished = finished.clone();
         task::supervised("client", async move {
-            finished.set(client, false);
+            finished.lock().remove(&client);
             work.await;
-            finished.set(client, true);
+            finished.lock().insert(client);
         })
     };
     let name = names::node(client as u32);
@@ -131,7 +118,7 @@ pub async fn run_scenarios(Workload { plan, bootstrap, .. }: Workload) -> Option
 
 /// Records an operation for each client that has not finished.
 async fn record_unfinished_clients(plan: &Plan, finished: &FinishedClients, history: &History) {
-    let left = plan.clients.iter().filter(|client| !finished.is_done(client.number));
+    let left = plan.clients.iter().filter(|client| !finished.lock().contains(&client.number));
     let open: Vec<_> = left
         .map(|client| {
             history.begin(client.number as u32, format!("end the work of a client ({:?})", client.role))

@@ -43,16 +43,10 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     };
     let count = brokers.iter().filter(|host| host.presence() != Presence::Spare).count();
     let (count, clients) = (count as u64, plan.clients.len() as u64);
-    gauge(
-        "connections",
-        NetCtl::current().connections() as u64,
-        CONNECTIONS_PER_CLIENT * (clients + count) * count,
-    );
-    gauge(
-        "tasks",
-        wait_report::task_count() as u64,
-        (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count,
-    );
+    let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
+    gauge("connections", NetCtl::current().connections() as u64, connections_max);
+    let tasks_max = (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count;
+    gauge("tasks", wait_report::task_count() as u64, tasks_max);
     // A broker may be given the data directory of another one, with that one's journal.
     let file_bytes =
         |broker: &BrokerHost| broker.largest_setting("internal.journal.file.bytes", JOURNAL_FILE_BYTES);
@@ -71,34 +65,24 @@ fn of_disks(
     former: &mut FormerFiles,
     gauge: impl Fn(&str, u64, u64),
 ) {
-    let disks = DiskCtl::current();
+    let (disks, dirs) = (DiskCtl::current(), broker.spec.dir_count() as u64);
     let files = disks.files(broker.key);
     let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
     let recent = former.0.insert(broker.key, files.len()).unwrap_or_default().max(files.len());
-    gauge("open files", disks.open_files(broker.key), HANDLES_PER_FILE * recent as u64 + HANDLES_UNDER_WAY);
+    let open_files = disks.open_files(broker.key);
+    gauge("open files", open_files, HANDLES_PER_FILE * recent as u64 + HANDLES_UNDER_WAY);
     let cached_max = broker.largest_setting(OPEN_FILES_MAX, 0);
     if cached_max > 0 {
         let is_segment = |path: &str| path.ends_with(".log") && !path.starts_with("__cluster_metadata");
-        gauge(
-            "open segments",
-            disks.open_files_on_a_disk(broker.key, is_segment),
-            cached_max + SEGMENTS_UNDER_WAY,
-        );
+        let open_segments = disks.open_files_on_a_disk(broker.key, is_segment);
+        gauge("open segments", open_segments, cached_max + SEGMENTS_UNDER_WAY);
     }
-    gauge(
-        "bytes of journals",
-        with("/.journal/").map(|file| file.len).sum(),
-        journal_bytes * broker.spec.dir_count() as u64,
-    );
+    gauge("bytes of journals", with("/.journal/").map(|file| file.len).sum(), journal_bytes * dirs);
     // Each file has one writer, which waits for its write.
     let writes = disks.queued_writes(broker.key);
-    gauge(
-        "writes in the queues of disks",
-        writes.len() as u64,
-        disks.open_files(broker.key) + ABANDONED_WRITES,
-    );
+    gauge("writes in the queues of disks", writes.len() as u64, open_files + ABANDONED_WRITES);
     let queued_max = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES) + journal_bytes;
-    gauge("bytes in the queues of disks", writes.iter().sum(), queued_max * broker.spec.dir_count() as u64);
+    gauge("bytes in the queues of disks", writes.iter().sum(), queued_max * dirs);
     gauge("snapshots of the metadata", with("/__cluster_metadata/snapshot-").count() as u64, SNAPSHOTS_MAX);
 }
 

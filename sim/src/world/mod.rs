@@ -29,6 +29,7 @@ mod troubles;
 
 use std::any::Any;
 use std::future::Future;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ pub use stored::segment_name;
 use tokio::sync::watch;
 pub use troubles::TroubleLog;
 
-use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::faults::{clean_shutdown, operator, Unclean};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
@@ -98,24 +99,20 @@ pub async fn execute(
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
     let brokers = Arc::new(brokers);
-    fault_log.lock().expect("no holder panics").async_txn_topics = tape.clients.async_txn_topics();
-    fault_log.lock().expect("no holder panics").host_keys = brokers.iter().map(|host| host.key).collect();
-    let newest = fault_log.lock().expect("no holder panics").newest.clone();
+    let log = || fault_log.lock().expect("no holder panics");
+    log().async_txn_topics = tape.clients.async_txn_topics();
+    log().host_keys = brokers.iter().map(|host| host.key).collect();
+    let newest = log().newest.clone();
     observe(&brokers, move |value| newest.observe(value));
-    if brokers
-        .iter()
-        .any(|host| host.setting("unclean.leader.election.enable").is_some_and(|it| it == "true"))
-    {
-        fault_log.lock().expect("no holder panics").unclean = Unclean::BySetting;
+    if brokers.iter().any(|host| host.setting("unclean.leader.election.enable").as_deref() == Some("true")) {
+        log().unclean = Unclean::BySetting;
     }
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
-    shares::watch(&tape.clients, brokers.clone(), history.clone());
+    shares::watch(&tape.clients, brokers.clone(), history.clone(), log().newest.clone());
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
-    managers.spawn(
-        "watcher of recoveries",
-        recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone()).run(),
-    );
+    let watcher = recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone());
+    managers.spawn("watcher of recoveries", watcher.run());
     managers.spawn("sampler of troubles", troubles::run(tape.clone(), brokers.clone(), fault_log.clone()));
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
@@ -207,14 +204,8 @@ fn start_operator(
     history: &History,
 ) -> impl Future<Output = Vec<Finding>> {
     let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
-        task::spawn(
-            "operator",
-            client_hosts::on_host(
-                "operator",
-                30,
-                operator::run(injector.clone(), tape.clone(), history.clone()),
-            ),
-        )
+        let work = operator::run(injector.clone(), tape.clone(), history.clone());
+        task::spawn("operator", on_host("operator", 30, work))
     });
     async move {
         let Some(operator) = operator else { return vec![] };
@@ -225,8 +216,7 @@ fn start_operator(
 /// Reads all records with a new client. If that does not end in time, `waits` gets the wait-for report, unless it has an earlier one.
 async fn read_back(workload: &Workload, ms_max: u64, waits: &mut Vec<String>) -> Option<Finding> {
     let bound = clock::now() + Duration::from_millis(ms_max);
-    let mut reader =
-        task::spawn("read-back", client_hosts::on_host("reader", 2, workload.clone().read_back()));
+    let mut reader = task::spawn("read-back", on_host("reader", 2, workload.clone().read_back()));
     clock::timeout_at(bound, &mut reader).await.err()?;
     if waits.is_empty() {
         *waits = waits::lines().await;
@@ -319,9 +309,8 @@ async fn inspect(
     findings.extend(orphans::check(nodes).await);
     permits::record_budgets(brokers, &workload.history).await;
     if findings.is_empty() && runs(Experiment::IdleEmpty) {
-        findings.extend(
-            idle::check(tape.seed, nodes, Clients { count: tape.clients.client_count() }, fault_log).await,
-        );
+        let clients = Clients { count: tape.clients.client_count() };
+        findings.extend(idle::check(tape.seed, nodes, clients, fault_log).await);
     }
     if let Some(baseline) = baseline {
         findings.extend(baseline.check(nodes).await);
@@ -371,10 +360,8 @@ fn is_explained(exit: &Exit, fault_log: &FaultLog) -> bool {
 fn unexplained(exit: &Exit) -> Finding {
     let Exit { broker, at, error, .. } = exit;
     let error = error.as_deref().unwrap_or("it returned");
-    Finding::new(
-        "no-error-log-unexplained",
-        format!("the broker ended on its own: {error} ({}, at {at:?})", broker_name(*broker)),
-    )
+    let detail = format!("the broker ended on its own: {error} ({}, at {at:?})", broker_name(*broker));
+    Finding::new("no-error-log-unexplained", detail)
 }
 
 /// What [`CheckContext::latencies_max`] is in this world.
@@ -400,56 +387,41 @@ fn clock_max_ms(began: Duration) -> i64 {
 
 fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Duration) -> CheckContext {
     let since = |at: Duration| at.saturating_sub(began);
+    let during = |span: &RangeInclusive<Duration>| since(*span.start())..=since(*span.end());
+    let losses = fault_log.losses.iter().map(|(broker, span)| {
+        // Other replicas serve what this one has lost, until it returns and may lead.
+        let end = match brokers.len() {
+            1 => *span.end(),
+            _ => brokers[*broker].served_since(*span.end()),
+        };
+        since(*span.start())..=since(end)
+    });
+    let (mut restarts, mut fault_spans, mut isolations) = (vec![], vec![], vec![]);
+    for broker in brokers {
+        restarts.extend(broker.restarts().into_iter().map(|at| (broker.index, since(at))));
+    }
+    for FaultPeriod { fault, span } in &fault_log.periods {
+        if let Some(client) = fault.affected_client() {
+            fault_spans.push(FaultSpan { client: client.map(|client| client as u32), span: during(span) });
+        }
+        isolations.extend(fault.isolated().into_iter().map(|broker| (broker, during(span))));
+    }
+    // At the end of all faults, brokers that had disk faults are restarted.
+    fault_spans.push(FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) });
     CheckContext {
-        losses: fault_log
-            .losses
-            .iter()
-            .map(|(broker, span)| {
-                // Other replicas serve what this one has lost, until it returns and may lead.
-                let end = match brokers.len() {
-                    1 => *span.end(),
-                    _ => brokers[*broker].served_since(*span.end()),
-                };
-                since(*span.start())..=since(end)
-            })
-            .collect(),
+        losses: losses.collect(),
         declared_losses: fault_log.declared_losses.clone(),
         troubles: fault_log.troubles.for_checks(&fault_log.newest.image()),
         flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
-        restarts: brokers
-            .iter()
-            .enumerate()
-            .flat_map(|(index, broker)| broker.restarts().into_iter().map(move |at| (index, since(at))))
-            .collect(),
-        fault_spans: fault_log
-            .periods
-            .iter()
-            .filter_map(|period| {
-                let client = period.fault.affected_client()?.map(|client| client as u32);
-                let span = since(*period.span.start())..=since(*period.span.end());
-                Some(FaultSpan { client, span })
-            })
-            // At the end of all faults, brokers that had disk faults are restarted.
-            .chain([FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) }])
-            .collect(),
+        restarts,
+        fault_spans,
         causes: Some(recovery::causes(tape, brokers, fault_log, began)),
         latencies_max: latencies_max(tape),
         transfer_of_mib_max: transfer_of_mib_max(tape),
         clock_max_ms: Some(clock_max_ms(began)),
         healed: since(fault_log.healed),
-        isolations: fault_log
-            .periods
-            .iter()
-            .flat_map(|period| {
-                let span = since(*period.span.start())..=since(*period.span.end());
-                period.fault.isolated().into_iter().map(move |broker| (broker, span.clone()))
-            })
-            .collect(),
-        metadata_lags: fault_log
-            .metadata_lags
-            .iter()
-            .map(|(broker, lag)| (*broker, since(*lag.start())..=since(*lag.end())))
-            .collect(),
+        isolations,
+        metadata_lags: fault_log.metadata_lags.iter().map(|(broker, lag)| (*broker, during(lag))).collect(),
         has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,

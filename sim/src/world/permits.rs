@@ -16,10 +16,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// the remaining ones.
 pub async fn record_budgets(brokers: &[BrokerHost], history: &History) {
     for broker in brokers {
-        let bound = clock::now() + idle_max(broker) + CONNECTION_END_MAX;
+        let bound = clock::now() + broker.duration("connections.max.idle.ms", 600_000) + CONNECTION_END_MAX;
         let mut pause = POLL_INTERVAL;
-        loop {
-            let Some(monitor) = broker.monitor() else { break };
+        while let Some(monitor) = broker.monitor() {
             let used = used_budgets(&monitor.metrics());
             if (!used.is_empty() && used.iter().all(|(_, bytes)| *bytes == 0)) || clock::now() >= bound {
                 history.record(Event::Permits { broker: broker.index, used, at: history.now() });
@@ -29,8 +28,4 @@ pub async fn record_budgets(brokers: &[BrokerHost], history: &History) {
             pause = (pause * 2).min(CONNECTION_END_MAX);
         }
     }
-}
-
-fn idle_max(broker: &BrokerHost) -> Duration {
-    broker.duration("connections.max.idle.ms", 600_000)
 }

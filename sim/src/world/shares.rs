@@ -1,38 +1,28 @@
 //! Adds to the history what no share consumer can see: when leaders load and drop a state, and the last deliveries in lost responses.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_broker::{Observation, ShareObservation};
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
 use norn_clients::workload::Plan;
-use norn_core::metadata::Image;
 use norn_env::sim::node;
 
-use super::BrokerHost;
+use super::{BrokerHost, Newest};
 
 /// Watches these brokers from now on, if the plan has share groups.
-pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History) {
+pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History, newest: Newest) {
     let limits =
         BTreeMap::from_iter(plan.share_groups().iter().map(|it| (it.name.clone(), it.delivery_limit)));
     if limits.is_empty() {
         return;
     }
-    let newest: Mutex<Arc<Image>> = Mutex::default();
     super::observe(&hosts.clone(), move |value| {
-        let newest = || newest.lock().expect("no holder panics");
-        let (group, topic_id, index, observation) = match value.downcast_ref() {
-            Some(Observation::Image(image)) if image.applied() > newest().applied() => {
-                *newest() = image.clone();
-                return;
-            }
-            Some(Observation::Share(group, topic_id, index, observation)) => {
-                (group, topic_id, index, observation)
-            }
-            _ => return,
+        let Some(Observation::Share(group, topic_id, index, observation)) = value.downcast_ref() else {
+            return;
         };
         let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
-        let Some(topic) = newest().topic(*topic_id).map(|topic| topic.name.to_string()) else { return };
+        let Some(topic) = newest.image().topic(*topic_id).map(|topic| topic.name.to_string()) else { return };
         let at = history.now();
         let event = match *observation {
             ShareObservation::Loaded { leader_epoch, start, .. } => {

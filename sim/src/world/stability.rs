@@ -46,10 +46,8 @@ impl Baseline {
         clock::sleep(WATCHED_FOR).await;
         self.0.iter().enumerate().find_map(|(broker, (monitor, before))| {
             let risen = values(monitor).iter().zip(before).position(|(now, before)| now > before)?;
-            Some(Finding::new(
-                "stable",
-                format!("{}: {} in a healthy cluster", brokers[broker].name(), METRICS[risen].1),
-            ))
+            let detail = format!("{}: {} in a healthy cluster", brokers[broker].name(), METRICS[risen].1);
+            Some(Finding::new("stable", detail))
         })
     }
 }
