@@ -28,7 +28,7 @@ pub struct TraceArgs {
 /// What can be followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Thing {
-    Record { topic: String, partition: i32, offset: i64 },
+    Record(RecordPosition),
     Request { client: u32, at_us: u64 },
     Group(String),
     Metadata(i64),
@@ -45,11 +45,12 @@ impl FromStr for Thing {
         let (kind, name) = text.split_once(':').ok_or_else(wrong)?;
         match kind {
             "record" => {
-                let mut parts = name.splitn(3, '/');
-                let mut next = || parts.next().ok_or_else(wrong);
-                let (topic, partition, offset) = (next()?.to_owned(), next()?, next()?);
-                let partition = partition.parse().map_err(|_| wrong())?;
-                Ok(Thing::Record { topic, partition, offset: offset.parse().map_err(|_| wrong())? })
+                let [topic, partition, offset] = Vec::from_iter(name.split('/'))[..] else {
+                    return Err(wrong());
+                };
+                let (partition, offset) =
+                    partition.parse().ok().zip(offset.parse().ok()).ok_or_else(wrong)?;
+                Ok(Thing::Record(RecordPosition { topic: topic.to_owned(), partition, offset }))
             }
             "request" => {
                 let (client, at_s) = name.split_once('/').ok_or_else(wrong)?;
@@ -67,16 +68,12 @@ impl FromStr for Thing {
 /// Runs the world and prints the list.
 pub fn trace(args: &TraceArgs) -> Result<Verdict> {
     let history = match &args.follow {
-        Thing::Record { topic, partition, offset } => Some(RecordPosition::new(topic, *partition, *offset)),
+        Thing::Record(position) => Some(position.clone()),
         Thing::Request { .. } | Thing::Group(_) | Thing::Metadata(_) => None,
     };
-    let run_options = RunOptions {
-        stall_limit: stall_limit(STALL_LIMIT_S),
-        records: true,
-        history,
-        ..RunOptions::default()
-    };
-    let report = run(args.which.tape()?, run_options);
+    let stall_limit = stall_limit(STALL_LIMIT_S);
+    let report =
+        run(args.which.tape()?, RunOptions { stall_limit, records: true, history, ..RunOptions::default() });
     let timeline = report.timeline.as_deref();
     let log = timeline.map(|timeline| timeline.log.as_slice()).unwrap_or_default();
     let mut lines = [of_brokers(&args.follow, log), report.history.clone()].concat();
@@ -122,7 +119,7 @@ impl Follower {
     /// Whether a line is about the thing.
     fn concerns(&mut self, line: &LogLine) -> bool {
         match self.thing.clone() {
-            Thing::Record { topic, partition, offset } => {
+            Thing::Record(RecordPosition { topic, partition, offset }) => {
                 line.field("log") == Some(&format!("{topic}-{partition}"))
                     && self.concerns_record(line, offset)
             }
@@ -193,7 +190,7 @@ mod tests {
 
     #[test]
     fn things_are_parsed() {
-        let record = Thing::Record { topic: "own-1".to_owned(), partition: 3, offset: 17 };
+        let record = Thing::Record(RecordPosition { topic: "own-1".to_owned(), partition: 3, offset: 17 });
         assert_eq!("record:own-1/3/17".parse(), Ok(record));
         assert_eq!("request:3/11.127".parse(), Ok(Thing::Request { client: 3, at_us: 11_127_000 }));
         assert_eq!("request:client-3/2".parse(), Ok(Thing::Request { client: 3, at_us: 2_000_000 }));

@@ -249,7 +249,7 @@ impl Fault {
     }
 
     /// The number in the tape's field of this name, if the fault has one. A name means the same in all kinds.
-    fn number(&self, field: &str) -> Option<u64> {
+    pub fn number(&self, field: &str) -> Option<u64> {
         serde_json::to_value(self).ok()?.get(field)?.as_u64()
     }
 

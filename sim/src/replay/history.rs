@@ -9,16 +9,12 @@ use norn_clients::workload::names;
 /// An offset of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordPosition {
-    topic: String,
-    partition: i32,
-    offset: i64,
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
 }
 
 impl RecordPosition {
-    pub fn new(topic: &str, partition: i32, offset: i64) -> Self {
-        Self { topic: topic.to_owned(), partition, offset }
-    }
-
     /// Reads `topic-partition@offset`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || "expected TOPIC-PARTITION@OFFSET, as in t0-3@17".to_owned();
@@ -42,9 +38,10 @@ impl RecordPosition {
         };
         events.iter().for_each(|event| teller.take(event));
         if teller.lines.is_empty() {
-            teller
-                .lines
-                .push(format!("no client saw anything of {}-{}@{}", self.topic, self.partition, self.offset));
+            return vec![format!(
+                "no client saw anything of {}-{}@{}",
+                self.topic, self.partition, self.offset
+            )];
         }
         teller.lines
     }

@@ -21,15 +21,9 @@ pub fn active(tape: &Tape) -> Vec<(usize, Range<u64>)> {
         client.role.can_idle()
             && !client.idle_ms.iter().any(|idle| idle.start <= ms.start && ms.end <= idle.end)
     };
-    let clients = || tape.clients.clients.iter().enumerate();
-    slices
-        .flat_map(|ms| {
-            clients()
-                .filter(|(_, client)| is_active(client, &ms))
-                .map(|(at, _)| (at, ms.clone()))
-                .collect::<Vec<_>>()
-        })
-        .collect()
+    let clients = &tape.clients.clients;
+    let all = slices.flat_map(|ms| (0..clients.len()).map(move |at| (at, ms.clone())));
+    all.filter(|(at, ms)| is_active(&clients[*at], ms)).collect()
 }
 
 /// Makes the clients idle in all [`active`] slices but those with these indexes.

@@ -94,9 +94,8 @@ impl Search {
 
     /// Ends the faults as soon as the symptom allows.
     fn shorten(&self, tape: Tape, symptom: &Symptom, found_ms: u64) -> Result<Tape> {
-        Ok(self
-            .first_failing(&shortened(&tape, found_ms), 0, symptom, "time")?
-            .map_or(tape, |(_, found)| found))
+        let found = self.first_failing(&shortened(&tape, found_ms), 0, symptom, "time")?;
+        Ok(found.map_or(tape, |(_, found)| found))
     }
 
     /// Tries each step once, and keeps those with which the symptom stays.

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use crate::faults::Fault;
 use crate::tape::Tape;
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
@@ -122,18 +121,9 @@ fn keep_brokers(tape: &mut Tape, count: usize) {
     {
         *voters = voters.split(',').take(count).collect::<Vec<_>>().join(",");
     }
-    tape.faults.retain(|timed| match timed.fault {
-        Fault::PeerCut { other, .. }
-        | Fault::PeerSlow { other, .. }
-        | Fault::PeerLoss { other, .. }
-        | Fault::PeerThrottle { other, .. }
-        | Fault::PeerReset { other, .. }
-            if other >= count =>
-        {
-            false
-        }
-        Fault::PeerMisresolved { other, to, .. } if other.max(to) >= count => false,
-        ref fault => fault.broker().is_none_or(|broker| broker < count),
+    let exists = |index: u64| index < count as u64;
+    tape.faults.retain(|timed| {
+        ["broker", "other", "to"].iter().all(|field| timed.fault.number(field).is_none_or(exists))
     });
 }
 

@@ -143,7 +143,7 @@ impl Job {
                 let detail = format!("the process did not end within {:?} of real time", self.wall_limit);
                 Report::bare(self.seed, Verdict::Hang, Finding::new("hang", detail))
             }
-            (None, Some(status)) => died(self.seed, status, &tail(&stderr)),
+            (None, Some(status)) => died(self.seed, status, &stderr),
         };
         report.reached =
             stdout.lines().filter_map(|line| line.strip_prefix(REACHED_MARK)).map(str::to_owned).collect();
@@ -230,15 +230,8 @@ fn died(seed: u64, status: ExitStatus, stderr: &str) -> Report {
         Some(signal) => format!("the process died of signal {signal}"),
         None => format!("the process ended with {status} and no report"),
     };
-    Report::bare(seed, Verdict::Crash, Finding::new("no-panic", format!("{how}\n{stderr}")))
-}
-
-fn tail(text: &str) -> String {
-    let mut from = text.len().saturating_sub(TAIL_MAX);
-    while !text.is_char_boundary(from) {
-        from += 1;
-    }
-    text[from..].to_owned()
+    let tail = &stderr[stderr.ceil_char_boundary(stderr.len().saturating_sub(TAIL_MAX))..];
+    Report::bare(seed, Verdict::Crash, Finding::new("no-panic", format!("{how}\n{tail}")))
 }
 
 #[cfg(test)]

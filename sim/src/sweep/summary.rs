@@ -187,7 +187,7 @@ impl Summary {
     /// The minimum requirements that the sweep has not met. They grow with the number of `unforked` runs, since they are
     /// made for what seeds draw: a guide leaves out faults and load on purpose.
     fn too_little(&self, unforked: &[&Report]) -> Vec<String> {
-        let Self { acked_median, faults_median, seeds, .. } = self;
+        let Self { acked_median, faults_median, judged_median, seeds, .. } = self;
         let mut missing = vec![];
         let acked = Vec::from_iter(unforked.iter().map(|report| report.acked_records));
         if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
@@ -198,13 +198,10 @@ impl Summary {
         if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
             missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
         }
-        if requirements::is_median_below(
-            &Vec::from_iter(unforked.iter().map(|it| it.judged_percent)),
-            JUDGED_MEDIAN_MIN,
-        ) {
+        let judged = Vec::from_iter(unforked.iter().map(|report| report.judged_percent));
+        if requirements::is_median_below(&judged, JUDGED_MEDIAN_MIN) {
             missing.push(format!(
-                "the median seed is judged {} % of its time, not {JUDGED_MEDIAN_MIN}",
-                self.judged_median
+                "the median seed is judged {judged_median} % of its time, not {JUDGED_MEDIAN_MIN}"
             ));
         }
         for (kind, applied_in) in requirements::lacking_kinds(&self.faults, unforked.len()) {

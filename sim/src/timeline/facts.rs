@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use norn_clients::check::{Event, Reader, Seen, Span};
+use norn_clients::check::{Event, Reader, Span};
 use norn_clients::workload::names::with_names;
 
 /// The client that learned something, when, and what. `None` for what no client learned.
@@ -14,13 +14,11 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
         }
         Event::Acked { tp, first, count, base, span, .. } => {
             let place = match base {
-                Some(base) => format!(
-                    "{count} records of {tp} are acknowledged at offsets {base}..{}",
-                    base + i64::from(*count)
-                ),
-                None => format!("{count} records of {tp} are acknowledged as known already"),
+                Some(base) => format!("at offsets {base}..{}", base + i64::from(*count)),
+                None => "as known already".to_owned(),
             };
-            (first.client, span.done, format!("{place}, from {first} on{}", asked(span)))
+            let text = format!("{count} records of {tp} are acknowledged {place}, from {first} on");
+            (first.client, span.done, text + &asked(span))
         }
         Event::Rejected { tp, first, count, error, at } => {
             let error = with_names(&format!("error {error}"));
@@ -30,13 +28,12 @@ pub fn of(event: &Event) -> Option<(u32, Duration, String)> {
             (first.client, *at, format!("{tp} rejects the sequence of {first}: {}", with_names(error)))
         }
         Event::Read { reader: Reader { client, .. }, tp, position, hw, records, span } => {
-            let ends = records.first().zip(records.last());
-            let got = ends.map_or(
-                "nothing".to_owned(),
-                |(Seen { offset: first, .. }, Seen { offset: last, .. })| {
-                    format!("{} records at {first}..={last}", records.len())
-                },
-            );
+            let got = match records.first().zip(records.last()) {
+                Some((first, last)) => {
+                    format!("{} records at {}..={}", records.len(), first.offset, last.offset)
+                }
+                None => "nothing".to_owned(),
+            };
             let text = format!("reads {tp} from {position} on: {got}, high watermark {hw}{}", asked(span));
             (*client, span.done, text)
         }

@@ -23,14 +23,8 @@ impl Timeline {
             (us(*fault.span.start()), us(*fault.span.end()), lanes.named(&fault.node), fault.what.clone())
         });
         let requests = file.events.iter().filter_map(request).filter_map(|(client, span, api, ended)| {
-            Some((
-                lanes.named(&names::node(client))?,
-                us(span.sent),
-                us(span.done),
-                api.to_owned(),
-                ended.to_owned(),
-                None,
-            ))
+            let lane = lanes.named(&names::node(client))?;
+            Some((lane, us(span.sent), us(span.done), api.to_owned(), ended.to_owned(), None))
         });
         let mut timeline = Timeline {
             end: us(file.run.end),

@@ -191,14 +191,9 @@ impl Timeline {
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();
-                self.requests.push((
-                    lanes.of_node(line.node),
-                    at.saturating_sub(took),
-                    at,
-                    field("api"),
-                    field("ended"),
-                    lanes.named(&format!("broker-{}", field("broker"))),
-                ));
+                let (lane, broker) =
+                    (lanes.of_node(line.node), lanes.named(&format!("broker-{}", field("broker"))));
+                self.requests.push((lane, at.saturating_sub(took), at, field("api"), field("ended"), broker));
             }
             _ => {
                 let lane = lanes.of_node(line.node);

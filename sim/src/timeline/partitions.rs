@@ -10,45 +10,27 @@ const QUORUM: &str = "__cluster_metadata";
 /// A time, the lane of the node that says it, what has changed, and the new value.
 pub type Step = (u64, usize, &'static str, String);
 
-/// What a log line says about a partition.
-struct Shown {
-    message: &'static str,
-    /// The field that names the partition; `None` for the metadata quorum.
-    partition: Option<&'static str>,
-    /// The fields to show, with their names on the page.
-    fields: &'static [(&'static str, &'static str)],
-}
-
-const SHOWN: [Shown; 5] = [
-    Shown { message: "log flushed", partition: Some("log"), fields: &[("flushed", "flushed")] },
-    Shown {
-        message: "high watermark advanced",
-        partition: Some("log"),
-        fields: &[("high_watermark", "high watermark")],
-    },
-    Shown { message: "leader epoch started", partition: Some("log"), fields: &[("epoch", "epoch led")] },
-    Shown {
-        message: "partition state changed",
-        partition: Some("log"),
-        fields: &[("leader", "leader"), ("epoch", "leader epoch"), ("isr", "ISR")],
-    },
-    Shown {
-        message: "quorum status changed",
-        partition: None,
-        fields: &[("term", "term"), ("commit", "commit index")],
-    },
+/// The message of a log line, a field of it to show, and the name of that field on the page.
+const SHOWN: [(&str, &str, &str); 8] = [
+    ("log flushed", "flushed", "flushed"),
+    ("high watermark advanced", "high_watermark", "high watermark"),
+    ("leader epoch started", "epoch", "epoch led"),
+    ("partition state changed", "leader", "leader"),
+    ("partition state changed", "epoch", "leader epoch"),
+    ("partition state changed", "isr", "ISR"),
+    ("quorum status changed", "term", "term"),
+    ("quorum status changed", "commit", "commit index"),
 ];
 
 /// The steps in a line, each with its partition. All replicas log each state that the metadata name: only the first to do so counts.
 /// `newest` has the newest epoch of each partition so far.
 pub fn steps(line: &LogLine, lane: usize, newest: &mut BTreeMap<String, i64>) -> Vec<(String, Step)> {
-    let Some(Shown { partition, fields, .. }) = SHOWN.iter().find(|shown| shown.message == line.message)
-    else {
-        return vec![];
-    };
-    let partition = match partition {
-        Some(field) => line.field(field).unwrap_or_default(),
-        None => QUORUM,
+    let partition = match line.message.as_str() {
+        "quorum status changed" => QUORUM,
+        _ if SHOWN.iter().any(|(message, ..)| *message == line.message) => {
+            line.field("log").unwrap_or_default()
+        }
+        _ => return vec![],
     };
     if let Some(epoch) = line.field("partition_epoch").and_then(|epoch| epoch.parse().ok()) {
         let known = newest.entry(partition.to_owned()).or_insert(-1);
@@ -57,7 +39,8 @@ pub fn steps(line: &LogLine, lane: usize, newest: &mut BTreeMap<String, i64>) ->
         }
         *known = epoch;
     }
-    let shown = fields.iter().filter_map(|(field, name)| Some((*name, line.field(field)?.to_owned())));
+    let fields = SHOWN.iter().filter(|(message, ..)| *message == line.message);
+    let shown = fields.filter_map(|(_, field, name)| Some((*name, line.field(field)?.to_owned())));
     shown.map(|(name, value)| (partition.to_owned(), (super::us(line.at), lane, name, value))).collect()
 }
 
