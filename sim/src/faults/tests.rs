@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use madsim::runtime::Handle as Runtime;
+use madsim::runtime::{Handle as Runtime, NodeHandle};
 use madsim::task::NodeId;
 use norn_clients::check::History;
 use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceAnswer, VersionChoice};
@@ -56,14 +56,33 @@ impl Host {
         Runtime::current().kill(self.0);
         Runtime::current().restart(self.0);
     }
+}
 
-    /// Lets the next sync fail for a file whose path contains `path`.
-    fn fail_a_sync_of(self, path: &'static str) -> impl FnOnce() + Send {
-        let key = node::key(self.0);
-        let failure =
-            Failure { op: DiskOp::Sync, path: path.to_owned(), when: When::Next(1), errno: libc::EIO };
-        move || _ = DiskCtl::current().fail(key, failure)
-    }
+/// Lets the next sync of this node fail for a file whose path contains `path`.
+fn fail_a_sync_of(node: u64, path: &str) {
+    let failure = Failure { op: DiskOp::Sync, path: path.to_owned(), when: When::Next(1), errno: libc::EIO };
+    DiskCtl::current().fail(node, failure);
+}
+
+/// Runs `life`, lets another process `find` what it left and add to it, and loses the power. What the third process finds must be the
+/// same: the first one may have left bytes or names that are not synced, but the second one has told others of what it found.
+fn keeps_what_was_found<T, L, F>(
+    seed: u64,
+    life: impl FnOnce(Disk) -> L + Send + 'static,
+    find: impl Fn(Disk, bool) -> F + Copy + Send + 'static,
+) where
+    L: Future<Output = ()> + Send + 'static,
+    F: Future<Output = T> + Send + 'static,
+    T: PartialEq + std::fmt::Debug + Send + 'static,
+{
+    let (found, after) = simulate(seed, Options::default(), move || async move {
+        let host = Host::new();
+        host.process(life).await;
+        let found = host.process(move |disk| find(disk, true)).await;
+        host.lose_power();
+        (found, host.process(move |disk| find(disk, false)).await)
+    });
+    assert_eq!(after, found, "seed {seed}");
 }
 
 async fn wal(disk: Disk) -> (Wal, Vec<u64>) {
@@ -77,30 +96,24 @@ fn record(index: u64) -> Record {
     Record { index, payload: Bytes::from(vec![index as u8; 3_000]) }
 }
 
+async fn find_in_wal(disk: Disk, adds: bool) -> Vec<u64> {
+    let (mut wal, mut found) = wal(disk).await;
+    if adds {
+        wal.append(&[record(99)]).await.unwrap();
+        found.push(99);
+    }
+    found
+}
+
 #[test]
 fn the_wal_returns_only_durable_records_after_a_failed_sync() {
-    for seed in 1..30 {
-        simulate(seed, Options::default(), || async {
-            let host = Host::new();
-            let fail = host.fail_a_sync_of("wal/");
-            let before = host.process(|disk| async {
-                let (mut wal, _) = wal(disk).await;
-                wal.append(&[record(1)]).await.unwrap();
-                fail();
-                assert!(wal.append(&[record(2)]).await.is_err());
-            });
-            before.await;
-            let between = host.process(|disk| async {
-                let (mut wal, found) = wal(disk).await;
-                wal.append(&[record(9)]).await.unwrap();
-                found
-            });
-            let mut shown = between.await;
-            host.lose_power();
-            shown.push(9);
-            assert_eq!(host.process(|disk| async { wal(disk).await.1 }).await, shown);
-        });
-    }
+    let life = |disk: Disk| async move {
+        let (mut wal, _) = wal(disk).await;
+        wal.append(&[record(1)]).await.unwrap();
+        fail_a_sync_of(node::current(), "wal/");
+        assert!(wal.append(&[record(2)]).await.is_err());
+    };
+    (1..30).for_each(|seed| keeps_what_was_found(seed, life, find_in_wal));
 }
 
 /// The log, and the guards that keep its directory open.
@@ -131,25 +144,16 @@ async fn append(log: &mut PartitionLog) -> bool {
 #[test]
 fn a_log_returns_only_durable_records_after_a_failed_sync() {
     for (seed, flush) in (1..30).zip([FlushMode::Sync, FlushMode::Async].into_iter().cycle()) {
-        simulate(seed, Options::default(), move || async move {
-            let host = Host::new();
-            let fail = host.fail_a_sync_of("t-0/");
-            let before = host.process(move |disk| async move {
-                let (mut log, _dir) = log(disk, flush).await;
-                assert!(append(&mut log).await);
-                fail();
-                append(&mut log).await
-            });
-            before.await;
-            let between = host.process(move |disk| async move {
-                let (mut log, _dir) = log(disk, flush).await;
-                assert!(append(&mut log).await);
-                log.end()
-            });
-            let shown: Offset = between.await;
-            host.lose_power();
-            let after = host.process(move |disk| async move { log(disk, flush).await.0.end() });
-            assert_eq!(after.await, shown, "seed {seed}");
+        let life = move |disk: Disk| async move {
+            let (mut log, _dir) = log(disk, flush).await;
+            assert!(append(&mut log).await);
+            fail_a_sync_of(node::current(), "t-0/");
+            append(&mut log).await;
+        };
+        keeps_what_was_found(seed, life, move |disk, adds| async move {
+            let (mut log, _dir) = log(disk, flush).await;
+            assert!(!adds || append(&mut log).await);
+            log.end()
         });
     }
 }
@@ -170,58 +174,34 @@ async fn use_log(disk: Disk) {
     log.restart(Offset(100)).await.unwrap();
 }
 
-/// Kills `life` at different steps, lets another process `find` what it left and add to it, and loses the power. What
-/// the third process finds must be the same: the killed one may have created, renamed or removed files without a sync
-/// of their directory, but the second one has told others of what it found.
-fn killed_then_without_power<T, L, F>(
-    life: impl Fn(Disk) -> L + Copy + Send + 'static,
-    find: impl Fn(Disk, bool) -> F + Copy + Send + 'static,
-) where
-    L: Future<Output = ()> + Send + 'static,
-    F: Future<Output = T> + Send + 'static,
-    T: PartialEq + std::fmt::Debug + Send + 'static,
-{
-    for seed in 1..500 {
-        let killed_after = Duration::from_micros(seed * 30);
-        let (found, after) = simulate(seed, Options::default(), move || async move {
-            let host = Host::new();
-            let killed = move |disk| clock::timeout_at(clock::now() + killed_after, life(disk));
-            _ = host.process(killed).await;
-            let found = host.process(move |disk| find(disk, true)).await;
-            host.lose_power();
-            (found, host.process(move |disk| find(disk, false)).await)
-        });
-        assert_eq!(after, found, "seed {seed}");
-    }
+/// Ends `life` at a step that depends on the seed.
+async fn killed(seed: u64, life: impl Future<Output = ()>) {
+    _ = clock::timeout_at(clock::now() + Duration::from_micros(seed * 30), life).await;
 }
 
 #[test]
 fn a_loss_of_power_takes_nothing_that_a_start_has_found_of_a_log() {
-    killed_then_without_power(use_log, |disk, adds| async move {
+    let find = |disk: Disk, adds: bool| async move {
         let (mut log, _dir) = log(disk, FlushMode::Sync).await;
         let start = log.start();
         assert!(!adds || append(&mut log).await);
         (start, log.end(), log.epochs().to_vec())
-    });
+    };
+    (1..500).for_each(|seed| keeps_what_was_found(seed, move |disk| killed(seed, use_log(disk)), find));
+}
+
+async fn use_wal(disk: Disk) {
+    let (mut wal, _) = wal(disk).await;
+    for index in 1..40 {
+        wal.append(&[record(index)]).await.unwrap();
+        wal.drop_prefix(index.saturating_sub(20)).await.unwrap();
+    }
 }
 
 #[test]
 fn a_loss_of_power_takes_nothing_that_a_start_has_found_of_the_wal() {
-    let life = |disk| async {
-        let (mut wal, _) = wal(disk).await;
-        for index in 1..40 {
-            wal.append(&[record(index)]).await.unwrap();
-            wal.drop_prefix(index.saturating_sub(20)).await.unwrap();
-        }
-    };
-    killed_then_without_power(life, |disk, adds| async move {
-        let (mut wal, mut found) = wal(disk).await;
-        if adds {
-            wal.append(&[record(99)]).await.unwrap();
-            found.push(99);
-        }
-        found
-    });
+    (1..500)
+        .for_each(|seed| keeps_what_was_found(seed, move |disk| killed(seed, use_wal(disk)), find_in_wal));
 }
 
 /// A partition on a full disk needs a leader, since only the leader's retention frees space.
@@ -230,12 +210,8 @@ fn a_log_on_a_full_disk_gets_a_leader_and_a_durable_epoch() {
     simulate(1, Options::default(), || async {
         let host = Host::new();
         let key = node::key(host.0);
-        let full = Failure {
-            op: DiskOp::Write,
-            path: ".journal".to_owned(),
-            when: When::Probability(1.0),
-            errno: libc::ENOSPC,
-        };
+        let (op, when) = (DiskOp::Write, When::Probability(1.0));
+        let full = Failure { op, path: ".journal".to_owned(), when, errno: libc::ENOSPC };
         let led = host.process(move |disk| async move {
             DiskCtl::current().fail(key, full.clone());
             let (mut log, _dir) = log(disk, FlushMode::Sync).await;
@@ -254,19 +230,22 @@ fn a_log_on_a_full_disk_gets_a_leader_and_a_durable_epoch() {
     });
 }
 
+fn client_host() -> NodeHandle {
+    let client = Runtime::current().create_node().name("client-0").build();
+    node::register(client.id(), "client-0", "10.0.1.1".parse().unwrap());
+    client
+}
+
+/// An injector whose faults may last this long.
+fn injector_of(broker: &BrokerHost, lasts_s: u64) -> FaultInjector {
+    let end = clock::now() + Duration::from_secs(lasts_s);
+    FaultInjector::new(Arc::new(vec![broker.clone()]), Clients { count: 1 }, end, Arc::default())
+}
+
 /// A broker's host, a client's host, and an injector whose faults may last a minute.
 fn injector() -> (BrokerHost, u64, FaultInjector) {
     let broker = BrokerHost::build(0, Tape::idle(1).world.brokers[0].clone()).unwrap();
-    let client = Runtime::current().create_node().name("client-0").build();
-    node::register(client.id(), "client-0", "10.0.1.1".parse().unwrap());
-    let end = clock::now() + Duration::from_secs(60);
-    let injector =
-        FaultInjector::new(Arc::new(vec![broker.clone()]), Clients { count: 1 }, end, Arc::default());
-    (broker, node::key(client.id()), injector)
-}
-
-fn timed(at_ms: u64, fault: Fault) -> Timed {
-    Timed::new(at_ms, fault)
+    (broker.clone(), node::key(client_host().id()), injector_of(&broker, 60))
 }
 
 #[test]
@@ -275,9 +254,9 @@ fn a_short_interruption_does_not_end_a_longer_one() {
         let (broker, client, injector) = injector();
         let cut = |cut, for_ms| Fault::LinkCut { broker: 0, client: Some(0), cut, for_ms };
         let faults = vec![
-            timed(0, cut(Direction::Both, 10_000)),
-            timed(1_000, cut(Direction::Both, 50)),
-            timed(2_000, cut(Direction::ToBroker, 12_000)),
+            Timed::new(0, cut(Direction::Both, 10_000)),
+            Timed::new(1_000, cut(Direction::Both, 50)),
+            Timed::new(2_000, cut(Direction::ToBroker, 12_000)),
         ];
         let running = task::spawn("director", async move { injector.run(faults).await });
         let mut left = vec![];
@@ -297,9 +276,9 @@ fn a_host_starts_only_after_both_overlapping_faults() {
         simulate(1, Options::default(), move || async move {
             let (broker, _, injector) = injector();
             let faults = vec![
-                timed(1_000, Fault::Kill { broker: 0, down_ms }),
-                timed(2_000, Fault::PowerLoss { broker: 0, down_ms: dark_ms }),
-                timed(2_500, Fault::PowerLoss { broker: 0, down_ms: 100 }),
+                Timed::new(1_000, Fault::Kill { broker: 0, down_ms }),
+                Timed::new(2_000, Fault::PowerLoss { broker: 0, down_ms: dark_ms }),
+                Timed::new(2_500, Fault::PowerLoss { broker: 0, down_ms: 100 }),
             ];
             let fault_log = injector.clone();
             let running = task::spawn("director", async move { injector.run(faults).await });
@@ -309,18 +288,15 @@ fn a_host_starts_only_after_both_overlapping_faults() {
             }
             running.await.unwrap();
             assert_eq!(DiskCtl::current().stats(broker.key).power_losses, 1);
-            assert_eq!(
-                fault_log.fault_log().counts(),
-                [("kill".to_owned(), 1), ("power-loss".to_owned(), 1)].into()
-            );
+            let counts = [("kill".to_owned(), 1), ("power-loss".to_owned(), 1)];
+            assert_eq!(fault_log.fault_log().counts(), counts.into());
         });
     }
 }
 
 /// Creates a topic with two partitions and produces to one of them, from a host of its own. Returns the error code.
 async fn produce_to(partition: i32, failing: impl FnOnce() + Send + 'static) -> i16 {
-    let host = Runtime::current().create_node().name("client-0").build();
-    node::register(host.id(), "client-0", "10.0.1.1".parse().unwrap());
+    let host = client_host();
     let mut plan = Tape::idle(1).clients;
     plan.topics[0].partitions = 2;
     let client = async move {
@@ -349,12 +325,10 @@ fn stopped_after(fault: impl Fn(u64) + Send + 'static) -> (Option<String>, Strin
         let broker = BrokerHost::build(0, spec).unwrap();
         let key = broker.key;
         assert_ne!(produce_to(1, move || fault(key)).await, 0);
-        let end = clock::now() + Duration::from_secs(300);
-        let injector =
-            FaultInjector::new(Arc::new(vec![broker.clone()]), Clients { count: 1 }, end, Arc::default());
+        let injector = injector_of(&broker, 300);
         // No new process may remove the markers.
         broker.keep_stopped();
-        injector.run(vec![timed(0, Fault::GracefulStop { broker: 0, down_ms: 0 })]).await;
+        injector.run(vec![Timed::new(0, Fault::GracefulStop { broker: 0, down_ms: 0 })]).await;
         let files = DiskCtl::current().files(key);
         let log = files.iter().find_map(|file| file.path.split_once("/t0-1/")).unwrap();
         let error = broker.exits().pop().unwrap().error;
@@ -367,11 +341,7 @@ fn stopped_after(fault: impl Fn(u64) + Send + 'static) -> (Option<String>, Strin
 
 #[test]
 fn an_offline_log_does_not_prevent_a_clean_shutdown_of_other_directories() {
-    let (error, failed, unmarked) = stopped_after(|key| {
-        let sync = DiskOp::Sync;
-        let rule = Failure { op: sync, path: "/t0-1/".to_owned(), when: When::Next(1), errno: libc::EIO };
-        DiskCtl::current().fail(key, rule);
-    });
+    let (error, failed, unmarked) = stopped_after(|key| fail_a_sync_of(key, "/t0-1/"));
     assert_eq!((error, unmarked), (None, vec![failed]));
 }
 

@@ -87,9 +87,8 @@ impl GroupCheck {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::types::NodeId;
-
     use super::*;
+    use crate::invariants::tests::process;
 
     #[test]
     fn a_change_is_acknowledged_only_with_committed_records() {
@@ -98,9 +97,7 @@ mod tests {
             let appended = first.map(|first| GroupObservation::Appended { append: 3, first: Offset(first) });
             let steps = [GroupObservation::Appends { request: 7, append: 3 }].into_iter().chain(appended);
             let mut steps = steps.chain([GroupObservation::Answers { request: 7, has_changed }]);
-            steps.all(|step| {
-                check.observe(Process { node: NodeId(1), incarnation: 1 }, &step, Offset(5)).is_ok()
-            })
+            steps.all(|step| check.observe(process(1), &step, Offset(5)).is_ok())
         };
         assert_eq!([Some(4), Some(5), None].map(|first| holds(first, true)), [true, false, false]);
         assert!(holds(None, false));

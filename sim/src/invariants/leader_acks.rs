@@ -189,36 +189,17 @@ fn isolated_since(node: NodeId, moment: &Moment<'_>) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use norn_core::metadata::{FlushMode, PartitionEpoch};
-
     use super::*;
     use crate::faults::injector::FaultPeriod;
+    use crate::invariants::tests::{assignment, leader, process};
 
     fn partition(leader: i32, epoch: i32, isr: &[i32]) -> Option<Arc<Partition>> {
-        Some(Arc::new(Partition {
-            replicas: vec![NodeId(2), NodeId(1)],
-            directories: vec![uuid::Uuid::nil(); 2],
-            isr: isr.iter().copied().map(NodeId).collect(),
-            leader: Some(NodeId(leader)),
-            leader_epoch: LeaderEpoch(epoch),
-            partition_epoch: PartitionEpoch(epoch),
-            elr: BTreeSet::new(),
-            last_unclean_epoch: LeaderEpoch::NONE,
-            reassignment: None,
-        }))
+        Some(Arc::new(Partition { leader: Some(NodeId(leader)), ..assignment(epoch, &[2, 1], isr) }))
     }
 
     fn leads(epoch: i32, end: i64) -> ReplicaObservation {
-        ReplicaObservation::State(ReplicaState {
-            partition_epoch: Some(PartitionEpoch(epoch)),
-            leads_in: Some(LeaderEpoch(epoch)),
-            last: EpochEnd { epoch: LeaderEpoch(0), end: Offset(end) },
-            flushed: Offset(end),
-            high_watermark: Offset(0),
-            flush_mode: FlushMode::Sync,
-            may_have_more: false,
-            is_repairing: false,
-        })
+        let last = EpochEnd { epoch: LeaderEpoch(0), end: Offset(end) };
+        ReplicaObservation::State(ReplicaState { leads_in: Some(LeaderEpoch(epoch)), last, ..leader(end, 0) })
     }
 
     /// Node 1 acknowledges offset 4. Node 2 takes over with this ISR and log end, and then node 1 acknowledges offset 5 at `late_s`.
@@ -233,8 +214,7 @@ mod tests {
         steps.into_iter().chain(late_s.map(|at| (1, ack(5), at))).find_map(|(node, observation, seconds)| {
             let (now, session) = (Duration::from_secs(seconds), &|| Duration::from_secs(9));
             let moment = Moment { now, fault_log: &fault_log, brokers: 2, session };
-            let process = Process { node: NodeId(node), incarnation: 1 };
-            check.observe(process, &observation, &moment).err().map(|finding| finding.checker)
+            check.observe(process(node), &observation, &moment).err().map(|finding| finding.checker)
         })
     }
 

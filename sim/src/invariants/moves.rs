@@ -42,29 +42,14 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use norn_core::metadata::{PartitionEpoch, Reassignment};
+    use norn_core::metadata::Reassignment;
     use norn_protocol::types::LeaderEpoch;
 
     use super::*;
+    use crate::invariants::tests::assignment as partition;
 
     fn nodes(ids: &[i32]) -> Vec<NodeId> {
         ids.iter().copied().map(NodeId).collect()
-    }
-
-    fn partition(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition {
-        Partition {
-            replicas: nodes(replicas),
-            directories: vec![uuid::Uuid::nil(); replicas.len()],
-            isr: nodes(isr).into_iter().collect(),
-            leader: Some(NodeId(1)),
-            leader_epoch: LeaderEpoch(epoch),
-            partition_epoch: PartitionEpoch(epoch),
-            elr: BTreeSet::new(),
-            last_unclean_epoch: LeaderEpoch::NONE,
-            reassignment: None,
-        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::*;
 
-fn process(node: i32) -> Process {
+pub(super) fn process(node: i32) -> Process {
     Process { node: NodeId(node), incarnation: 1 }
 }
 
@@ -33,7 +33,7 @@ fn follower(end: i64, high_watermark: i64) -> ReplicaState {
     }
 }
 
-fn leader(end: i64, high_watermark: i64) -> ReplicaState {
+pub(super) fn leader(end: i64, high_watermark: i64) -> ReplicaState {
     ReplicaState { leads_in: Some(LeaderEpoch(0)), ..follower(end, high_watermark) }
 }
 
@@ -41,19 +41,24 @@ fn show(check: &mut PartitionCheck, node: i32, state: ReplicaState) -> Option<St
     failed(check.observe(process(node), &ReplicaObservation::State(state), &Image::default()))
 }
 
-fn assign(check: &mut PartitionCheck, partition_epoch: i32, isr: &[i32], elr: &[i32]) -> Option<String> {
-    let nodes = |ids: &[i32]| ids.iter().copied().map(NodeId).collect();
-    let partition = Partition {
-        replicas: vec![NodeId(1), NodeId(2), NodeId(3)],
-        directories: vec![Uuid::nil(); 3],
-        isr: nodes(isr),
+/// A partition that node 1 leads, with this leader epoch and partition epoch.
+pub(super) fn assignment(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition {
+    Partition {
+        replicas: replicas.iter().copied().map(NodeId).collect(),
+        directories: vec![Uuid::nil(); replicas.len()],
+        isr: isr.iter().copied().map(NodeId).collect(),
         leader: Some(NodeId(1)),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: PartitionEpoch(partition_epoch),
-        elr: nodes(elr),
+        leader_epoch: LeaderEpoch(epoch),
+        partition_epoch: PartitionEpoch(epoch),
+        elr: Default::default(),
         last_unclean_epoch: LeaderEpoch::NONE,
         reassignment: None,
-    };
+    }
+}
+
+fn assign(check: &mut PartitionCheck, epoch: i32, isr: &[i32], elr: &[i32]) -> Option<String> {
+    let (partition_epoch, elr) = (PartitionEpoch(epoch), elr.iter().copied().map(NodeId).collect());
+    let partition = Partition { partition_epoch, elr, ..assignment(0, &[1, 2, 3], isr) };
     failed(check.assign(Some(Arc::new(partition)), &Image::default()))
 }
 
@@ -69,6 +74,7 @@ fn partition() -> PartitionCheck {
 
 #[test]
 fn a_step_of_a_replica_fails_the_check_that_it_breaks() {
+    let outdated = ReplicaState { partition_epoch: Some(PartitionEpoch(0)), ..follower(2, 0) };
     let cases = [
         (2, follower(9, 5), None),
         (1, leader(9, 6), Some("committed-prefix")),
@@ -78,11 +84,7 @@ fn a_step_of_a_replica_fails_the_check_that_it_breaks() {
         (2, follower(10, 5), Some("log-matching")),
         (1, leader(8, 5), Some("log-matching")),
         (2, leader(9, 5), Some("one-leader-per-epoch")),
-        (
-            3,
-            ReplicaState { partition_epoch: Some(PartitionEpoch(0)), ..follower(2, 0) },
-            Some("one-leader-per-epoch"),
-        ),
+        (3, outdated, Some("one-leader-per-epoch")),
     ];
     for (node, state, expected) in cases {
         assert_eq!(show(&mut partition(), node, state).as_deref(), expected, "{state:?}");
@@ -151,12 +153,8 @@ fn a_high_watermark_falls_only_with_an_unclean_end() {
     {
         let mut check = RestartCheck::default();
         let mut show = |incarnation, state| {
-            failed(check.observe(
-                Process { incarnation, ..process(1) },
-                (TopicId(Uuid::nil()), 0),
-                &state,
-                |_| is_intact,
-            ))
+            let process = Process { incarnation, ..process(1) };
+            failed(check.observe(process, (TopicId(Uuid::nil()), 0), &state, |_| is_intact))
         };
         assert_eq!([show(1, follower(9, 2)), show(1, follower(9, 5))], [None, None]);
         assert_eq!(show(incarnation, follower(9, high_watermark)).as_deref(), expected);
@@ -272,15 +270,8 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
 fn an_unclean_leader_declares_what_it_lacks_and_later_commits_count_again() {
     let start = |node, end| {
         let mut check = partition();
-        let former = Partition::clone(check.assignment.as_ref().unwrap());
-        let (isr, epoch) = ([NodeId(node)].into(), LeaderEpoch(1));
-        let next = Partition {
-            isr,
-            leader: Some(NodeId(node)),
-            leader_epoch: epoch,
-            last_unclean_epoch: epoch,
-            ..former
-        };
+        let (leader, epoch) = (Some(NodeId(node)), LeaderEpoch(1));
+        let next = Partition { leader, last_unclean_epoch: epoch, ..assignment(1, &[1, 2, 3], &[node]) };
         assert_eq!(failed(check.assign(Some(Arc::new(next)), &Image::default())), None);
         let state = ReplicaState { leads_in: Some(epoch), ..follower(end, 0) };
         let declared = check.unclean_start(NodeId(node), &ReplicaObservation::State(state));
