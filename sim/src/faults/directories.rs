@@ -15,7 +15,7 @@ use crate::world::{metadata_logs, BrokerHost};
 type Repair = Box<dyn FnOnce() + Send>;
 
 /// What may be wrong at a start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mistake {
     /// Nothing in the last data directory can be opened.
@@ -35,15 +35,7 @@ pub enum Mistake {
 }
 
 impl Mistake {
-    pub const ALL: [Self; 7] = [
-        Self::MissingDir,
-        Self::SwappedDirs,
-        Self::ForeignDir,
-        Self::CorruptSnapshot,
-        Self::CorruptWal,
-        Self::LostSnapshot,
-        Self::LostWal,
-    ];
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     fn is_of_metadata(self) -> bool {
         matches!(self, Self::CorruptSnapshot | Self::CorruptWal | Self::LostSnapshot | Self::LostWal)

@@ -14,7 +14,7 @@ use super::Fault;
 const HEAD_LEN: u64 = 64;
 
 /// The files beside a log's records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum FileKind {
     Index,
@@ -26,14 +26,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    pub const ALL: [Self; 6] = [
-        Self::Index,
-        Self::LeaderEpochs,
-        Self::ProducerSnapshot,
-        Self::PartitionMetadata,
-        Self::CleanShutdownMarker,
-        Self::Journal,
-    ];
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Whether a file is of this kind, and the other files have all that it tells.
     fn is_redundant(self, path: &str) -> bool {
