@@ -260,10 +260,9 @@ impl Cluster {
             false => 4,
         };
         let (response, _) = self.call(connection, floor, request).await?;
-        response
-            .brokers
-            .iter()
-            .for_each(|broker| self.learn_broker(broker.node_id.0, &broker.host, broker.port));
+        for broker in &response.brokers {
+            self.brokers.extend(address(&broker.host, broker.port).map(|addr| (broker.node_id.0, addr)));
+        }
         let Some(found) = response.topics.into_iter().find(|found| found.name.as_ref() == Some(&name)) else {
             return Ok(3);
         };
@@ -284,18 +283,11 @@ impl Cluster {
         Ok(found.error_code)
     }
 
-    fn learn_broker(&mut self, node: i32, host: &str, port: i32) {
-        if let (Ok(ip), Ok(port)) = (host.parse(), u16::try_from(port)) {
-            self.brokers.insert(node, SocketAddr::new(ip, port));
-        }
-    }
-
     /// The answers of a response for one topic. The client follows the new leaders that its errors name (KIP-951).
     pub fn take_answers(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceAnswer> {
-        response
-            .node_endpoints
-            .iter()
-            .for_each(|node| self.learn_broker(node.node_id.0, &node.host, node.port));
+        for node in &response.node_endpoints {
+            self.brokers.extend(address(&node.host, node.port).map(|addr| (node.node_id.0, addr)));
+        }
         if let Some(known) = self.topics.get_mut(topic) {
             for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
                 let newest = self.epochs.entry((topic.to_owned(), known.id, part.index)).or_insert(-1);
@@ -369,7 +361,7 @@ impl Cluster {
     /// The connection to a group's coordinator. Retries until it is known.
     pub async fn coordinator(&mut self, group: &str) -> Arc<Connection> {
         loop {
-            if let Ok(Some(addr)) = self.find_coordinator(group).await {
+            if let Ok(Some(addr)) = self.find_coordinator((0, group), 0).await {
                 if let Ok(connection) = self.connect(addr).await {
                     self.worked();
                     return connection;
@@ -379,19 +371,29 @@ impl Cluster {
         }
     }
 
-    async fn find_coordinator(&mut self, group: &str) -> Result<Option<SocketAddr>, CallError> {
+    /// Asks any broker for the coordinator of a key of this type, in a version of at least `floor`. `None` without a valid response.
+    pub(crate) async fn find_coordinator(
+        &mut self,
+        (key_type, key): (i8, &str),
+        floor: i16,
+    ) -> Result<Option<SocketAddr>, i16> {
         let connection = self.any().await;
-        let key = StrBytes::from_string(group.to_owned());
+        let key = StrBytes::from_string(key.to_owned());
+        let request = FindCoordinatorRequest::default().with_key_type(key_type);
         let request = |version: i16| match version {
-            ..=3 => FindCoordinatorRequest::default().with_key(key.clone()),
-            _ => FindCoordinatorRequest::default().with_coordinator_keys(vec![key.clone()]),
+            ..=3 => request.with_key(key),
+            _ => request.with_coordinator_keys(vec![key]),
         };
-        let (response, _) = self.call(&connection, 0, request).await?;
-        let (error, host, port) = match response.coordinators.first() {
-            Some(found) => (found.error_code, &found.host, found.port),
-            None => (response.error_code, &response.host, response.port),
-        };
-        let addr = || Some(SocketAddr::new(host.parse().ok()?, u16::try_from(port).ok()?));
-        Ok(if error == 0 { addr() } else { None })
+        let Ok((response, _)) = self.call(&connection, floor, request).await else { return Ok(None) };
+        match response.coordinators.first() {
+            Some(found) if found.error_code != 0 => Err(found.error_code),
+            Some(found) => Ok(address(&found.host, found.port)),
+            None if response.error_code != 0 => Err(response.error_code),
+            None => Ok(address(&response.host, response.port)),
+        }
     }
+}
+
+fn address(host: &str, port: i32) -> Option<SocketAddr> {
+    Some(SocketAddr::new(host.parse().ok()?, u16::try_from(port).ok()?))
 }

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
@@ -83,15 +82,8 @@ pub async fn list_topics(
     connection: &Connection,
     floor: i16,
 ) -> Result<Vec<ListedTopic>, CallError> {
-    let all = |version: i16| {
-        // In version 0, an empty list requests all topics.
-        let request = MetadataRequest::default();
-        if version == 0 {
-            request.with_topics(Some(vec![]))
-        } else {
-            request.with_topics(None)
-        }
-    };
+    // In version 0, an empty list requests all topics.
+    let all = |version: i16| MetadataRequest::default().with_topics((version == 0).then(Vec::new));
     let (response, span) = actor.cluster.call(connection, floor, all).await?;
     // Version 0 does not mark internal topics.
     let users = response.topics.into_iter().filter(|topic| !topic.is_internal && topic.error_code == 0);
@@ -123,12 +115,9 @@ pub async fn describe_configs(
     connection: &Connection,
     topic: &str,
 ) -> Result<(), CallError> {
-    let resource = DescribeConfigsResource::default()
-        .with_resource_type(TOPIC)
-        .with_resource_name(StrBytes::from_string(topic.to_owned()))
-        .with_configuration_keys(None);
-    let request = |_| DescribeConfigsRequest::default().with_resources(vec![resource]);
-    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+    let mut request = requests::describe((TOPIC, topic), "retention.ms");
+    request.resources[0].configuration_keys = None;
+    let (response, span) = actor.cluster.call(connection, 1, |_| request).await?;
     for result in response.results.iter().filter(|result| result.error_code == 0) {
         if !result.configs.iter().any(|config| &*config.name == "retention.ms") {
             actor.unexpected(format!("the settings of {topic} have no retention.ms"));

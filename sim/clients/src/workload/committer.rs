@@ -72,7 +72,7 @@ async fn commit(actor: &mut Actor, by: &Committer, partitions: &[TopicPartition]
 }
 
 /// Fetches a group's committed offsets. Retries until the coordinator responds.
-async fn check_committed(actor: &mut Actor, group: &Arc<str>, partitions: &[TopicPartition]) {
+pub async fn check_committed(actor: &mut Actor, group: &Arc<str>, partitions: &[TopicPartition]) {
     loop {
         let connection = actor.cluster.coordinator(group).await;
         if let Ok(Some(_)) = fetch_committed(actor, &connection, group, partitions).await {

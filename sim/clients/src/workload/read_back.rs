@@ -6,7 +6,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::admin::{describe_configs, list_topics, setting};
-use super::commits::fetch_committed;
+use super::committer::check_committed;
 use super::plan::IDLE_TOPIC;
 use super::reading::{
     earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
@@ -174,13 +174,6 @@ async fn groups(actor: &mut Actor) {
         groups
     });
     for (group, partitions) in committed {
-        let partitions: Vec<TopicPartition> = partitions.into_iter().collect();
-        loop {
-            let connection = actor.cluster.coordinator(&group).await;
-            if let Ok(Some(_)) = fetch_committed(actor, &connection, &group, &partitions).await {
-                break;
-            }
-            actor.cluster.pause().await;
-        }
+        check_committed(actor, &group, &Vec::from_iter(partitions)).await;
     }
 }

@@ -4,21 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use kafka_protocol::messages::FetchRequest;
-use kafka_protocol::messages::{FetchResponse, ListOffsetsRequest, OffsetForLeaderEpochRequest};
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse, OffsetForLeaderEpochRequest};
 use norn_env::clock::{self, Duration, Instant};
 
-use super::actor::Actor;
 use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
 use super::racks::ReadReplicas;
+use super::{requests, Actor};
 use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
-use crate::client::topic_name;
 use crate::client::{
-    decode_batches, decode_messages, CallError, Connection, Decoded, FetchFrom, FetchLimits, Fetched, Fetcher,
+    decode_batches, decode_messages, topic_name, CallError, Connection, Decoded, FetchFrom, FetchLimits,
+    Fetched, Fetcher,
 };
 
 /// Special timestamps of ListOffsets for the ends of a partition.
@@ -337,19 +335,12 @@ async fn ask_offset(
     tp: &TopicPartition,
     timestamp: i64,
 ) -> Result<Option<(i64, i64, Span)>, CallError> {
-    let part = ListOffsetsPartition::default()
-        .with_partition_index(tp.partition)
-        .with_current_leader_epoch(actor.cluster.leader_epoch(&tp.topic, tp.partition))
-        .with_timestamp(timestamp);
-    let of_topic = ListOffsetsTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![part]);
-    let request = |_| {
-        ListOffsetsRequest::default()
-            .with_replica_id(kafka_protocol::messages::BrokerId(-1))
-            .with_topics(vec![of_topic])
-    };
+    let mut request = requests::list_offset(tp, timestamp);
+    request.topics[0].partitions[0].current_leader_epoch =
+        actor.cluster.leader_epoch(&tp.topic, tp.partition);
     // Version 0 returns no timestamps.
     let floor = if timestamp == MAX_TIMESTAMP { 7 } else { i16::from(timestamp >= 0) };
-    let (response, span) = actor.cluster.call(connection, floor, request).await?;
+    let (response, span) = actor.cluster.call(connection, floor, |_| request).await?;
     let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
     let [answer] = answers[..] else {
         actor.unexpected(format!("ListOffsets of {tp} was answered for {} partitions", answers.len()));
@@ -380,11 +371,9 @@ pub async fn epoch_end(
         .with_leader_epoch(epoch);
     let of_topic =
         OffsetForLeaderTopic::default().with_topic(topic_name(&tp.topic)).with_partitions(vec![part]);
-    let request = |_| {
-        let consumer = kafka_protocol::messages::BrokerId(-1);
-        OffsetForLeaderEpochRequest::default().with_replica_id(consumer).with_topics(vec![of_topic])
-    };
-    let (response, span) = actor.cluster.call(connection, 2, request).await?;
+    let request =
+        OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![of_topic]);
+    let (response, span) = actor.cluster.call(connection, 2, |_| request).await?;
     for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
         match answer.error_code {
             0 => {

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
-use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
@@ -19,12 +18,10 @@ use uuid::Uuid;
 
 use super::errors::{NOT_CONTROLLER, REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
+use super::scenarios::common;
 use super::TopicPlan;
-use crate::check::{Content, History, TopicPartition};
-use crate::client::{
-    call_private, encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster,
-    ProduceAnswer, VersionChoice,
-};
+use crate::check::{Content, TopicPartition};
+use crate::client::{call_private, encode_batch, produce_request, topic_name, BatchSpec, Cluster};
 
 /// The settings with which Kafka's rates apply to all replicas of a topic that are not in sync.
 pub const ALL_THROTTLED: [(&str, &str); 2] =
@@ -54,11 +51,8 @@ pub struct Tools {
 
 impl Tools {
     pub fn new(seed: u64, name: &str, brokers: Vec<SocketAddr>) -> Self {
-        let options =
-            ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
         // Its errors and timeouts are no part of the clients' history.
-        let cluster =
-            Cluster::new(0, name, brokers.clone(), &options, History::new(), Stream::detached(seed, name));
+        let cluster = common::client(name, &brokers, REQUEST_TIMEOUT_MS, Stream::detached(seed, name));
         Self { cluster, brokers }
     }
 
@@ -117,9 +111,8 @@ impl Tools {
     }
 
     pub async fn unregister(&mut self, node: i32) -> Option<i16> {
-        certain(
-            self.call(UnregisterBrokerRequest::default().with_broker_id(BrokerId(node))).await?.error_code,
-        )
+        let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+        certain(self.call(request).await?.error_code)
     }
 
     /// Sends a command of `norn node` or `norn cluster`, for a node or for none.
@@ -142,37 +135,17 @@ impl Tools {
         replicas: &[i32],
         configs: &[(&'static str, &'static str)],
     ) -> bool {
-        let assignment = CreatableReplicaAssignment::default()
-            .with_broker_ids(replicas.iter().copied().map(BrokerId).collect());
-        let config = |&(name, value): &(&'static str, &'static str)| {
-            CreatableTopicConfig::default().with_name(name.into()).with_value(Some(value.into()))
-        };
-        let topic = requests::topic(name, -1)
-            .with_assignments(vec![assignment])
-            .with_configs(configs.iter().map(config).collect());
-        let response = self.call(requests::create(topic)).await;
-        response.is_some_and(|it| {
-            it.topics.iter().any(|topic| matches!(topic.error_code, 0 | TOPIC_ALREADY_EXISTS))
-        })
+        let configs = configs.iter().flat_map(|&(name, value)| common::config(name, Some(value))).collect();
+        let topic = common::assigned(name, &[replicas]).with_configs(configs);
+        let Some(response) = self.call(requests::create(topic)).await else { return false };
+        response.topics.iter().any(|topic| matches!(topic.error_code, 0 | TOPIC_ALREADY_EXISTS))
     }
 
     /// Returns when a batch of about so many bytes is acknowledged in that partition, with `acks=all`.
     pub async fn produce(&mut self, topic: &str, bytes: usize) {
         let record = BatchSpec::single(Content { client: self.cluster.client(), stream: 0, counter: 0 });
-        let batch = encode_batch(&BatchSpec { padding: bytes, ..record });
-        loop {
-            let (connection, id) = self.cluster.leader(topic, 0).await;
-            let request =
-                |version| produce_request(version, -1, TIMEOUT_MS, (topic, id), vec![(0, batch.clone())]);
-            let answered = self.cluster.call(&connection, 7, request).await;
-            if answered
-                .is_ok_and(|(response, _)| ProduceAnswer::all(&response).iter().any(|it| it.error == 0))
-            {
-                return;
-            }
-            self.cluster.forget(topic);
-            self.cluster.pause().await;
-        }
+        let batch = BatchSpec { padding: bytes, ..record };
+        common::produce(&mut self.cluster, (topic, 0), -1, TIMEOUT_MS, batch).await;
     }
 
     /// Sends a record for each partition to one of the brokers, and never to a leader that it names.
@@ -212,9 +185,8 @@ impl Tools {
     }
 
     pub async fn end_of(&mut self, leader: SocketAddr, tp: &TopicPartition) -> Option<i64> {
-        requests::listed_offset(
-            &self.call_at(leader, requests::list_offset(tp, super::reading::LATEST)).await?,
-        )
+        let request = requests::list_offset(tp, super::reading::LATEST);
+        requests::listed_offset(&self.call_at(leader, request).await?)
     }
 
     pub async fn delete_records(&mut self, leader: SocketAddr, tp: &TopicPartition, before: i64) {

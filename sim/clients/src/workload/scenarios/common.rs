@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use kafka_protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
 };
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, MetadataRequest};
 use norn_env::seeded::Stream;
 
-use crate::check::History;
+use crate::check::{History, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, ProduceAnswer,
     VersionChoice,
@@ -41,9 +40,7 @@ pub fn metadata(topic: &str) -> MetadataRequest {
 
 /// Asks for an offset of partition 0.
 pub fn list_offset(topic: &str, timestamp: i64) -> ListOffsetsRequest {
-    let partitions = vec![ListOffsetsPartition::default().with_timestamp(timestamp)];
-    let topic = ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(partitions);
-    ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic])
+    requests::list_offset(&TopicPartition::new(&topic.into(), 0), timestamp)
 }
 
 /// A client with a history of its own, since that of the world has ended.

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest};
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::protocol::Request;
 use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
@@ -129,25 +129,12 @@ pub fn version<R: Request>(
     }
 }
 
-async fn find_coordinator(actor: &mut Actor, (key_type, key): (i8, &str)) -> Result<Option<SocketAddr>, i16> {
-    let connection = actor.cluster.any().await;
-    let (request, key) =
-        (FindCoordinatorRequest::default().with_key_type(key_type), StrBytes::from_string(key.to_owned()));
-    let request = |version: i16| match version {
-        ..=3 => request.with_key(key),
-        _ => request.with_coordinator_keys(vec![key]),
-    };
-    let Ok((response, _)) = actor.cluster.call(&connection, 1, request).await else { return Ok(None) };
-    let (error, host, port) = match response.coordinators.first() {
-        Some(found) => (found.error_code, &found.host, found.port),
-        None => (response.error_code, &response.host, response.port),
-    };
-    match error {
-        0 => Ok(host.parse().ok().zip(u16::try_from(port).ok()).map(|(ip, port)| SocketAddr::new(ip, port))),
-        UNSUPPORTED_VERSION | TRANSACTIONAL_ID_AUTHORIZATION_FAILED => {
+async fn find_coordinator(actor: &mut Actor, key: (i8, &str)) -> Result<Option<SocketAddr>, i16> {
+    match actor.cluster.find_coordinator(key, 1).await {
+        Err(UNSUPPORTED_VERSION | TRANSACTIONAL_ID_AUTHORIZATION_FAILED) => {
             Err(refusal(actor, FindCoordinatorRequest::KEY, UNSUPPORTED_VERSION))
         }
-        _ => Ok(None),
+        found => Ok(found.ok().flatten()),
     }
 }
 

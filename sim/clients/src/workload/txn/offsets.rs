@@ -2,24 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::messages::OffsetFetchRequest;
-
-use super::calls::{Api, Caller, To, ALWAYS};
-use super::requests::first_error;
+use super::calls::{Caller, To, ALWAYS};
 use crate::check::{Event, Lookup, TopicPartition, TxnEvent};
 use crate::workload::actor::Actor;
-use crate::workload::commits::{errors_in, fetch_request, offsets_in};
+use crate::workload::commits::{by_topic, fetch_request, offsets_in};
 
 /// The group of all copiers.
 pub const GROUP: &str = "copiers";
 /// The first version with `require_stable`.
 const WITH_STABLE: i16 = 7;
-
-impl Api for OffsetFetchRequest {
-    fn error(response: &Self::Response) -> i16 {
-        first_error(errors_in(response).into_iter())
-    }
-}
 
 /// The group's positions in these partitions. `None` while offsets are pending, if they are to be stable.
 pub async fn fetch(
@@ -28,10 +19,7 @@ pub async fn fetch(
     partitions: &[TopicPartition],
     is_stable: bool,
 ) -> Option<(BTreeMap<TopicPartition, i64>, Lookup)> {
-    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for tp in partitions {
-        topics.entry(&tp.topic).or_default().push(tp.partition);
-    }
+    let topics = by_topic(partitions);
     let (to, floor) = (To::Group(GROUP.into()), if is_stable { WITH_STABLE } else { 1 });
     let build = |version, _| fetch_request(version, GROUP, Some(&topics), is_stable);
     let answer = caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, build).await.ok()?;
@@ -40,9 +28,9 @@ pub async fn fetch(
     for tp in partitions {
         let entry =
             all.iter().find(|(topic, partition, ..)| **topic == *tp.topic && *partition == tp.partition);
-        let found = match entry
-            .map(|(.., offset, metadata)| (*offset, metadata.as_ref().map(|text| text.parse::<u64>())))
-        {
+        let parsed =
+            entry.map(|(.., offset, metadata)| (*offset, metadata.as_ref().map(|text| text.parse::<u64>())));
+        let found = match parsed {
             Some((-1, _)) => None,
             Some((offset, Some(Ok(txn)))) => Some((offset, txn)),
             _ => {

@@ -10,9 +10,9 @@ use norn_env::clock::{self, Instant};
 use super::calls::{Caller, To, ALWAYS};
 use super::offsets::{self, GROUP};
 use super::reader::Reader;
-use super::requests::text;
 use crate::check::{Event, TopicPartition, TxnEvent};
 use crate::workload::actor::Actor;
+use crate::workload::membership::text;
 use crate::workload::txn_plan::TOPICS;
 
 /// The time in which all transactions must end: by their timeouts, or by their leaders if a marker was lost. Kafka looks for timeouts

@@ -9,14 +9,14 @@ use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use super::calls::Api;
 use crate::check::TopicPartition;
 use crate::client::{produce_request, topic_name, ProduceAnswer};
-use crate::workload::commits::Committer;
+use crate::workload::commits::{errors_in, Committer};
+use crate::workload::membership::text;
 use crate::workload::txn_plan::Protocol;
 
 const PRODUCE_TIMEOUT_MS: i32 = 3_000;
@@ -56,10 +56,6 @@ pub struct Identity {
     pub id: Arc<str>,
     pub producer_id: i64,
     pub epoch: i16,
-}
-
-pub fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 impl Identity {
@@ -152,50 +148,35 @@ impl Identity {
 }
 
 /// The first error that is a partition's own.
-pub fn first_error(mut errors: impl Iterator<Item = i16>) -> i16 {
+fn first_error(mut errors: impl Iterator<Item = i16>) -> i16 {
     errors.find(|error| ![0, ResponseError::OperationNotAttempted.code()].contains(error)).unwrap_or(0)
 }
 
-impl Api for InitProducerIdRequest {
-    fn error(response: &Self::Response) -> i16 {
-        response.error_code
-    }
+/// Implements [`Api`] for each request, with the error in its response.
+macro_rules! errors {
+    ($($request:ty => |$response:ident| $error:expr,)*) => {$(
+        impl Api for $request {
+            fn error($response: &Self::Response) -> i16 {
+                $error
+            }
+        }
+    )*};
 }
 
-impl Api for AddPartitionsToTxnRequest {
-    fn error(response: &Self::Response) -> i16 {
-        let parts =
-            response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
+errors! {
+    InitProducerIdRequest => |response| response.error_code,
+    AddOffsetsToTxnRequest => |response| response.error_code,
+    EndTxnRequest => |response| response.error_code,
+    ProduceRequest => |response| first_error(ProduceAnswer::all(response).into_iter().map(|it| it.error)),
+    OffsetFetchRequest => |response| first_error(errors_in(response).into_iter()),
+    AddPartitionsToTxnRequest => |response| {
+        let parts = response.results_by_topic_v3_and_below.iter().flat_map(|it| &it.results_by_partition);
         first_error(parts.map(|part| part.partition_error_code))
-    }
-}
-
-impl Api for ProduceRequest {
-    fn error(response: &Self::Response) -> i16 {
-        first_error(ProduceAnswer::all(response).into_iter().map(|answer| answer.error))
-    }
-}
-
-impl Api for AddOffsetsToTxnRequest {
-    fn error(response: &Self::Response) -> i16 {
-        response.error_code
-    }
-}
-
-impl Api for TxnOffsetCommitRequest {
-    fn error(response: &Self::Response) -> i16 {
+    },
+    TxnOffsetCommitRequest => |response| {
         first_error(response.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code))
-    }
-}
-
-impl Api for EndTxnRequest {
-    fn error(response: &Self::Response) -> i16 {
-        response.error_code
-    }
-}
-
-impl Api for DescribeTransactionsRequest {
-    fn error(response: &Self::Response) -> i16 {
+    },
+    DescribeTransactionsRequest => |response| {
         first_error(response.transaction_states.iter().map(|state| state.error_code))
-    }
+    },
 }
