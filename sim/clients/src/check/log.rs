@@ -8,6 +8,7 @@ use super::{CheckContext, Content, Event, TopicFacts, TopicPartition, Trim};
 pub use crate::workload::names::FINAL_READER;
 
 /// An indexed history.
+#[derive(Default)]
 pub struct Log<'a> {
     pub events: &'a [Event],
     topics: BTreeMap<&'a str, TopicFacts>,
@@ -47,17 +48,7 @@ const NO_PROMISE: TopicFacts = TopicFacts { sync: false, trim: Trim::Retention, 
 impl<'a> Log<'a> {
     /// Indexes the events.
     pub fn of(events: &'a [Event]) -> Self {
-        let mut log = Self {
-            events,
-            topics: BTreeMap::new(),
-            compacted: BTreeSet::new(),
-            old_clients: BTreeMap::new(),
-            trimmed: BTreeMap::new(),
-            read_back: BTreeMap::new(),
-            deleted: vec![],
-            healed: None,
-            read_back_ended: false,
-        };
+        let mut log = Self { events, ..Self::default() };
         for event in events {
             match event {
                 Event::Topic { topic, facts } => {

@@ -115,8 +115,7 @@ fn finds_largest(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: S
 
 /// Whether a flip may have hidden a batch, or the records at that time may have been lost since.
 fn excused(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, span: Span) -> bool {
-    let flipped = ctx.flips.iter().any(|flip| flip.covers(tp) && flip.at <= span.done);
-    flipped || log.may_lose(ctx, tp, span.sent)
+    ctx.has_flip(tp, span.done) || log.may_lose(ctx, tp, span.sent)
 }
 
 fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, Known<'a>> {

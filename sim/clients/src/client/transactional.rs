@@ -9,8 +9,7 @@ use norn_env::clock;
 use super::batch::{self, Compression, Record, Sequenced, ATTRIBUTES_AT, CONTROL};
 use crate::check::TxnRecord;
 
-/// Positions in a batch's header.
-const LAST_OFFSET_DELTA_AT: usize = 23;
+/// A position in a batch's header.
 const PRODUCER_ID_AT: usize = 43;
 /// A bit of the attributes.
 pub(super) const TRANSACTIONAL: u8 = 1 << 4;
@@ -88,12 +87,11 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
     let mut rest = bytes.clone();
     loop {
         let header = rest.clone();
-        let (base, records) = match batch::decode(&mut rest) {
+        let (base, last, records) = match batch::decode(&mut rest) {
             None => return filtered,
             Some((_, Err(error))) => return Filtered { bad: Some(error), ..filtered },
-            Some((base, Ok(batch))) => (base, batch.records),
+            Some((base, Ok(batch))) => (base, batch.last_offset, batch.records),
         };
-        let last = base + i64::from((&header[LAST_OFFSET_DELTA_AT..]).get_i32());
         let (producer_id, attributes) = ((&header[PRODUCER_ID_AT..]).get_i64(), header[ATTRIBUTES_AT + 1]);
         while ahead.first().is_some_and(|next| next.first_offset <= last) {
             aborting.extend(ahead.pop_first().map(|reached| reached.producer_id));

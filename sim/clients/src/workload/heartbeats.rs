@@ -122,7 +122,8 @@ impl ConsumerMember {
     pub async fn heartbeat(&mut self, actor: &mut Actor, connection: &Connection) -> Result<i16, CallError> {
         let floor = i16::from(self.had_pattern);
         let version = actor.cluster.version::<ConsumerGroupHeartbeatRequest>(connection, floor)?;
-        let (membership, sent) = (self.begin(actor), actor.history().now());
+        let membership = *self.now.number.get_or_insert_with(|| actor.begin_membership(&self.group));
+        let sent = actor.history().now();
         if self.id.is_empty() && version >= 1 {
             self.id = format!("member-{membership}");
         }
@@ -153,11 +154,6 @@ impl ConsumerMember {
         self.now.claimed = Some(owned);
         self.accepted(actor, response, connection.broker(), span);
         Ok(0)
-    }
-
-    /// The number of the present membership, or of a new one.
-    fn begin(&mut self, actor: &Actor) -> u64 {
-        *self.now.number.get_or_insert_with(|| actor.begin_membership(&self.group))
     }
 
     /// The next heartbeat, and the partitions that the member owns then.

@@ -47,8 +47,8 @@ struct Batch {
 
 type InFlight<'a> = VecDeque<(Pending<'a, ProduceRequest>, Vec<Batch>)>;
 
-/// The result of producing over one connection.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The result of producing over one connection. A later variant overrides the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum SessionEnd {
     /// All batches are acknowledged.
     Done,
@@ -230,16 +230,13 @@ impl Producer<'_> {
                             self.record_response(batch, &answers, (connection.broker(), span), &failed)
                         {
                             failed.push(batch);
-                            let starts_over = [end, why].contains(&SessionEnd::StartOver);
-                            end = if starts_over { SessionEnd::StartOver } else { SessionEnd::Retry };
+                            end = end.max(why);
                         }
                     }
                 }
                 Err(error) => {
                     failed.extend(batches);
-                    if !matches!(end, SessionEnd::StartOver) {
-                        end = SessionEnd::Retry;
-                    }
+                    end = end.max(SessionEnd::Retry);
                     if matches!(error, CallError::Lost) {
                         connection.close();
                     }
@@ -297,22 +294,16 @@ impl Producer<'_> {
             self.actor.unexpected(format!("a produce to {tp} was answered without that partition"));
             return Err((batch, SessionEnd::Retry));
         };
-        let acked = |base| {
-            let (first, count) = (batch.first, batch.count);
-            // Kafka answers a duplicate with its batch's timestamp, also if that is the producer's.
-            let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
-            let append_time = (is_meant && answer.append_time >= 0).then_some(answer.append_time);
-            Event::Acked { tp: tp.clone(), first, count, base, append_time, span }
-        };
         // After a failed batch, the sequences of later ones cannot be valid.
         let is_next = !failed.iter().any(|other| other.partition == batch.partition);
         match answer.error {
-            0 => {
-                self.actor.record(acked((answer.base_offset >= 0).then_some(answer.base_offset)));
-                Ok(())
-            }
-            DUPLICATE_SEQUENCE => {
-                self.actor.record(acked(None));
+            0 | DUPLICATE_SEQUENCE => {
+                let (tp, first, count) = (tp.clone(), batch.first, batch.count);
+                let base = (answer.error == 0 && answer.base_offset >= 0).then_some(answer.base_offset);
+                // Kafka answers a duplicate with its batch's timestamp, also if that is the producer's.
+                let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
+                let append_time = (is_meant && answer.append_time >= 0).then_some(answer.append_time);
+                self.actor.record(Event::Acked { tp, first, count, base, append_time, span });
                 Ok(())
             }
             error if is_about_sequence(error) && is_next => {

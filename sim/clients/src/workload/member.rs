@@ -256,11 +256,8 @@ impl<'a> Generation<'a> {
         let (max_bytes, partition_max_bytes) =
             if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
         let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };
-        let polled = match self.reading.poll(actor, limits).await {
-            Ok(polled) => polled,
-            // Another broker than the coordinator may be gone.
-            Err(_) => Polled { records: 0, stale: true },
-        };
+        // Another broker than the coordinator may be gone.
+        let polled = self.reading.poll(actor, limits).await.unwrap_or(Polled { records: 0, stale: true });
         self.idle = polled.records == 0;
         if polled.stale {
             self.reading.reconnected();

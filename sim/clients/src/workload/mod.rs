@@ -141,26 +141,17 @@ async fn work(actor: &mut Actor) {
     if keeps_rules {
         actor.cluster.expect_success();
     }
-    match actor.me.role {
+    match actor.me.role.clone() {
         Role::Idempotent { .. } => idempotent::run(actor).await,
         Role::Plain { .. } => plain::run(actor).await,
         Role::Consumer { .. } => consumer::run(actor).await,
         Role::Member { .. } => member::run(actor).await,
         Role::Committer { .. } => committer::run(actor).await,
         Role::Admin { .. } => admin::run(actor).await,
-        Role::Transactional(ref role) => {
-            let role = role.clone();
-            txn::run(actor, role).await;
-        }
-        Role::Share(ref plan) => {
-            let plan = plan.clone();
-            share::member::run(actor, plan).await;
-        }
+        Role::Transactional(role) => txn::run(actor, role).await,
+        Role::Share(plan) => share::member::run(actor, plan).await,
         Role::Access { acts_as } => access::run(actor, acts_as).await,
-        Role::Grouped(ref role) => {
-            let role = role.clone();
-            subscriber::run(actor, role).await;
-        }
+        Role::Grouped(role) => subscriber::run(actor, role).await,
         Role::Contender => contender::run(actor).await,
         Role::SlowReader { .. } => slow_reader::run(actor).await,
     }

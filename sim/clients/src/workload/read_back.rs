@@ -17,19 +17,14 @@ use crate::client::FetchLimits;
 
 /// The number of records per partition to look up by timestamp and epoch.
 const LOOK_UPS: u64 = 4;
-const NOTHING_READ: &Vec<Seen> = &vec![];
 
 /// Reads all topics and all groups.
 pub async fn run(actor: &mut Actor) {
     settings(actor).await;
     expect_compacted_offsets(actor).await;
     let topics = topics(actor).await;
-    let known = known_topics(actor);
-    for (topic, facts_known) in known {
-        if facts_known && !topics.contains_key(&*topic) {
-            let at = actor.history().now();
-            actor.record(Event::TopicMissing { topic, at });
-        }
+    for topic in actor.plan.topics.iter().filter(|it| !it.auto && !topics.contains_key(&it.name)) {
+        actor.record(Event::TopicMissing { topic: topic.name.as_str().into(), at: actor.history().now() });
     }
     let is_read_here = |name: &str| {
         !name.starts_with(IDLE_TOPIC)
@@ -89,11 +84,6 @@ async fn expect_compacted_offsets(actor: &mut Actor) {
     }
 }
 
-/// The topics of the plan, and whether they must exist.
-fn known_topics(actor: &Actor) -> Vec<(Arc<str>, bool)> {
-    actor.plan.topics.iter().map(|topic| (topic.name.as_str().into(), !topic.auto)).collect()
-}
-
 /// Reads a partition from start to end.
 async fn read(actor: &mut Actor, tp: &TopicPartition) {
     let start = earliest(actor, tp).await;
@@ -129,18 +119,14 @@ async fn look_up(actor: &mut Actor, tp: &TopicPartition) {
     let reader = actor.cluster.client();
     let picked = actor.history().with(|events| {
         // The last read event concerns this partition, if any records were read.
-        let read: Vec<&Seen> = events
-            .iter()
-            .rev()
-            .map_while(|event| match event {
-                Event::ReadBack { .. } => None,
-                Event::Read { reader: by, tp: of, records, .. } if by.client == reader && of == tp => {
-                    Some(records)
-                }
-                _ => Some(NOTHING_READ),
-            })
-            .flatten()
-            .collect();
+        let recent = events.iter().rev().take_while(|event| !matches!(event, Event::ReadBack { .. }));
+        let batches = recent.filter_map(|event| match event {
+            Event::Read { reader: by, tp: of, records, .. } if by.client == reader && of == tp => {
+                Some(records)
+            }
+            _ => None,
+        });
+        let read: Vec<&Seen> = batches.flatten().collect();
         let rng = actor.cluster.rng();
         let count = LOOK_UPS.min(read.len() as u64);
         (0..count).map(|_| read[rng.below(read.len() as u64) as usize].clone()).collect::<Vec<Seen>>()

@@ -50,6 +50,7 @@ const WAITED_AT_LEAST: f64 = 0.9;
 const CLOSING_WAIT_MS: i32 = 60_000;
 
 /// Positions in partitions, and the fetches of one connection to each of their leaders.
+#[derive(Default)]
 pub struct Reading {
     pub partitions: BTreeMap<(String, i32), PartitionPosition>,
     /// By broker.
@@ -78,16 +79,7 @@ pub struct Polled {
 impl Reading {
     /// Creates a reader without partitions.
     pub fn new(sessions: bool) -> Self {
-        Self {
-            partitions: BTreeMap::new(),
-            fetchers: BTreeMap::new(),
-            last: -1,
-            ends: BTreeMap::new(),
-            sessions,
-            all: false,
-            replicas: ReadReplicas::default(),
-            partition_bytes_min: 0,
-        }
+        Self { last: -1, sessions, ..Self::default() }
     }
 
     /// Creates a reader without partitions that never skips existing records.
@@ -198,13 +190,11 @@ impl Reading {
     /// Records that a fetch brought neither records nor errors.
     fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, asked: &Wanted) {
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
-        if response.error_code == 0
-            && parts.all(|part| {
-                part.error_code == 0
-                    && part.preferred_read_replica.0 < 0
-                    && part.records.as_ref().is_none_or(Bytes::is_empty)
-            })
-        {
+        let is_empty = parts.all(|part| {
+            let has_no_records = part.records.as_ref().is_none_or(Bytes::is_empty);
+            part.error_code == 0 && part.preferred_read_replica.0 < 0 && has_no_records
+        });
+        if response.error_code == 0 && is_empty {
             let asked = asked.iter().filter(|(key, _)| actor.can_reach_end(&key.0));
             let positions = asked.map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
             actor.record(Event::ReadNothing { client: actor.cluster.client(), positions, span });
@@ -447,16 +437,11 @@ pub async fn read_to(
             }
         }
         while self::behind(reading, ends).is_some() {
-            match reading.poll(actor, limits).await {
-                Ok(Polled { stale: false, .. }) => {}
-                _ => {
-                    let topics: Vec<String> =
-                        reading.partitions.keys().map(|(topic, _)| topic.clone()).collect();
-                    topics.iter().for_each(|topic| actor.cluster.forget(topic));
-                    reading.reconnected();
-                    actor.cluster.pause().await;
-                    break;
-                }
+            if !matches!(reading.poll(actor, limits).await, Ok(Polled { stale: false, .. })) {
+                reading.partitions.keys().for_each(|(topic, _)| actor.cluster.forget(topic));
+                reading.reconnected();
+                actor.cluster.pause().await;
+                break;
             }
         }
     }

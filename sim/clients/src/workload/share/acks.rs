@@ -47,11 +47,8 @@ impl Acks {
 
     /// Removes the acknowledgements that are to be sent by now, and returns them in the order of their offsets.
     pub fn take_due(&mut self, now: Duration) -> Vec<(i64, AckType)> {
-        let due = Vec::from_iter(
-            self.0.iter().filter(|(_, (_, at))| *at <= now).map(|(offset, (kind, _))| (*offset, *kind)),
-        );
-        self.0.retain(|_, (_, at)| *at > now);
-        due
+        let due = self.0.extract_if(.., |_, (_, at)| *at <= now);
+        due.map(|(offset, (kind, _))| (offset, kind)).collect()
     }
 }
 

@@ -143,21 +143,15 @@ impl Group {
         let interval = Duration::from_millis(response.heartbeat_interval_ms.max(0) as u64);
         self.next_heartbeat = actor.history().now() + interval;
         if let Some(assignment) = response.assignment {
+            let is_deletion = |it: &Event| matches!(it, Event::DeleteTopicAsked { id, .. } if id.is_nil());
             self.assigned.clear();
             for topic in assignment.topic_partitions {
+                let id = topic.topic_id;
                 for index in topic.partitions {
-                    match self.partition(topic.topic_id, index) {
+                    match self.partition(id, index) {
                         Some(tp) => self.assigned.push(tp),
-                        None if actor.has_met(
-                            |it| matches!(it, Event::DeleteTopicAsked { id, .. } if id.is_nil()),
-                        ) =>
-                        {
-                            self.is_outdated = true
-                        }
-                        None => actor.unexpected(format!(
-                            "a share consumer was assigned the topic {}",
-                            topic.topic_id
-                        )),
+                        None if actor.has_met(is_deletion) => self.is_outdated = true,
+                        None => actor.unexpected(format!("a share consumer was assigned the topic {id}")),
                     }
                 }
             }

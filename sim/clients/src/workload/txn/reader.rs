@@ -45,6 +45,7 @@ pub async fn run(actor: &mut Actor, sessions: bool) {
 }
 
 /// Positions in partitions, and the fetches of one connection to each broker.
+#[derive(Default)]
 pub struct Reader {
     pub positions: BTreeMap<TopicPartition, i64>,
     /// The last stable offset and the high watermark that each partition had last.
@@ -57,13 +58,7 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(sessions: bool) -> Self {
-        Self {
-            positions: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            fetchers: BTreeMap::new(),
-            sessions,
-            lost: vec![],
-        }
+        Self { sessions, ..Self::default() }
     }
 
     /// Fetches once from the leader of a random partition.
@@ -102,16 +97,13 @@ impl Reader {
             Some(((tp.topic.to_string(), tp.partition), from))
         }));
         let ceiling = if wanted.values().any(|from| from.topic_id.is_nil()) { BY_ID - 1 } else { i16::MAX };
-        let mut fetcher = match self.fetchers.remove(&connection.broker()) {
-            Some((of, known))
-                if Arc::ptr_eq(&of, &connection) && (floor..=ceiling).contains(&known.version()) =>
-            {
-                known
+        let known = self.fetchers.remove(&connection.broker()).filter(|(of, _)| Arc::ptr_eq(of, &connection));
+        let mut fetcher = match known {
+            Some((_, known)) if (floor..=ceiling).contains(&known.version()) => known,
+            _ => {
+                let version = actor.cluster.version::<FetchRequest>(&connection, floor).ok()?;
+                Fetcher::new(version.min(ceiling), self.sessions)
             }
-            _ => Fetcher::new(
-                actor.cluster.version::<FetchRequest>(&connection, floor).ok()?.min(ceiling),
-                self.sessions,
-            ),
         };
         let max_bytes = *actor.cluster.rng().pick(&BYTES_MAX);
         let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
