@@ -72,12 +72,8 @@ fn ownerships<'a>(log: &Log<'a>, ctx: &CheckContext) -> Vec<Ownership<'a>> {
             GroupEvent::Accepted { membership, assigned, broker, span } => {
                 // An isolated coordinator may have a successor that it does not know of.
                 let informed = ctx.informed_until(*broker, *span);
-                memberships.entry(*membership).or_default().accepted(
-                    &mut all,
-                    assigned.as_deref(),
-                    informed,
-                    *span,
-                );
+                let membership = memberships.entry(*membership).or_default();
+                membership.accepted(&mut all, assigned.as_deref(), informed, *span);
             }
             GroupEvent::Released { membership, partitions, at } => {
                 for index in &memberships.entry(*membership).or_default().open {
@@ -117,15 +113,8 @@ impl<'a> Membership<'a> {
             if self.open.iter().all(|index| all[*index].tp != tp) {
                 self.open.push(all.len());
                 let Self { client, group, .. } = *self;
-                all.push(Ownership {
-                    client,
-                    group,
-                    tp,
-                    gained: span,
-                    until: informed,
-                    released: None,
-                    confirmed: span.done,
-                });
+                let (until, confirmed) = (informed, span.done);
+                all.push(Ownership { client, group, tp, gained: span, until, released: None, confirmed });
             }
         }
     }

@@ -29,11 +29,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     // real one (KIP-207).
                     continue;
                 }
-                observations.entry(tp).or_default().push(Observation {
-                    client: Some(*client),
-                    hw: *hw,
-                    span: *span,
-                });
+                let observation = Observation { client: Some(*client), hw: *hw, span: *span };
+                observations.entry(tp).or_default().push(observation);
             }
             Event::Read { reader, tp, hw, records, span, .. } if !ctx.has_early_high_watermark => {
                 if let Some(above) = records.last().map(|seen| seen.offset).filter(|offset| offset >= hw) {

@@ -24,13 +24,11 @@ impl Content {
     }
 
     fn hash(self, salt: u64) -> u64 {
-        [self.client.into(), self.stream.into(), self.counter, salt].into_iter().fold(
-            1,
-            |hash: u64, part: u64| {
-                let mixed = (hash ^ part).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                mixed ^ (mixed >> 29)
-            },
-        )
+        let parts = [self.client.into(), self.stream.into(), self.counter, salt];
+        parts.into_iter().fold(1, |hash: u64, part: u64| {
+            let mixed = (hash ^ part).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            mixed ^ (mixed >> 29)
+        })
     }
 }
 
@@ -84,10 +82,8 @@ impl<'a> Keys<'a> {
                     placed.entry(tp).or_default().extend((*base..).zip(batch(*first, *count)));
                 }
                 Event::Read { tp, records, .. } if counts(tp) => {
-                    placed
-                        .entry(tp)
-                        .or_default()
-                        .extend(records.iter().map(|seen| (seen.offset, seen.content)));
+                    let read = records.iter().map(|seen| (seen.offset, seen.content));
+                    placed.entry(tp).or_default().extend(read);
                 }
                 _ => {}
             }

@@ -96,12 +96,8 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
     let count = partitions.len() as i32;
     let whole = partitions.into_iter().eq(0..count);
     let fits = whole && (least..=of.asked).contains(&count);
-    (!fits).then(|| {
-        format!(
-            "{name}[{id}] has the partitions {:?}, but was given {least} to {}",
-            here.partitions, of.asked
-        )
-    })
+    let (listed, most) = (&here.partitions, of.asked);
+    (!fits).then(|| format!("{name}[{id}] has the partitions {listed:?}, but was given {least} to {most}"))
 }
 
 #[cfg(test)]

@@ -128,12 +128,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let why = slot.contradiction(*offset, informed, (!sync).then_some(kept));
                 let why = why.or_else(|| slot.comeback(&fetch, |sent| !sync && may_lose(sent, span.done)));
                 slot.fetched.push(fetch);
-                found.extend(why.map(|why| {
-                    format!(
-                        "group {group}, {tp}: {why}, but a fetch sent at {:.3} s found {offset}",
-                        span.sent.as_secs_f64()
-                    )
-                }));
+                let Some(why) = why else { continue };
+                let at = span.sent.as_secs_f64();
+                found.push(format!(
+                    "group {group}, {tp}: {why}, but a fetch sent at {at:.3} s found {offset}"
+                ));
             }
             _ => {}
         }

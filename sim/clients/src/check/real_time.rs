@@ -45,12 +45,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::Produced { first, at, .. } => drop(first_sent.insert(first, *at)),
             Event::Acked { tp, first, base: Some(base), .. } => {
                 let Some(sent) = first_sent.remove(first) else { continue };
-                found.extend(ends.beyond(tp, *base, sent).map(|acked| {
-                    format!(
-                        "{tp}: {first}, sent at {:.3} s, got offset {base}, but {acked} (write cycle)",
-                        sent.as_secs_f64()
-                    )
-                }));
+                let Some(acked) = ends.beyond(tp, *base, sent) else { continue };
+                let at = sent.as_secs_f64();
+                found.push(format!(
+                    "{tp}: {first}, sent at {at:.3} s, got offset {base}, but {acked} (write cycle)"
+                ));
             }
             Event::ReadNothing { client, positions, span } if !is_excused(ctx, *client, *span) => {
                 // A new leader learns the high watermark a little after its predecessor has acknowledged.

@@ -371,7 +371,8 @@ impl Cluster {
         }
     }
 
-    /// Asks any broker for the coordinator of a key of this type, in a version of at least `floor`. `None` without a valid response.
+    /// Asks any broker for the coordinator of a group (type 0) or of a transactional id (type 1), in a version of at least `floor`.
+    /// An error is Kafka's code. `None` without a response or a valid address.
     pub(crate) async fn find_coordinator(
         &mut self,
         (key_type, key): (i8, &str),

@@ -325,13 +325,8 @@ fn note_errors(
         );
         routes.extend(routes.is_empty().then(|| route.clone()));
         for route in routes {
-            who.history.record(Event::Errored {
-                client: who.client,
-                what: name(key, version),
-                error,
-                span,
-                route,
-            });
+            let what = name(key, version);
+            who.history.record(Event::Errored { client: who.client, what, error, span, route });
         }
     }
 }
@@ -405,15 +400,8 @@ async fn renew(
         let request = {
             let mut waiting = waiting.lock().expect("no holder panics");
             let (correlation, sent) = (waiting.next_correlation(), who.history.now());
-            waiting.replies.push_back(Reply {
-                correlation,
-                key,
-                version,
-                sent,
-                allowed: None,
-                route: Arc::default(),
-                to,
-            });
+            let route = Arc::default();
+            waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, route, to });
             exchange.request(correlation)?
         };
         writer.write_all(&mut VecDeque::from([request])).await.map_err(|_| CallError::Lost)?;
@@ -428,15 +416,8 @@ fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identi
     let Some(allowed) = reply.allowed else { return };
     let span = who.history.since(reply.sent.max(last_answered));
     if span.done - span.sent > allowed + LATE_BY {
-        let (client, what) = (who.client, name(reply.key, reply.version));
-        who.history.record(Event::Late {
-            client,
-            what,
-            allowed,
-            span,
-            bytes,
-            route: Route::clone(&reply.route),
-        });
+        let (what, route) = (name(reply.key, reply.version), Route::clone(&reply.route));
+        who.history.record(Event::Late { client: who.client, what, allowed, span, bytes, route });
     }
 }
 

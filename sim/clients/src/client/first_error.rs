@@ -23,11 +23,8 @@ impl LatestResponses {
         let of_client = self.0.range((client, i16::MIN)..=(client, i16::MAX));
         let errors = of_client.filter_map(|((_, key), (version, frame, at))| {
             let key = ApiKey::try_from(*key).ok()?;
-            Some(format!(
-                "{key:?} got error {} at {:.3} s",
-                first_code(key, *version, frame)?,
-                at.as_secs_f64()
-            ))
+            let code = first_code(key, *version, frame)?;
+            Some(format!("{key:?} got error {code} at {:.3} s", at.as_secs_f64()))
         });
         errors.collect()
     }

@@ -39,13 +39,8 @@ impl Identity {
         match error {
             CallError::Lost => self.note_disconnected(broker, false, span),
             CallError::TimedOut => {
-                self.history.record(Event::TimedOut {
-                    client,
-                    what: "a login".to_owned(),
-                    opened: span.sent,
-                    span,
-                    route: Route::new(Some(broker), Subject::Cluster),
-                });
+                let (what, route) = ("a login".to_owned(), Route::new(Some(broker), Subject::Cluster));
+                self.history.record(Event::TimedOut { client, what, opened: span.sent, span, route });
             }
             CallError::Malformed(detail) => self.note_malformed(detail),
             CallError::LoginRefused(_) if self.own_login.is_none() => {
@@ -53,13 +48,8 @@ impl Identity {
                     Mechanism::Oauthbearer => Claim::Token { key: 0 },
                     _ => Claim::Valid(login.user.clone()),
                 };
-                self.history.record(Event::Access(AccessEvent::Login {
-                    client,
-                    broker,
-                    claim,
-                    is_accepted: false,
-                    span,
-                }));
+                let refused = AccessEvent::Login { client, broker, claim, is_accepted: false, span };
+                self.history.record(Event::Access(refused));
             }
             CallError::LoginRefused(_) | CallError::Unsupported => {}
         }

@@ -73,10 +73,6 @@ fn get_message(mut message: Bytes, offset: i64, has_timestamps: bool) -> Option<
     let record = Record { offset, timestamp, key: field()?, value: field()?, headers: vec![] };
     let has_append_time = has_timestamps && attributes == APPEND_TIME;
     let is_valid = is_intact && magic == u8::from(has_timestamps) && (attributes == 0 || has_append_time);
-    (is_valid && message.is_empty()).then(|| Batch {
-        leader_epoch: -1,
-        last_offset: offset,
-        has_append_time,
-        records: vec![record],
-    })
+    let batch = Batch { leader_epoch: -1, last_offset: offset, has_append_time, records: vec![record] };
+    (is_valid && message.is_empty()).then_some(batch)
 }

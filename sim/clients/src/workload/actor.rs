@@ -8,7 +8,7 @@ use norn_env::{clock, select};
 use tokio::sync::watch;
 
 use super::{ClientPlan, Phase, Plan, TopicPlan};
-use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition};
+use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition, TxnEvent};
 use crate::client::Cluster;
 
 /// The number of streams per process of a client, so that the next process uses new ones.
@@ -103,6 +103,10 @@ impl Actor {
 
     pub fn record(&self, event: Event) {
         self.history().record(event);
+    }
+
+    pub fn record_txn(&self, event: TxnEvent) {
+        self.record(Event::Txn(event));
     }
 
     /// Starts an operation that must end after the faults.

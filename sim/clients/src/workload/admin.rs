@@ -116,6 +116,7 @@ pub async fn describe_configs(
     topic: &str,
 ) -> Result<(), CallError> {
     let mut request = requests::describe((TOPIC, topic), "retention.ms");
+    // Tools ask for all settings.
     request.resources[0].configuration_keys = None;
     let (response, span) = actor.cluster.call(connection, 1, |_| request).await?;
     for result in response.results.iter().filter(|result| result.error_code == 0) {

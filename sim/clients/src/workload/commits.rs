@@ -222,13 +222,7 @@ pub async fn fetch_committed(
     let (response, span) = actor.cluster.call(connection, 1, request).await?;
     let Some(found) = offsets_in(&response) else { return Ok(None) };
     let (mut committed, broker) = (BTreeMap::new(), connection.broker());
-    let event = |tp: &TopicPartition, offset| Event::Committed {
-        group: group.clone(),
-        tp: tp.clone(),
-        offset,
-        broker,
-        span,
-    };
+    let event = |tp, offset| Event::Committed { group: group.clone(), tp, offset, broker, span };
     for (topic, partition, offset, metadata) in found {
         let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {
             if !all {
@@ -240,13 +234,13 @@ pub async fn fetch_committed(
         if offset >= 0 && metadata.as_ref().is_none_or(|text| **text != *format!("at {offset}")) {
             actor.unexpected(format!("the commit of {offset} for {tp} has the metadata {metadata:?}"));
         }
-        actor.record(event(tp, offset));
+        actor.record(event(tp.clone(), offset));
         committed.insert(tp.clone(), offset);
     }
     if all {
         // Those without an offset are left out.
         for tp in partitions.iter().filter(|tp| !committed.contains_key(*tp)).cloned().collect::<Vec<_>>() {
-            actor.record(event(&tp, -1));
+            actor.record(event(tp.clone(), -1));
             committed.insert(tp, -1);
         }
     }

@@ -83,10 +83,9 @@ impl LongestGap {
         let client = |number| client(seed, number, bootstrap.clone(), timeout_ms);
         create_topic(client(PARTITIONS), TOPIC, PARTITIONS as i32, REPLICATION_FACTOR).await;
         let start = |partition| {
-            task::spawn(
-                "producer",
-                produce(client(partition), bootstrap.clone(), partition, stage.subscribe(), self.clone()),
-            )
+            let producer =
+                produce(client(partition), bootstrap.clone(), partition, stage.subscribe(), self.clone());
+            task::spawn("producer", producer)
         };
         let producers: Vec<_> = (0..PARTITIONS).map(start).collect();
         stage.send_replace(Stage::Whole);

@@ -223,12 +223,8 @@ impl ConsumerMember {
                 self.now.owned.entry(tp.clone()).or_insert(epoch);
             }
         }
-        actor.record(Event::Group(GroupEvent::Accepted {
-            membership: self.number(),
-            assigned,
-            broker,
-            span,
-        }));
+        let membership = self.number();
+        actor.record(Event::Group(GroupEvent::Accepted { membership, assigned, broker, span }));
         if self.revoked().is_empty() {
             self.now.revoking_since = None;
         }

@@ -169,15 +169,8 @@ impl Producer<'_> {
         let at = self.actor.history().now();
         self.actor.record(Event::Produced { tp, first, count, idempotent: true, at });
         self.batches_created += 1;
-        self.pending.push_back(Batch {
-            number: self.batches_created,
-            partition,
-            first,
-            count,
-            bytes,
-            is_retry: false,
-            _op: op,
-        });
+        let number = self.batches_created;
+        self.pending.push_back(Batch { number, partition, first, count, bytes, is_retry: false, _op: op });
     }
 
     /// Selects a version of Produce: one without topic ids if the topic's is unknown.
@@ -314,10 +307,8 @@ impl Producer<'_> {
             }
             error if is_about_sequence(error) || passes(error) => Err((batch, SessionEnd::Retry)),
             error => {
-                self.actor.unexpected(format!(
-                    "a produce of {} to {tp} was answered with error {error}",
-                    batch.first
-                ));
+                let detail = format!("a produce of {} to {tp} was answered with error {error}", batch.first);
+                self.actor.unexpected(detail);
                 Err((batch, SessionEnd::Retry))
             }
         }

@@ -75,11 +75,8 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
         }
         _ => {
             let defect = rng.pick(&Defect::ALL);
-            (
-                format!("a batch with the defect {defect:?}"),
-                defect.apply(&encode_batch(&small)),
-                &[CORRUPT_MESSAGE, INVALID_RECORD],
-            )
+            let bytes = defect.apply(&encode_batch(&small));
+            (format!("a batch with the defect {defect:?}"), bytes, &[CORRUPT_MESSAGE, INVALID_RECORD])
         }
     }
 }

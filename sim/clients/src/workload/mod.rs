@@ -107,10 +107,8 @@ impl Workload {
 /// Records what each topic promises about its records, and which clients are old.
 fn announce(plan: &Plan, history: &History) {
     for topic in plan.topics.iter().chain(&plan.txn_topics()) {
-        history.record(Event::Topic {
-            topic: topic.name.as_str().into(),
-            facts: topic.facts(plan.default_append_time),
-        });
+        let facts = topic.facts(plan.default_append_time);
+        history.record(Event::Topic { topic: topic.name.as_str().into(), facts });
         // DescribeConfigs does not return Norn's internal settings.
         for (name, value) in topic.configs.iter().filter(|(name, _)| !name.starts_with("internal.")) {
             let change = history.set_setting(&topic.name, name, Some(value.clone()));
@@ -119,10 +117,8 @@ fn announce(plan: &Plan, history: &History) {
     }
     for client in &plan.clients {
         if let VersionChoice::Old(release) = client.style.versions {
-            history.record(Event::OldClient {
-                client: client.number as u32,
-                has_timestamps: release.has_timestamps(),
-            });
+            let has_timestamps = release.has_timestamps();
+            history.record(Event::OldClient { client: client.number as u32, has_timestamps });
         }
     }
     let facts = TopicFacts { sync: plan.offsets_sync, trim: Trim::Never, append_time: false };

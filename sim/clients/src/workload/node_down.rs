@@ -85,9 +85,8 @@ pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
     loop {
         let metadata = call(&mut cluster, asked, common::metadata(TOPIC)).await;
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-        if partitions.filter(|partition| partition.isr_nodes.len() == replicas).count()
-            == PARTITIONS[1] as usize
-        {
+        let in_sync = partitions.filter(|partition| partition.isr_nodes.len() == replicas).count();
+        if in_sync == PARTITIONS[1] as usize {
             return;
         }
         clock::sleep(POLL_INTERVAL).await;
@@ -103,14 +102,14 @@ fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String
             _ => return Err(format!("{TOPIC}-{} has the replicas {replicas:?}", partition.partition_index)),
         }
     }
-    let share = PARTITIONS[1] / up.len() as i32;
+    let total = PARTITIONS[1];
+    let share = total / up.len() as i32;
     let is_even = preferred.values().all(|count| (share..=share + 1).contains(count));
-    match is_even && preferred.values().sum::<i32>() == PARTITIONS[1] {
+    match is_even && preferred.values().sum::<i32>() == total {
         true => Ok(()),
-        false => Err(format!(
-            "the {} partitions of {TOPIC} have these preferred leaders: {preferred:?}",
-            PARTITIONS[1]
-        )),
+        false => {
+            Err(format!("the {total} partitions of {TOPIC} have these preferred leaders: {preferred:?}"))
+        }
     }
 }
 

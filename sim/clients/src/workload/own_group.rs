@@ -25,14 +25,8 @@ pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallEr
     }
     if actor.cluster.rng().chance(0.6) {
         let (commit, at) = (actor.history().next_id(), actor.history().now());
-        actor.record(Event::CommitSent {
-            commit,
-            group: by.group.clone(),
-            tp: tp.clone(),
-            offset: -1,
-            generation: -1,
-            at,
-        });
+        let group = by.group.clone();
+        actor.record(Event::CommitSent { commit, group, tp: tp.clone(), offset: -1, generation: -1, at });
         if !delete(actor, &connection, tp).await? {
             return Err(CallError::TimedOut);
         }

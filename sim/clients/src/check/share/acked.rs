@@ -10,11 +10,8 @@ pub(super) const STATE_TOPIC: &str = "__share_group_state";
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for (partition, ledger) in ledger::of(log) {
-        let problem = ledger
-            .locks
-            .values()
-            .flatten()
-            .find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
+        let mut locks = ledger.locks.values().flatten();
+        let problem = locks.find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
         found.extend(problem.map(|problem| format!("{partition}: {problem}")));
     }
     found

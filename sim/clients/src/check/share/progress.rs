@@ -27,10 +27,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             // No consumer gets past corrupt records.
             ShareEvent::Drained { start, end, at, .. } if start < end => (!ctx.has_flip(tp, at)).then(|| {
-                format!(
-                    "the start offset stays at {start} until {:.3} s, and the log ends at {end}",
-                    at.as_secs_f64()
-                )
+                let at = at.as_secs_f64();
+                format!("the start offset stays at {start} until {at:.3} s, and the log ends at {end}")
             }),
             ShareEvent::Drained { end, from_latest, .. } => {
                 let (first, since) = beginning(log, ctx, &ledger, from_latest)?;

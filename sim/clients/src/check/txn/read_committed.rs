@@ -42,12 +42,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             TxnEvent::Acquired { client, tp, records, at } => {
                 (client, tp, *at, uncommitted(&txns, records, *at)?)
             }
-            TxnEvent::LastStable { client, tp, offset, span } => (
-                client,
-                tp,
-                span.done,
-                passes_open(at(tp, span)?, log.trimmed_below(tp)..*offset, span.done)?,
-            ),
+            TxnEvent::LastStable { client, tp, offset, span } => {
+                let stable = log.trimmed_below(tp)..*offset;
+                (client, tp, span.done, passes_open(at(tp, span)?, stable, span.done)?)
+            }
             TxnEvent::Unreadable { client, tp, offset, detail, at } if !ctx.has_flip(tp, *at) => {
                 (client, tp, *at, format!("got {detail} at offset {offset}"))
             }
@@ -80,11 +78,8 @@ fn committed<'a>(txns: &'a BTreeMap<u64, Txn<'a>>) -> BTreeMap<TopicPartition, P
 fn uncommitted(txns: &BTreeMap<u64, Txn<'_>>, records: &[TxnRecord], at: Duration) -> Option<String> {
     records.iter().find_map(|record| {
         let txn = txns.get(&record.txn)?;
-        Some(format!(
-            "read offset {} of {txn}, which {} (aborted read)",
-            record.offset,
-            txn.why_invisible(at)?
-        ))
+        let why = txn.why_invisible(at)?;
+        Some(format!("read offset {} of {txn}, which {why} (aborted read)", record.offset))
     })
 }
 

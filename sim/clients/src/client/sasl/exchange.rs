@@ -133,13 +133,8 @@ impl Exchange {
             Mechanism::ScramSha256 => Hash::Sha256,
             Mechanism::ScramSha512 => Hash::Sha512,
         };
-        let scram = Scram {
-            hash,
-            user,
-            password: secret,
-            own_nonce: format!("{:016x}", rand::u64()),
-            final_nonce: nonce,
-        };
+        let own_nonce = format!("{:016x}", rand::u64());
+        let scram = Scram { hash, user, password: secret, own_nonce, final_nonce: nonce };
         (scram.first(), Awaited::Challenge(scram))
     }
 }

@@ -69,10 +69,7 @@ fn draw_acl(rng: &Stream, hosts: &[String]) -> Acl {
         false => format!("User:{}", rng.pick(&[STORED_GUESTS[0].0, STORED_GUESTS[1].0, CONFIGURED_GUEST])),
     };
     let host = if rng.chance(0.75) { WILDCARD.to_owned() } else { rng.pick(hosts).clone() };
-    let operation = *rng.pick(if rng.chance(0.45) {
-        &[Operation::All, Operation::Read][..]
-    } else {
-        &Operation::ALL[..]
-    });
+    let frequent: &[Operation] = &[Operation::All, Operation::Read];
+    let operation = *rng.pick(if rng.chance(0.45) { frequent } else { &Operation::ALL[..] });
     Acl { resource, name: name.to_owned(), is_prefix, principal, host, operation, allows }
 }

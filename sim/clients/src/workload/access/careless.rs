@@ -47,10 +47,8 @@ pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
         let (rng, client) = (actor.cluster.rng().clone(), actor.cluster.client());
         let broker = rng.below(actor.cluster.bootstrap().len() as u64) as usize;
         if attempts.len() < ATTEMPTS_MAX {
-            attempts.spawn(
-                "attempt",
-                attempt(realm.clone(), rng, client, (broker, actor.cluster.bootstrap()[broker])),
-            );
+            let addr = actor.cluster.bootstrap()[broker];
+            attempts.spawn("attempt", attempt(realm.clone(), rng, client, (broker, addr)));
         }
         actor.think().await;
         while let Ok(Some(_)) = clock::timeout_at(clock::now(), attempts.join_next()).await {}
@@ -65,9 +63,8 @@ async fn attempt(
 ) -> Option<()> {
     let (began, deadline) = (realm.history.now(), clock::now() + ATTEMPT_LASTS_MAX);
     let connection = BareConnection::new(Access::of(addr).connect(deadline).await.ok()?);
-    clock::timeout_at(deadline, Attempt { realm, rng, client, broker, connection, began }.make())
-        .await
-        .ok()?
+    let attempt = Attempt { realm, rng, client, broker, connection, began };
+    clock::timeout_at(deadline, attempt.make()).await.ok()?
 }
 
 impl Attempt {
@@ -209,9 +206,8 @@ impl Attempt {
         let now_ms = clock::wall_ms() + error_ms;
         let expires_s = (now_ms - skew_ms - 2_000 + self.rng.below(skew_ms as u64 + 6_000) as i64) / 1_000;
         let left_ms = expires_s * 1_000 + skew_ms - now_ms + DRIFT_MS;
-        let login = self
-            .realm
-            .login_with(&Token { expires_s, ..Token::lasting(CONFIGURED_GUEST, 0) }, self.framing());
+        let token = Token { expires_s, ..Token::lasting(CONFIGURED_GUEST, 0) };
+        let login = self.realm.login_with(&token, self.framing());
         self.connection.log_in(login).await.ok()?;
         if (self.realm.issuer.clock_error_ms(self.broker) - error_ms).abs() >= DRIFT_MS {
             return None;

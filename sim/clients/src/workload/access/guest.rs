@@ -33,10 +33,8 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
         let _ = actor.cluster.refresh(topic, false).await;
         let rng = actor.cluster.rng().clone();
         let leader = actor.cluster.leader_of(topic, 0).filter(|_| rng.chance(0.5));
-        let broker = leader.map_or_else(
-            || rng.below(actor.cluster.bootstrap().len() as u64) as usize,
-            |node| node as usize - 1,
-        );
+        let any = || rng.below(actor.cluster.bootstrap().len() as u64) as usize;
+        let broker = leader.map_or_else(any, |node| node as usize - 1);
         if let Some(mut visit) = Visit::begin(&actor.cluster, realm, broker).await {
             // A few visits outlast a session, or their user.
             for _ in 0..*rng.pick(&[3, 6, 6, 10, 20, 70]) {
@@ -67,10 +65,8 @@ fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
             let ((user, scram), password) = (*rng.pick(&STORED_GUESTS), rng.below(2));
             // With PLAIN the broker derives the key, which takes time.
             let login = realm.login(user, if rng.chance(0.15) { Mechanism::Plain } else { scram }, framing);
-            (
-                Login { secret: Realm::password(user, password), ..login },
-                Claim::Stored { user: user.to_owned(), password },
-            )
+            let secret = Realm::password(user, password);
+            (Login { secret, ..login }, Claim::Stored { user: user.to_owned(), password })
         }
     }
 }
@@ -141,17 +137,11 @@ impl<'a> Visit<'a> {
         }
         let Some(is_allowed) = ask.is_allowed(code) else { return };
         let ((operation, resource), host) = (ask.needs(), (self.realm.host_of)(client as usize).to_string());
-        let (what, question) =
-            (format!("{ask:?}"), Question { user, host, operation, resource, name: name.to_owned() });
-        self.realm.record(AccessEvent::Decided {
-            client,
-            broker,
-            what,
-            question,
-            is_allowed,
-            is_in_session,
-            span,
-        });
+        let question = Question { user, host, operation, resource, name: name.to_owned() };
+        let what = format!("{ask:?}");
+        let decided =
+            AccessEvent::Decided { client, broker, what, question, is_allowed, is_in_session, span };
+        self.realm.record(decided);
     }
 }
 

@@ -90,10 +90,8 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
 impl<'a> Meter<'a> {
     async fn open(own: &Cluster, realm: &'a Realm, broker: usize, quota: Quota) -> Option<Self> {
         // Its responses are late on purpose, so its connection has no part in the history.
-        let mut cluster = own.logged_in_as(
-            realm.login(THROTTLED_USER, Mechanism::Plain, Framing::Requests(2)),
-            History::new(),
-        );
+        let login = realm.login(THROTTLED_USER, Mechanism::Plain, Framing::Requests(2));
+        let mut cluster = own.logged_in_as(login, History::new());
         let connection = cluster.connect(own.bootstrap()[broker]).await.ok()?;
         let began = realm.history.now();
         Some(Self { realm, cluster, connection, quota, began, before_last: 0, last: 0, answered: began })
@@ -141,9 +139,8 @@ impl<'a> Meter<'a> {
                 Some(part) if part.error == NOT_LEADER => return None,
                 Some(part) if part.error != 0 || part.high_watermark <= unread.start => break,
                 Some(part) if !part.records.is_empty() => {
-                    let Some(next) =
-                        decode_batches(&part.records, unread.start).next.filter(|next| *next > unread.start)
-                    else {
+                    let next = decode_batches(&part.records, unread.start).next;
+                    let Some(next) = next.filter(|next| *next > unread.start) else {
                         empty += 1;
                         continue;
                     };
@@ -155,13 +152,8 @@ impl<'a> Meter<'a> {
         }
         if empty == EMPTY_FETCHES_MAX {
             let (client, broker, topic) = (self.cluster.client(), self.connection.broker(), TOPIC.to_owned());
-            self.realm.record(AccessEvent::Starved {
-                client,
-                broker,
-                topic,
-                fetches: empty,
-                at: self.answered,
-            });
+            let starved = AccessEvent::Starved { client, broker, topic, fetches: empty, at: self.answered };
+            self.realm.record(starved);
         }
         unread.start = unread.end;
         Some(())
@@ -196,10 +188,8 @@ impl Drop for Meter<'_> {
     fn drop(&mut self) {
         let (client, broker, quota, amount) =
             (self.cluster.client(), self.connection.broker(), self.quota, self.before_last);
-        let (burst, span) = (
-            Duration::from_secs(self.realm.plan.quota_windows),
-            Span { sent: self.began, done: self.answered },
-        );
+        let burst = Duration::from_secs(self.realm.plan.quota_windows);
+        let span = Span { sent: self.began, done: self.answered };
         self.realm.record(AccessEvent::Used { client, broker, quota, amount, burst, span });
     }
 }

@@ -50,11 +50,8 @@ async fn drain(actor: &mut Actor, group: ShareGroupPlan) {
         }
     }
     for (tp, (start, end)) in bounds {
-        consumer.group.record(
-            actor,
-            &tp,
-            ShareEvent::Drained { start, end, from_latest, at: actor.history().now() },
-        );
+        let at = actor.history().now();
+        consumer.group.record(actor, &tp, ShareEvent::Drained { start, end, from_latest, at });
     }
     consumer.leave(actor).await;
 }

@@ -82,10 +82,8 @@ impl Group {
     }
 
     pub fn record(&self, actor: &Actor, tp: &TopicPartition, event: ShareEvent) {
-        actor.record(Event::Share(
-            SharePartition { group: self.plan.name.as_str().into(), tp: tp.clone() },
-            event,
-        ));
+        let partition = SharePartition { group: self.plan.name.as_str().into(), tp: tp.clone() };
+        actor.record(Event::Share(partition, event));
     }
 
     /// Records an error of the API with this key, unless it is temporary or one of `possible`.

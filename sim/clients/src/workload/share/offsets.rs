@@ -30,9 +30,8 @@ pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<T
     let mut starts = BTreeMap::new();
     for topic in response.groups.iter().flat_map(|described| &described.topics) {
         for part in topic.partitions.iter().filter(|part| part.error_code == 0) {
-            starts.extend(
-                group.partition(topic.topic_id, part.partition_index).map(|tp| (tp, part.start_offset)),
-            );
+            let tp = group.partition(topic.topic_id, part.partition_index);
+            starts.extend(tp.map(|tp| (tp, part.start_offset)));
         }
     }
     Ok(starts)
@@ -58,11 +57,8 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
     };
     if answer.is_ok() || REFUSALS.iter().any(|refusal| answer == Err(refusal.code())) {
         for tp in &partitions {
-            group.record(
-                actor,
-                tp,
-                ShareEvent::ResetDone { reset, acked: answer.is_ok(), at: actor.history().now() },
-            );
+            let at = actor.history().now();
+            group.record(actor, tp, ShareEvent::ResetDone { reset, acked: answer.is_ok(), at });
         }
     }
 }

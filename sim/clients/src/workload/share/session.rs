@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::acks::Acks;
 use super::group::Group;
-use crate::check::{AckType, Delivery, Event, ShareCall, ShareEvent, Span, TopicPartition, TxnEvent};
+use crate::check::{AckType, Delivery, ShareCall, ShareEvent, Span, TopicPartition, TxnEvent};
 use crate::client::{ack_batches, decode_shared, Connection};
 use crate::workload::actor::Actor;
 use crate::workload::errors::CORRUPT_MESSAGE;
@@ -76,12 +76,9 @@ impl Session {
                     continue;
                 };
                 if let Some((ack, _)) = sent.remove(&tp) {
-                    note_error(actor, group, (ShareFetchRequest::KEY, part.acknowledge_error_code), &tp);
-                    group.record(
-                        actor,
-                        &tp,
-                        ShareEvent::AckDone { ack, error: part.acknowledge_error_code, call },
-                    );
+                    let error = part.acknowledge_error_code;
+                    note_error(actor, group, (ShareFetchRequest::KEY, error), &tp);
+                    group.record(actor, &tp, ShareEvent::AckDone { ack, error, call });
                 }
                 let offsets = self.take(actor, (group, plan), &tp, part, call);
                 acquired.extend(offsets.map(|offsets| (tp, offsets)));
@@ -166,30 +163,20 @@ impl Session {
                 actor.unexpected(format!("{tp}: a ShareFetch has acquired {range:?}"));
                 continue;
             }
-            deliveries.extend(offsets.map(|offset| Delivery {
-                offset,
-                count,
-                epoch: batches.epochs.get(&offset).copied(),
-            }));
+            let delivery = |offset| Delivery { offset, count, epoch: batches.epochs.get(&offset).copied() };
+            deliveries.extend(offsets.map(delivery));
         }
         batches.of_transactions.retain(|record| deliveries.iter().any(|it| it.offset == record.offset));
         if plan.group.read_committed && !batches.of_transactions.is_empty() {
-            actor.record(Event::Txn(TxnEvent::Acquired {
-                client,
-                tp: tp.clone(),
-                records: batches.of_transactions,
-                at,
-            }));
+            let records = batches.of_transactions;
+            actor.record_txn(TxnEvent::Acquired { client, tp: tp.clone(), records, at });
         }
         let acks = self.acks.entry(tp.clone()).or_default();
         acks.decide(actor.cluster.rng(), plan, &deliveries, batches.bad.is_none(), at);
         let offsets =
             deliveries.first().zip(deliveries.last()).map(|(first, last)| first.offset..=last.offset);
-        group.record(
-            actor,
-            tp,
-            ShareEvent::Fetched { call, deliveries, lock: Duration::from_millis(plan.group.lock_ms) },
-        );
+        let lock = Duration::from_millis(plan.group.lock_ms);
+        group.record(actor, tp, ShareEvent::Fetched { call, deliveries, lock });
         offsets
     }
 

@@ -17,21 +17,18 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     let plan = &group.plan;
     let request = requests::describe((GROUP, &plan.name), OFFSET_RESET);
     let Ok((described, _)) = actor.cluster.call(connection, 1, |_| request).await else { return false };
-    described
-        .results
-        .iter()
-        .for_each(|it| group.judge(actor, DescribeConfigsRequest::KEY, it.error_code, &[]));
+    for result in &described.results {
+        group.judge(actor, DescribeConfigsRequest::KEY, result.error_code, &[]);
+    }
     if described.results.iter().flat_map(|it| &it.configs).any(|it| it.config_source == SET_FOR_THE_GROUP) {
         return true;
     }
     // No record is that old.
     let from_start = if plan.lock_ms.is_multiple_of(3) { "by_duration:P30D" } else { "earliest" };
+    let isolation = if plan.read_committed { "read_committed" } else { "read_uncommitted" };
     let settings = [
         (OFFSET_RESET, if plan.from_latest { "latest" } else { from_start }.to_owned()),
-        (
-            "share.isolation.level",
-            if plan.read_committed { "read_committed" } else { "read_uncommitted" }.to_owned(),
-        ),
+        ("share.isolation.level", isolation.to_owned()),
         ("share.record.lock.duration.ms", plan.lock_ms.to_string()),
         ("share.delivery.count.limit", plan.delivery_limit.to_string()),
         ("share.partition.max.record.locks", plan.locks_max.to_string()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::calls::{Caller, To, ALWAYS};
-use crate::check::{Event, Lookup, TopicPartition, TxnEvent};
+use crate::check::{Lookup, TopicPartition, TxnEvent};
 use crate::workload::actor::Actor;
 use crate::workload::commits::{by_topic, fetch_request, offsets_in};
 
@@ -39,7 +39,7 @@ pub async fn fetch(
             }
         };
         let event = TxnEvent::OffsetFetched { group: GROUP.into(), tp: tp.clone(), found, is_stable, lookup };
-        actor.record(Event::Txn(event));
+        actor.record_txn(event);
         positions.insert(tp.clone(), found.map_or(0, |(offset, _)| offset));
     }
     Some((positions, lookup))

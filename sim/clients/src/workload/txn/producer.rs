@@ -13,7 +13,7 @@ use norn_env::clock;
 
 use super::calls::{version, Caller, To, ALWAYS};
 use super::requests::{Identity, ADD_PARTITIONS_VERSIONS};
-use crate::check::{Event, Lookup, TopicPartition, TxnEvent, TxnRecord};
+use crate::check::{Lookup, TopicPartition, TxnEvent, TxnRecord};
 use crate::client::{Compression, ProduceAnswer, Sequenced, TxnBatch};
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
@@ -118,7 +118,7 @@ impl Producer {
         let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
         let answer = self.caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, |_, _| request.clone()).await?;
         if !self.me.is_known() {
-            record(actor, TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
+            actor.record_txn(TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
         }
         self.take_epoch(actor, answer.response.producer_id.0, answer.response.producer_epoch);
         self.succeeded = sent;
@@ -146,7 +146,7 @@ impl Producer {
         let is_exposed =
             self.is_exposed() || is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_)));
         let (txn, client, at) = (actor.history().next_id(), actor.cluster.client(), actor.history().now());
-        record(actor, TxnEvent::Began { txn, client, id: self.me.id.clone(), is_exposed, at });
+        actor.record_txn(TxnEvent::Began { txn, client, id: self.me.id.clone(), is_exposed, at });
         Txn { number: txn, began: at, records: 0, added: BTreeSet::new(), delayed, is_exposed }
     }
 
@@ -171,7 +171,7 @@ impl Producer {
             let answer = self.caller.ask(actor, (&to, attempts), versions.clone(), build).await?;
             let offset = ProduceAnswer::all(&answer.response).first().map_or(-1, |part| part.base_offset);
             let first = TxnRecord { offset, txn: txn.number, index: indexes.start };
-            record(actor, TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
+            actor.record_txn(TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
         }
         if let Some(delayed) = txn.delayed.take() {
             self.deliver(actor, delayed).await;
@@ -258,7 +258,7 @@ impl Producer {
         written?;
         for (tp, consumed) in consumed.iter().cloned() {
             let (txn, group, span) = (txn.number, by.group.clone(), actor.history().since(sent));
-            record(actor, TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span });
+            actor.record_txn(TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span });
         }
         Ok(())
     }
@@ -267,13 +267,13 @@ impl Producer {
     pub async fn end(&mut self, actor: &mut Actor, txn: &Txn, commits: bool) -> Result<(), i16> {
         let (to, request, sent) = (self.coordinator(), self.me.end(commits), actor.history().now());
         if commits {
-            record(actor, TxnEvent::CommitSent { txn: txn.number, at: sent });
+            actor.record_txn(TxnEvent::CommitSent { txn: txn.number, at: sent });
         }
         let versions = self.protocol.end_versions();
         let ended = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
         if commits && (ended.is_ok() || !self.caller.was_uncertain) {
             let (is_committed, at) = (ended.is_ok(), actor.history().now());
-            record(actor, TxnEvent::CommitDone { txn: txn.number, is_committed, at });
+            actor.record_txn(TxnEvent::CommitDone { txn: txn.number, is_committed, at });
         }
         self.has_strays |= self.caller.was_uncertain;
         self.sent.push(Delayed::End(request));
@@ -323,7 +323,7 @@ impl Producer {
                 self.succeeded
             };
             let (client, span) = (actor.cluster.client(), actor.history().since(since));
-            record(actor, TxnEvent::Failed { txn: txn.number, client, error, span });
+            actor.record_txn(TxnEvent::Failed { txn: txn.number, client, error, span });
         }
         let is_aborted = actor.cluster.rng().chance(0.7) && self.end(actor, txn, false).await.is_ok();
         self.needs_epoch |= !is_aborted || self.protocol == Protocol::V1;
@@ -344,8 +344,4 @@ impl Producer {
         };
         is_late || is_planned || self.plan.is_shared || txn.is_exposed || self.is_exposed()
     }
-}
-
-fn record(actor: &Actor, event: TxnEvent) {
-    actor.record(Event::Txn(event));
 }

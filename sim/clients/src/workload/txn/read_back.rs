@@ -73,21 +73,18 @@ async fn read(actor: &mut Actor, tp: TopicPartition, deadline: Instant) {
         let (position, (last_stable, hw)) =
             (reader.positions[&tp], reader.ends.get(&tp).copied().unwrap_or((-1, -1)));
         if hw >= 0 && last_stable == hw && position >= hw {
-            return actor.record(Event::Txn(TxnEvent::ReadBack { tp }));
+            return actor.record_txn(TxnEvent::ReadBack { tp });
         }
         if position > before {
             deadline = deadline.max(clock::now() + 4 * POLL_INTERVAL);
         } else if clock::now() > deadline {
             let ends = format!("the last stable offset is {last_stable} and the high watermark {hw}");
-            return give_up(
-                actor,
-                Some(tp.clone()),
-                format!("{tp}: the final read stays at offset {position}: {ends}"),
-            );
+            let detail = format!("{tp}: the final read stays at offset {position}: {ends}");
+            return give_up(actor, Some(tp), detail);
         }
     }
 }
 
 fn give_up(actor: &Actor, tp: Option<TopicPartition>, detail: String) {
-    actor.record(Event::Txn(TxnEvent::Stuck { tp, detail, at: actor.history().now() }));
+    actor.record_txn(TxnEvent::Stuck { tp, detail, at: actor.history().now() });
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use kafka_protocol::messages::FetchRequest;
 
-use crate::check::{Event, Span, TopicPartition, TxnEvent};
-use crate::client::{filter_committed, Connection, FetchFrom, FetchLimits, Fetched, Fetcher};
+use crate::check::{Span, TopicPartition, TxnEvent};
+use crate::client::{filter_committed, Connection, FetchFrom, FetchLimits, Fetched, Fetcher, Filtered};
 use crate::workload::actor::Actor;
 use crate::workload::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
 use crate::workload::reading::{EARLIEST, LATEST};
@@ -97,9 +97,11 @@ impl Reader {
             Some(((tp.topic.to_string(), tp.partition), from))
         }));
         let ceiling = if wanted.values().any(|from| from.topic_id.is_nil()) { BY_ID - 1 } else { i16::MAX };
-        let known = self.fetchers.remove(&connection.broker()).filter(|(of, _)| Arc::ptr_eq(of, &connection));
-        let mut fetcher = match known {
-            Some((_, known)) if (floor..=ceiling).contains(&known.version()) => known,
+        let is_usable = |of: &Arc<Connection>, known: &Fetcher| {
+            Arc::ptr_eq(of, &connection) && (floor..=ceiling).contains(&known.version())
+        };
+        let mut fetcher = match self.fetchers.remove(&connection.broker()) {
+            Some((of, known)) if is_usable(&of, &known) => known,
             _ => {
                 let version = actor.cluster.version::<FetchRequest>(&connection, floor).ok()?;
                 Fetcher::new(version.min(ceiling), self.sessions)
@@ -135,24 +137,14 @@ impl Reader {
         };
         let detail = match part.error {
             0 => {
-                let filtered = filter_committed(&part.records, *position, &part.aborted);
-                let (last_stable, hw, last_base) =
-                    (part.last_stable, part.high_watermark, filtered.last_base);
-                let (offsets, records) =
-                    (std::mem::replace(position, filtered.next)..filtered.next, filtered.records);
+                let Filtered { records, next, last_base, bad } =
+                    filter_committed(&part.records, *position, &part.aborted);
+                let (tp, last_stable, hw) = (tp.clone(), part.last_stable, part.high_watermark);
+                let offsets = std::mem::replace(position, next)..next;
                 self.ends.insert(tp.clone(), (last_stable, hw));
-                let read = TxnEvent::Read {
-                    client,
-                    tp: tp.clone(),
-                    offsets,
-                    records,
-                    last_base,
-                    last_stable,
-                    hw,
-                    span,
-                };
-                actor.record(Event::Txn(read));
-                let Some(bad) = filtered.bad else {
+                let read = TxnEvent::Read { client, tp, offsets, records, last_base, last_stable, hw, span };
+                actor.record_txn(read);
+                let Some(bad) = bad else {
                     actor.cluster.worked();
                     return true;
                 };
@@ -168,13 +160,7 @@ impl Reader {
                 return false;
             }
         };
-        actor.record(Event::Txn(TxnEvent::Unreadable {
-            client,
-            tp,
-            offset: *position,
-            detail,
-            at: span.done,
-        }));
+        actor.record_txn(TxnEvent::Unreadable { client, tp, offset: *position, detail, at: span.done });
         false
     }
 }
@@ -184,11 +170,7 @@ async fn list_last_stable(actor: &mut Actor, tp: &TopicPartition) {
     let request = |_| list_offset(tp, LATEST).with_isolation_level(READ_COMMITTED);
     let Ok((response, span)) = actor.cluster.call(&connection, LIST_ISOLATED, request).await else { return };
     if let Some(offset) = listed_offset(&response) {
-        actor.record(Event::Txn(TxnEvent::LastStable {
-            client: actor.cluster.client(),
-            tp: tp.clone(),
-            offset,
-            span,
-        }));
+        let client = actor.cluster.client();
+        actor.record_txn(TxnEvent::LastStable { client, tp: tp.clone(), offset, span });
     }
 }
