@@ -20,7 +20,7 @@ pub struct FailPoint {
 }
 
 /// A leader sends a high watermark once on each connection. So this fault ends with new connections.
-const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
+pub const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
 /// The log goes on meanwhile: it is truncated, repaired or deleted, or loses its oldest segments.
 pub const LATE_SWAP: &str = "cleaner pauses before a swap";
 const SOME: &[u32] = &[20, 50, 90];

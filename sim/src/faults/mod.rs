@@ -288,7 +288,14 @@ impl Fault {
 
     /// The affected client, if the fault concerns a single one.
     pub fn client(&self) -> Option<usize> {
-        self.number("client").map(|client| client as usize)
+        match self {
+            Self::LinkSlow { client, .. }
+            | Self::LinkLoss { client, .. }
+            | Self::LinkCut { client, .. }
+            | Self::LinkReset { client, .. } => *client,
+            Self::ClientCrash { client, .. } | Self::ClientPause { client, .. } => Some(*client),
+            _ => None,
+        }
     }
 
     /// The client whose responses the fault may delay: `Some(None)` for all clients, `None` for no client.

@@ -40,12 +40,16 @@ use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
 use crate::faults::injector::FaultLog;
 use crate::faults::operator::Refounded;
-use crate::faults::Unclean;
+use crate::faults::{Fault, Unclean};
 use crate::report::{Finding, Terms};
 use crate::world::{BrokerHost, Exit};
 
 /// How long after its isolation a broker may still lead.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
+
+/// The faults that take flushed records from a disk.
+const DAMAGES: [&str; 6] =
+    ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "segment-loss"];
 
 /// A broken invariant is an error.
 type Checked = Result<(), Finding>;
@@ -198,7 +202,11 @@ impl Cluster {
         };
         let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
         let mut fault_log = fault_log.lock().expect("no holder panics");
-        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation) {
+        let is_damaged = || {
+            let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
+            fault_log.any(&DAMAGES) || fault_log.applied.iter().any(is_wipe)
+        };
+        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, is_damaged) {
             // The former leader commits on until it hears of its successor.
             let (now, unclean) = (world().elapsed(), fault_log.unclean);
             let isolations = fault_log

@@ -82,6 +82,10 @@ impl PartitionCheck {
             ReplicaObservation::State(state) => {
                 let former = replica.state.filter(|_| replica.incarnation != process.incarnation);
                 replica.incarnation = process.incarnation;
+                // A former leader truncates what an unclean one lacks.
+                if matches!(self.unclean, Some((_, true))) {
+                    replica.kept = replica.kept.min(state.flushed);
+                }
                 let (in_order, in_epoch) =
                     (replica.advance(process.node, state), self.check_epochs(process, state));
                 let kept = former.map_or(Ok(()), |former| self.check_restart(process.node, &former, state));
@@ -127,6 +131,7 @@ impl PartitionCheck {
         &mut self,
         node: NodeId,
         observation: &ReplicaObservation,
+        is_damaged: impl FnOnce() -> bool,
     ) -> Option<(Offset, bool)> {
         let (ReplicaObservation::State(state), Some((epoch, false))) = (observation, self.unclean) else {
             return None;
@@ -136,8 +141,11 @@ impl PartitionCheck {
         let has_all = state.last.end >= committed
             && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
         let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept);
-        let first = if has_all { committed } else { kept.min(state.last.end) };
-        (self.unclean, self.committed, self.deleted) = (Some((epoch, true)), Some((first, None)), None);
+        // What the replica had on a sound disk must remain, whatever its log says now.
+        let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
+        let first = if has_all { committed } else { remaining };
+        (self.unclean, self.committed, self.deleted) =
+            (Some((epoch, true)), Some((first.min(state.last.end), None)), None);
         self.committed_before = self.committed_before.max(committed);
         self.replicas.values_mut().for_each(|replica| replica.kept = replica.kept.min(first));
         Some((first, !has_all))
@@ -166,7 +174,7 @@ impl PartitionCheck {
         }
         // What a replica has flushed goes with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
-        moved_away.for_each(|(_, replica)| replica.state = None);
+        moved_away.for_each(|(_, replica)| (replica.state, replica.kept) = (None, Offset::ZERO));
         let is_next_of_leader = |former: &Arc<Partition>| {
             // The end of a move begins an epoch without an election.
             let has_moved = former.leader == next.leader && former.replicas.len() > next.replicas.len();
@@ -320,7 +328,7 @@ impl PartitionCheck {
 impl Replica {
     fn advance(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
         let before = std::mem::replace(&mut self.partition_epoch, state.partition_epoch);
-        (self.state, self.kept) = (Some(*state), self.kept.max(state.high_watermark).min(state.flushed));
+        (self.state, self.kept) = (Some(*state), self.kept.max(state.high_watermark.min(state.flushed)));
         let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
         ensure(now >= before, "one-leader-per-epoch", || {
             format!("node {node} has returned from partition epoch {before} to {now}")

@@ -274,7 +274,7 @@ fn an_unclean_leader_declares_what_it_lacks_and_later_commits_count_again() {
         let next = Partition { leader, last_unclean_epoch: epoch, ..assignment(1, &[1, 2, 3], &[node]) };
         assert_eq!(failed(check.assign(Some(Arc::new(next)), &Image::default())), None);
         let state = ReplicaState { leads_in: Some(epoch), ..follower(end, 0) };
-        let declared = check.unclean_start(NodeId(node), &ReplicaObservation::State(state));
+        let declared = check.unclean_start(NodeId(node), &ReplicaObservation::State(state), || false);
         assert_eq!(show(&mut check, node, state), None);
         let ahead = ReplicaState { high_watermark: Offset(end + 1), ..state };
         assert_eq!(show(&mut check, node, ahead).as_deref(), Some("committed-prefix"));

@@ -77,18 +77,17 @@ fn strike_aimless(tape: &mut Tape) {
     let transactional = tape.clients.txn_topics();
     let topics: BTreeSet<&str> =
         tape.clients.topics.iter().chain(&transactional).map(|topic| topic.name.as_str()).collect();
+    let whole = tape.clone();
     tape.faults.retain(|timed| {
         let topic = match &timed.fault {
             Fault::LogStall { log, .. } => log.rsplit_once('-').map(|(topic, _)| topic),
-            Fault::Reassign { topic, .. }
-            | Fault::Configure { topic, .. }
-            | Fault::Trim { topic, .. }
-            | Fault::Recreate { topic } => Some(topic.as_str()),
+            Fault::Reassign { topic, .. } => Some(topic.as_str()),
             _ => None,
         };
         // Internal topics do not belong to the plan.
         let topic = topic.filter(|topic| !topic.starts_with("__"));
         timed.fault.client().is_none_or(|client| clients.contains(&client))
+            && whole.missing_partition(timed).is_none()
             && topic.is_none_or(|topic| topics.contains(topic))
     });
 }

@@ -63,7 +63,10 @@ pub const LARGE: Class = Class {
 
 /// The settings of brokers and topics that shrink with the time of the faults, each with its least value. So segments, journals and
 /// snapshots turn over in a short world as often as in a long one.
-const TURNOVER: [(&str, u64); 13] = [
+const TURNOVER: [(&str, u64); 16] = [
+    ("broker.session.timeout.ms", 1_500),
+    ("replica.lag.time.max.ms", 300),
+    ("log.dir.stall.timeout.ms", 100),
     ("internal.journal.file.bytes", 1 << 15),
     ("internal.metadata.snapshot.entries", 5),
     ("internal.segment.bytes", 700),

@@ -113,7 +113,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     if rng.chance(0.5) {
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());
     }
-    if rng.chance(0.5) {
+    if rng.chance(0.7) {
         set("replica.lag.time.max.ms", rng.range(300..*rng.pick(&[1_500, 10_000])).to_string());
     }
     if rng.chance(0.5) {

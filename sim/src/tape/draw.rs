@@ -11,6 +11,7 @@ use norn_env::sim::Stream;
 
 use super::changes::Shape;
 use super::features::{self, Feature};
+use super::sequence::Weather;
 use super::{
     config, limits, replication_factor, sequence, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
 };
@@ -65,7 +66,17 @@ impl Tape {
         add(&mut tape, Feature::Tls, &|rng, tape| super::tls::draw(rng, tape, has_faults && !only_delays));
         add(&mut tape, Feature::Logins, &super::auth::draw);
         if has_faults {
-            sequence::draw(&stream("tape/sequences"), &mut tape, only_delays);
+            // A world that is too slow to be judged has nothing to gain from calm.
+            let is_stormy = stream("tape/storm").chance(STORMY)
+                || tape.world.latency_max() > Duration::from_millis(1_800);
+            let weather = if only_delays {
+                Weather::Delays
+            } else if is_stormy {
+                Weather::Storm
+            } else {
+                Weather::Showers
+            };
+            sequence::draw(&stream("tape/sequences"), &mut tape, weather);
         }
         tape.fit_unclean_elections(&stream("tape/unclean"));
         tape.hasten_turnover();
@@ -80,7 +91,7 @@ impl Tape {
     }
 
     /// Such an election loses nothing unless a leader commits alone, and the quorum can spare its followers.
-    fn fit_unclean_elections(&mut self, rng: &Stream) {
+    pub(super) fn fit_unclean_elections(&mut self, rng: &Stream) {
         if self.faults.iter().all(|timed| timed.fault.kind() != "unclean-election") {
             return;
         }
@@ -129,7 +140,9 @@ const JOURNAL_BYTES: &str = "internal.journal.file.bytes";
 const QUIET_CHANGING: f64 = 0.12;
 const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
-const ONLY_DELAYS: f64 = 0.3;
+const ONLY_DELAYS: f64 = 0.25;
+/// The share of the other worlds whose faults leave no calm.
+const STORMY: f64 = 0.28;
 /// The probability that a host has another kind of disk than the others.
 const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.

@@ -10,10 +10,10 @@ use crate::faults::{operator, Direction, Fault, Role};
 
 /// The classes of steps with their weights, which are high for those that few subjects or worlds permit. A kind that stands twice is twice as likely.
 const CLASSES: [(u64, &str); 11] = [
-    (24, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
+    (18, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
     (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
-    (13, "peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
-    (7, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
+    (20, "peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
+    (8, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
     (16, "bit-flip bit-flip segment-loss segment-loss file-damage log-damage metadata-damage disk-replace disk-restore bad-start"),
     (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
     (2, "clock-jump clock-drift"),
@@ -25,21 +25,35 @@ const CLASSES: [(u64, &str); 11] = [
 /// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
 const DELAYS: [(u64, &str); 1] =
     [(1, "disk-slow disk-stall log-stall write-stall peer-slow link-slow fail-point fail-point fail-point")];
-/// The settings whose times a step may wait for, with their defaults (ms).
-const EXPIRIES: [(&str, u64); 6] = [
-    ("broker.session.timeout.ms", 2_000),
-    ("replica.lag.time.max.ms", 2_000),
-    ("log.dir.stall.timeout.ms", 2_000),
-    ("log.cleaner.backoff.ms", 3_000),
-    ("log.retention.check.interval.ms", 3_000),
-    ("transactional.id.expiration.ms", 4_000),
+/// The kinds that leave work half done. A crash in their midst finds it.
+const INTERRUPTED: [&str; 9] = [
+    "peer-cut",
+    "peer-slow",
+    "disk-slow",
+    "disk-stall",
+    "write-stall",
+    "log-stall",
+    "graceful-stop",
+    "fail-point",
+    "pause",
 ];
-/// The share of the seeds with independent faults beside their sequences.
-const WITH_INDEPENDENT: f64 = 0.15;
 /// Most faults are brief, since no time of an outage is judged.
 const BRIEF_MS_MAX: u64 = 1_500;
 /// About so long a cluster takes to recover. Calm follows, in which all of it is judged.
-const RECOVERS_MS: u64 = 3_000;
+const RECOVERS_MS: u64 = 1_500;
+/// The time between two independent faults in a storm. Every second one waits for a probe.
+const STORM_EVERY_MS: u64 = 2_000;
+
+/// How hard the faults of a seed are.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Weather {
+    /// They only delay.
+    Delays,
+    /// The cluster is calm for most of the time, so that a slow recovery shows.
+    Showers,
+    /// Sequences follow each other at once, beside independent faults.
+    Storm,
+}
 
 /// The nodes that a step strikes.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,8 +76,6 @@ enum Next {
     AtOnce,
     During,
     After,
-    /// This step lasts for one of the world's expiry times, and the next one follows.
-    AtExpiry,
 }
 
 struct Step {
@@ -71,6 +83,8 @@ struct Step {
     target: Target,
     /// How often it strikes in a row, as a link that flaps.
     times: u64,
+    /// Whether it lasts until a timeout has noticed it.
+    outlasts: bool,
     next: Next,
 }
 
@@ -103,12 +117,50 @@ impl Step {
             ]),
         };
         let times = if !is_single && rng.chance(0.1) { rng.range(2..6) } else { 1 };
-        Self {
-            kind,
-            target,
-            times,
-            next: *rng.pick(&[AtOnce, AtOnce, During, During, During, After, After, AtExpiry]),
+        let next = *rng.pick(&[AtOnce, During, During, During, After, After]);
+        Self { kind, target, times, outlasts: !subject.only_delays && rng.chance(0.35), next }
+    }
+
+    /// Two to five steps.
+    fn sequence(rng: &Stream, tape: &Tape, subject: &Subject) -> Vec<Self> {
+        let (count, mut steps) = (rng.range(2..5) as usize, vec![]);
+        while steps.len() < count {
+            let step = Self::draw(rng, tape, subject);
+            if subject.only_delays || !INTERRUPTED.contains(&step.kind) || rng.chance(0.5) {
+                steps.push(step);
+                continue;
+            }
+            let next = if step.kind == "graceful-stop" { Next::AtOnce } else { Next::During };
+            let (kind, other) = (
+                *rng.pick(&["kill", "power-loss", "power-loss"]),
+                *rng.pick(&[Target::Leader, Target::Controller, Target::All]),
+            );
+            let target = if rng.chance(0.6) && step.kind != "fail-point" { step.target } else { other };
+            steps.extend([
+                Self { next, ..step },
+                Self { kind, target, times: 1, outlasts: false, next: Next::After },
+            ]);
         }
+        steps
+    }
+
+    /// How long one strike lasts.
+    fn lasts_ms(&self, rng: &Stream, tape: &Tape) -> u64 {
+        let setting = |name: &str, default_ms| {
+            tape.world.brokers[0].config.get(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms)
+        };
+        let (session_ms, lag_ms) =
+            (setting("broker.session.timeout.ms", 2_000), setting("replica.lag.time.max.ms", 2_000));
+        let timeout_ms = match self.kind {
+            _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
+            "fail-point" => rng.range(1_000..5_000),
+            _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
+            // That of a session in a group, a transaction or a lock.
+            kind if kind.starts_with("client-") || kind.starts_with("link-") => rng.range(2_000..8_000),
+            kind if kind.ends_with("-stall") => *rng.pick(&[setting("log.dir.stall.timeout.ms", 0), lag_ms]),
+            _ => *rng.pick(&[session_ms, session_ms, lag_ms, rng.range(3_000..8_000)]),
+        };
+        (timeout_ms + rng.range(300..1_500)).min(tape.world.phases.chaos_ms / 2)
     }
 
     /// Adds the faults of one strike that begins at `at_ms`, and returns its end.
@@ -157,19 +209,11 @@ impl Step {
 
 /// Adds one repetition of the steps, and returns its end.
 fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at_ms: u64) -> u64 {
-    let (longest_ms, mut last_ms) = (tape.world.phases.chaos_ms / 3, at_ms);
+    let mut last_ms = at_ms;
     for step in steps {
-        let (name, default_ms) = *rng.pick(&EXPIRIES);
-        let expiry_ms =
-            tape.world.brokers[0].config.get(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms);
         let (mut began_ms, mut end_ms) = (at_ms, at_ms);
         for _ in 0..step.times {
-            let for_ms = match step.next {
-                _ if step.times > 1 || step.target == Target::InTurn => rng.range(50..700),
-                Next::AtExpiry if !subject.only_delays => longest_ms.min(expiry_ms + rng.below(500)),
-                _ if step.next == Next::During && rng.chance(0.3) => longest_ms.min(lasts_ms(rng)),
-                _ => lasts_ms(rng) % BRIEF_MS_MAX + 20,
-            };
+            let for_ms = step.lasts_ms(rng, tape);
             (began_ms, end_ms) = (at_ms, step.strike(rng, tape, subject, (at_ms, for_ms)));
             at_ms = end_ms + rng.range(50..700);
         }
@@ -177,35 +221,35 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
         at_ms = match step.next {
             Next::AtOnce => began_ms + rng.below(60),
             Next::During => rng.range(began_ms..end_ms + 1),
-            Next::After | Next::AtExpiry => at_ms - 50,
+            Next::After => at_ms - 50,
         };
     }
     last_ms
 }
 
-/// Adds the sequences of a seed, and in some seeds independent faults.
-pub(super) fn draw(rng: &Stream, tape: &mut Tape, only_delays: bool) {
-    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+/// Adds the faults of a seed.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
+    let (end_ms, only_delays) = (tape.world.phases.chaos_ms - CALM_MS, weather == Weather::Delays);
     let mut sequences = vec![];
     for _ in 0..rng.range(1..3) + end_ms / 25_000 {
         let subject = Subject::draw(rng, tape, only_delays);
         subject.prepare(rng, tape);
-        sequences
-            .push((Vec::from_iter((0..rng.range(2..6)).map(|_| Step::draw(rng, tape, &subject))), subject));
+        sequences.push((Step::sequence(rng, tape, &subject), subject));
     }
-    let mut at_ms = rng.below(2_000);
+    let (mut at_ms, mut busy_ms) = (rng.below(2_000), 0);
     for (steps, subject) in sequences.iter().cycle() {
         let ended_ms = play(rng, tape, subject, steps, at_ms);
-        at_ms = ended_ms
-            + if only_delays { 0 } else { RECOVERS_MS }
-            + rng.range((ended_ms - at_ms) / 2..(ended_ms - at_ms) * 3 / 2 + 500);
-        if at_ms + 500 >= end_ms {
+        busy_ms += ended_ms - at_ms + RECOVERS_MS;
+        at_ms = ended_ms + rng.range(200..2_000) + if weather == Weather::Showers { RECOVERS_MS } else { 0 };
+        if at_ms >= end_ms || weather == Weather::Showers && 4 * busy_ms > end_ms {
             break;
         }
     }
-    for _ in 0..if rng.chance(WITH_INDEPENDENT) { end_ms / 2_500 } else { 0 } {
-        let subject = Subject::draw(rng, tape, only_delays);
-        let step = Step { times: 1, ..Step::draw(rng, tape, &subject) };
+    for count in 0..if weather == Weather::Storm { end_ms / STORM_EVERY_MS } else { 0 } {
+        let subject = Subject::draw(rng, tape, false);
+        let step = Step { times: 1, outlasts: false, ..Step::draw(rng, tape, &subject) };
+        let step =
+            if count % 2 == 0 { Step { kind: "at-probe", target: Target::Node, ..step } } else { step };
         play(rng, tape, &subject, &[step], rng.below(end_ms));
     }
     tape.faults.retain(|timed| timed.at_ms < end_ms);

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use norn_clients::workload::Role;
+use norn_log::LogId;
 use serde_json::Value;
 
-use super::Tape;
+use super::{Tape, Timed};
+use crate::faults::{self, Fault};
 
 /// The paths of all fields in `json` that are missing in `tape`, which was parsed from it.
 pub fn unknown_fields(json: &Value, tape: &Tape) -> Vec<String> {
@@ -69,6 +71,23 @@ impl Tape {
         found
     }
 
+    /// The partition that a fault or its role names, if the plan lacks it. Internal topics do not belong to the plan.
+    pub fn missing_partition(&self, Timed { role, fault, .. }: &Timed) -> Option<String> {
+        let log = match (role, fault) {
+            (Some(faults::Role::Leader(log) | faults::Role::Follower(log)), _) => log.clone(),
+            (_, Fault::Trim { topic, partition, .. } | Fault::UncleanElection { topic, partition, .. }) => {
+                format!("{topic}-{partition}")
+            }
+            (_, Fault::Configure { topic, .. } | Fault::Recreate { topic }) => format!("{topic}-0"),
+            _ => return None,
+        };
+        let mut topics = self.clients.topics.iter().cloned().chain(self.clients.txn_topics());
+        let is_known = |(name, index): (&str, i32)| {
+            name.starts_with("__") || topics.any(|it| it.name == name && index < it.partitions)
+        };
+        (!LogId::parse_dir_name(&log).is_some_and(is_known)).then_some(log)
+    }
+
     fn of_faults(&self) -> Vec<String> {
         let mut found = vec![];
         let clients: BTreeSet<usize> = self.clients.clients.iter().map(|client| client.number).collect();
@@ -89,6 +108,12 @@ impl Tape {
             }
             let missing = timed.fault.client().filter(|client| !clients.contains(client));
             found.extend(missing.map(|client| format!("{at}: there is no client {client}")));
+            found.extend(
+                self.missing_partition(timed).map(|log| format!("{at}: there is no partition {log}")),
+            );
+            if matches!(timed.fault, Fault::Copies { count: 0, .. } | Fault::Trim { kept: ..0, .. }) {
+                found.push(format!("{at}: its number is too small"));
+            }
             if timed.at_ms < before {
                 found.push(format!("{at}: it is earlier than the previous fault"));
             }
@@ -104,8 +129,7 @@ impl Tape {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::Fault;
-    use crate::tape::{TapeError, Timed};
+    use crate::tape::TapeError;
 
     fn problems(tape: &Tape, change: impl Fn(&mut Value)) -> Vec<String> {
         let mut json = serde_json::to_value(tape).unwrap();
@@ -147,6 +171,7 @@ mod tests {
             fault(5, Fault::Restart { broker: 7 }),
             fault(4, Fault::ClientCrash { client: 99, down_ms: 1 }),
             fault(6, Fault::DiskStall { broker: 0, dir: Some(9), for_ms: 1 }),
+            fault(6, Fault::Recreate { topic: "nope".to_owned() }),
             fault(u64::MAX, Fault::LinkReset { broker: 0, client: None }),
         ];
         tape.clients.clients[1].number = 0;
@@ -157,7 +182,8 @@ mod tests {
             "faults[1]: there is no client 99",
             "faults[1]: it is earlier than the previous fault",
             "faults[2]: the broker has no data directory 9",
-            "faults[3]: it is after the end of chaos",
+            "faults[3]: there is no partition nope-0",
+            "faults[4]: it is after the end of chaos",
             "clients.clients[1]: another client has the number 0",
             "clients.clients[0]: there is no topic 0",
         ] {

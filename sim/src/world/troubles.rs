@@ -17,8 +17,9 @@ use norn_protocol::types::NodeId;
 use super::recovery::COORDINATOR_GIVES_UP;
 use super::{stability, BrokerHost};
 use crate::faults::effect::{self, DELAYED_STEPS};
+use crate::faults::fail_points::NO_HIGH_WATERMARK;
 use crate::faults::injector::FaultLog;
-use crate::faults::operator;
+use crate::faults::{operator, Fault};
 use crate::report::Finding;
 use crate::tape::Tape;
 
@@ -106,7 +107,7 @@ pub struct Sampler {
     /// When each subject was last struck by an outage, and when it has recovered at the latest, once that is known.
     outages: BTreeMap<Subject, (Duration, Option<Duration>)>,
     /// The count of each kind of random event, and when it last rose.
-    counts: BTreeMap<&'static str, (u64, Duration)>,
+    counts: BTreeMap<String, (u64, Duration)>,
     /// Since when no node has had trouble, or only this one, which is down.
     alone: (Duration, Option<usize>),
 }
@@ -184,14 +185,24 @@ impl Sampler {
     }
 
     fn add_faults(
-        &self,
+        &mut self,
         sample: &mut Sample,
         log: &mut FaultLog,
         image: &Image,
-        (before, now): (Duration, Duration),
+        times @ (before, now): (Duration, Duration),
     ) {
-        for period in &log.periods {
+        for period in
+            log.periods.iter().filter(|period| period.meets(before.saturating_sub(JUDGED_LIMIT_MAX), now))
+        {
             let delay = effect::delay(&period.fault, &self.tape.world, &self.hosts);
+            // A fail point does nothing between its strikes.
+            if let Fault::FailPoint { point, delay_ms, .. } = &period.fault {
+                if point != NO_HIGH_WATERMARK
+                    && !self.is_felt(point, probes::hits(point), Duration::from_millis(*delay_ms), times)
+                {
+                    continue;
+                }
+            }
             // What was slowed down last ends after its fault.
             if period.meets(before.saturating_sub(if delay == OUTAGE { Duration::ZERO } else { delay }), now)
             {
@@ -214,25 +225,33 @@ impl Sampler {
         }
     }
 
-    fn add_random_events(&mut self, sample: &mut Sample, image: &Image, (before, now): (Duration, Duration)) {
-        let mut is_felt = |name, count, lasts| {
-            let (known, at) = self.counts.entry(name).or_default();
-            *at = if std::mem::replace(known, count) < count { now } else { *at };
-            count > 0 && *at + lasts > before
-        };
+    /// Whether an event with this count has happened in the interval, or lasts into it.
+    fn is_felt(
+        &mut self,
+        name: &str,
+        count: u64,
+        lasts: Duration,
+        (before, now): (Duration, Duration),
+    ) -> bool {
+        let (known, at) = self.counts.entry(name.to_owned()).or_default();
+        *at = if std::mem::replace(known, count) < count { now } else { *at };
+        count > 0 && *at + lasts > before
+    }
+
+    fn add_random_events(&mut self, sample: &mut Sample, image: &Image, times: (Duration, Duration)) {
         for (name, ms, is_of_metadata) in SLEEPS {
             let sleep = Duration::from_millis(ms);
-            if is_felt(name, probes::hits(name), sleep) {
+            if self.is_felt(name, probes::hits(name), sleep, times) {
                 sample.add(
                     if is_of_metadata { Subject::Cluster } else { Subject::Link(None, None) },
                     sleep * DELAYED_STEPS,
                 );
             }
         }
-        if is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO) {
+        if self.is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO, times) {
             (0..self.hosts.len()).for_each(|node| sample.add(Subject::Node(node), OUTAGE));
         }
-        if is_felt(COORDINATOR_GIVES_UP, probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO) {
+        if self.is_felt(COORDINATOR_GIVES_UP, probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, times) {
             image
                 .topics()
                 .filter(|it| it.is_internal())

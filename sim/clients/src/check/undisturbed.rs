@@ -34,13 +34,6 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             {
                 None
             }
-            // A client keeps the id of a deleted topic until it next uses it.
-            Event::Errored { error, .. }
-                if *error == ResponseError::UnknownTopicId.code()
-                    && log.deleted.iter().any(|(_, id)| id.is_nil()) =>
-            {
-                None
-            }
             Event::Errored { client, what, error, span, route } => {
                 let is_unexplained = meanings(what, *error)
                     .all(|error| is_error_unexplained(ctx, causes, (*client, route), error, *span));
@@ -138,6 +131,8 @@ fn is_error_unexplained(
         Some(E::GroupMaxSizeReached | E::InconsistentGroupProtocol) => true,
         // A session ends only after its connection, and `Event::Disconnected` has that.
         Some(E::FetchSessionIdNotFound) => return false,
+        // A client keeps the id of a deleted topic until it next uses it.
+        Some(E::UnknownTopicId) => was_struck(),
         // What a fault has done to a file shows when the file is read.
         Some(E::KafkaStorageError | E::CorruptMessage) => was_struck(),
         _ => false,

@@ -52,14 +52,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         match event {
             Event::Read { reader, tp, records, span, .. } => {
-                let may_lose = log.may_lose(ctx, tp, span.sent);
-                if may_lose && !log.has_epochs(reader.client) {
+                let lost = log.lost_from(ctx, tp, span.sent, Duration::MAX);
+                if lost.is_some() && !log.has_epochs(reader.client) {
                     continue;
                 }
                 let known = known.entry(tp).or_default();
                 let who = Observer::Reader(*reader, span.done);
                 found.extend(records.iter().find_map(|seen| {
-                    let epoch = if may_lose { seen.epoch } else { -1 };
+                    let epoch = if lost.is_some_and(|lost| seen.offset >= lost) { seen.epoch } else { -1 };
                     see(known, (tp, seen.offset, epoch), seen.content, who)
                 }));
             }

@@ -1,7 +1,7 @@
 //! A connection with pipelined requests. Responses are expected in the order of the requests.
 
 use std::any::Any;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -72,6 +72,7 @@ struct Waiting {
     /// whereas a response may arrive long after the end of its process.
     known_open: Duration,
     sent_unanswered: bool,
+    fetched: BTreeSet<Subject>,
     closed: bool,
 }
 
@@ -177,7 +178,14 @@ impl Connection {
         let bytes = encode(correlation)?;
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
-        let route = Arc::new(Route { broker: Some(self.broker), needs: needs::of_request(request) });
+        let mut needs = needs::of_request(request);
+        // A later request of a session does not name its partitions.
+        if R::KEY == ApiKey::Fetch as i16 {
+            let fetched = &mut self.waiting().fetched;
+            fetched.extend(needs);
+            needs = fetched.iter().cloned().collect();
+        }
+        let route = Arc::new(Route { broker: Some(self.broker), needs });
         let allowed = allowance::of(request);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
         self.push(Outgoing { bytes, reply: Some(expected) }).await?;

@@ -30,8 +30,7 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
                 topic.partition_data.iter().map(|it| partition(&topic.name, topic.topic_id, it.index)),
             );
         }
-    } else if let Some(fetch) = request.downcast_ref::<FetchRequest>().filter(|it| it.session_epoch <= 0) {
-        // A later request of a session does not name its partitions.
+    } else if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
         for topic in &fetch.topics {
             needs.extend(
                 topic.partitions.iter().map(|it| partition(&topic.topic, topic.topic_id, it.partition)),

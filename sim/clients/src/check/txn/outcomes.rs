@@ -86,9 +86,17 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
     }
     // A loss may take a record, or the marker that commits it. But it never shows an aborted record.
     for txn in txns.values_mut() {
-        txn.records.retain(|(tp, _)| !log.may_lose(ctx, tp, txn.began));
+        txn.records.retain(|(tp, record)| {
+            let lost = log.lost_from(ctx, tp, txn.began, Duration::MAX);
+            lost.is_none_or(|lost| events(log).any(|it| has_ended_below(it, (tp, record.offset), lost)))
+        });
     }
     txns
+}
+
+/// Whether a reader has found the record stable while the log ended at `end` at most. Its marker lies before that.
+fn has_ended_below(event: &TxnEvent, (of, offset): (&TopicPartition, i64), end: i64) -> bool {
+    matches!(event, TxnEvent::Read { tp, last_stable, hw, .. } if tp == of && offset < *last_stable && *hw <= end)
 }
 
 fn note<'a>(txns: &mut BTreeMap<u64, Txn<'a>>, event: &'a TxnEvent) {
