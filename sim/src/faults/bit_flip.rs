@@ -95,9 +95,24 @@ impl FaultInjector {
         let is_cluster = self.brokers.len() > 1;
         let mut candidates = candidates(key);
         candidates.retain(|file| !file.topic.starts_with("__") || is_cluster);
-        let Some(file) = choose(&candidates, log, file).or(pick(&candidates, file)) else { return };
+        // Damage can spread only while a replica has yet to copy the records, which are the newest.
+        let image = self.log(|log| log.newest.image());
+        let is_awaited = |file: &&Candidate| {
+            let partition =
+                image.topic_by_name(&file.topic).and_then(|it| it.partition(PartitionIndex(file.partition)));
+            partition.is_some_and(|it| {
+                it.leader == Some(self.brokers[broker].node()) && it.isr.len() < it.replicas.len()
+            })
+        };
+        let newest = BTreeMap::from_iter(
+            candidates.iter().filter(is_awaited).map(|it| ((&it.topic, it.partition), it)),
+        );
+        let awaited = pick(&Vec::from_iter(newest.into_values()), file).copied().filter(|_| log.is_some());
+        let Some(file) = awaited.or(choose(&candidates, log, file)).or(pick(&candidates, file)) else {
+            return;
+        };
         let batches = file.batches(key);
-        let Some((at, header)) = pick(&batches, batch) else { return };
+        let Some((at, header)) = awaited.and(batches.last()).or(pick(&batches, batch)) else { return };
         if is_cluster && !self.are_valid_elsewhere(broker, file, &[*header]) {
             return;
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use norn_clients::check::{Subject, OUTAGE};
 use norn_core::metadata::{Image, Topic};
+use norn_env::sim::disk::Latency;
 
 use super::Fault;
 use crate::tape::World;
@@ -13,6 +14,8 @@ use crate::world::BrokerHost;
 pub const DELAYED_STEPS: u32 = 4;
 /// A longer step may reach a timeout of the brokers.
 const STEP_MAX: Duration = Duration::from_millis(300);
+/// No step outlasts its fault by more.
+pub const OUTLASTS_MAX: Duration = Duration::from_secs(12);
 /// The fail points that only delay a step.
 pub const LATE_POINTS: [&str; 5] = [
     "call is late",
@@ -43,6 +46,18 @@ pub fn delay(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Duration {
         delay
     } else {
         OUTAGE
+    }
+}
+
+/// How long after a fault with this `delay` the last step may end that it has slowed down.
+pub fn outlasts(fault: &Fault, world: &World, delay: Duration) -> Duration {
+    match *fault {
+        _ if delay != OUTAGE => delay,
+        Fault::DiskSlow { broker, factor, .. } => {
+            let latency = world.brokers[broker].disk.latency(factor);
+            latency.sync.end.max(latency.read.end) * if latency.slow > 0.0 { Latency::SLOW } else { 1 }
+        }
+        _ => Duration::ZERO,
     }
 }
 

@@ -50,7 +50,6 @@ fn limits(rng: &Stream) -> BTreeMap<String, String> {
         ("group.max.size", "16"),
         // Only failed writes tell that the disk is full.
         ("log.dir.min.free.bytes", "0"),
-        ("log.flush.interval.messages", "20"),
         // A full index rolls the segment.
         ("log.index.size.max.bytes", "256"),
     ];

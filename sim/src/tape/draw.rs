@@ -65,6 +65,7 @@ impl Tape {
         add(&mut tape, Feature::ConsumerGroups, &super::groups::draw);
         add(&mut tape, Feature::Tls, &|rng, tape| super::tls::draw(rng, tape, has_faults && !only_delays));
         add(&mut tape, Feature::Logins, &super::auth::draw);
+        tape.hasten_turnover();
         if has_faults {
             // A world that is too slow to be judged has nothing to gain from calm.
             let is_stormy = stream("tape/storm").chance(STORMY)
@@ -79,7 +80,6 @@ impl Tape {
             sequence::draw(&stream("tape/sequences"), &mut tape, weather);
         }
         tape.fit_unclean_elections(&stream("tape/unclean"));
-        tape.hasten_turnover();
         tape.fit_timeouts(only_delays);
         tape.fit_journals();
         super::racks::complete(&mut tape.world.brokers);
@@ -142,7 +142,7 @@ const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
 const ONLY_DELAYS: f64 = 0.25;
 /// The share of the other worlds whose faults leave no calm.
-const STORMY: f64 = 0.28;
+const STORMY: f64 = 0.24;
 /// The probability that a host has another kind of disk than the others.
 const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.

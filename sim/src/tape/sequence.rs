@@ -14,13 +14,13 @@ const CLASSES: [(u64, &str); 11] = [
     (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
     (20, "peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
     (8, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
-    (16, "bit-flip bit-flip segment-loss segment-loss file-damage log-damage metadata-damage disk-replace disk-restore bad-start"),
+    (26, "bit-flip bit-flip bit-flip segment-loss segment-loss segment-loss file-damage log-damage log-damage metadata-damage disk-replace disk-restore disk-restore bad-start"),
     (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
     (2, "clock-jump clock-drift"),
     (11, "reassign reassign reassign balance throttle blunder blunder"),
     (20, "configure configure trim recreate"),
     (8, "unclean-election unclean-election unclean-election lost-majority lost-majority copies copies"),
-    (30, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
+    (45, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
 ];
 /// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
 const DELAYS: [(u64, &str); 1] =

@@ -161,7 +161,7 @@ impl Subject {
                 batch: rng.u64(),
                 bit: rng.u64(),
                 log: own_log(),
-                in_epoch: rng.chance(0.3),
+                in_epoch: rng.chance(0.4),
             },
             "segment-loss" => Fault::SegmentLoss {
                 broker,

@@ -30,7 +30,11 @@ impl Busy {
         Self(pending::tables().into_iter().filter(|(table, _)| counts(table)).collect())
     }
 
-    fn look_again(&mut self) {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn look_again(&mut self) {
         self.0 = pending::tables().into_iter().filter(|(table, _)| self.0.contains_key(table)).collect();
     }
 

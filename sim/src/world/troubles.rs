@@ -192,7 +192,7 @@ impl Sampler {
         times @ (before, now): (Duration, Duration),
     ) {
         for period in
-            log.periods.iter().filter(|period| period.meets(before.saturating_sub(JUDGED_LIMIT_MAX), now))
+            log.periods.iter().filter(|period| period.meets(before.saturating_sub(effect::OUTLASTS_MAX), now))
         {
             let delay = effect::delay(&period.fault, &self.tape.world, &self.hosts);
             // A fail point does nothing between its strikes.
@@ -203,8 +203,8 @@ impl Sampler {
                     continue;
                 }
             }
-            // What was slowed down last ends after its fault.
-            if period.meets(before.saturating_sub(if delay == OUTAGE { Duration::ZERO } else { delay }), now)
+            if period
+                .meets(before.saturating_sub(effect::outlasts(&period.fault, &self.tape.world, delay)), now)
             {
                 log.troubles.is_rough |= operator::is_change(period.fault.kind());
                 effect::subjects(&period.fault, image)
@@ -266,6 +266,16 @@ impl Sampler {
         if std::mem::take(&mut troubles.elections) > 0 && (troubles.is_rough || self.image.topic_count() == 0)
         {
             sample.add(Subject::Metadata, OUTAGE);
+        }
+        for gone in self.image.topics().filter(|topic| image.topic(topic.id).is_none()) {
+            for subject in effect::partitions(gone) {
+                troubles
+                    .courses
+                    .entry(subject)
+                    .or_default()
+                    .leaders
+                    .push((now.saturating_sub(INTERVAL), None));
+            }
         }
         for topic in image.topics() {
             let (before, min_isr) = (self.image.topic(topic.id), image.min_insync_replicas_of(topic.id));

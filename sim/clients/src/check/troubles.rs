@@ -71,6 +71,15 @@ impl Troubles {
         has_outages: bool,
     ) -> Duration {
         let (mut of_links, mut of_cluster) = (Duration::ZERO, Duration::ZERO);
+        // A broker asks the controller about a partition that it does not know.
+        let is_led = |need: &Subject| {
+            let mut leaders =
+                self.courses.iter().filter(|(subject, _)| subject == need).flat_map(|(_, it)| &it.leaders);
+            leaders.rfind(|(since, _)| *since <= span.sent).is_some_and(|(_, leader)| leader.is_some())
+        };
+        let has_unknown =
+            route.needs.iter().any(|need| matches!(need, Subject::Partition(..)) && !is_led(need));
+        let route = &if has_unknown { Route::new(route.broker, Subject::Cluster) } else { route.clone() };
         for (subject, course) in self.on(client, route) {
             let felt =
                 course.delays.iter().filter(|(at, _)| *at.start() <= span.done && span.sent <= *at.end());
@@ -138,7 +147,11 @@ mod tests {
     fn a_trouble_delays_only_the_requests_that_depend_on_its_subject() {
         let delay = |subject, need, at| {
             let course = Course { delays: vec![(secs(10)..=secs(12), secs(3))], leaders: vec![] };
-            let troubles = Troubles { courses: vec![(subject, course)], offsets_partitions: 50 };
+            let led = Course { delays: vec![], leaders: vec![(secs(0), Some(1))] };
+            let troubles = Troubles {
+                courses: vec![(subject, course), (partition("t", 0), led)],
+                offsets_partitions: 50,
+            };
             troubles.delay(Some(7), &Route::new(Some(1), need), span(at, at + 1)).as_secs()
         };
         assert_eq!([8, 9, 12, 13].map(|at| delay(partition("t", 0), partition("t", 0), at)), [0, 3, 3, 0]);
