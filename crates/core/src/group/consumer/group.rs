@@ -303,7 +303,8 @@ impl ConsumerGroup {
         if let Some(member) = head.members.get(id) {
             self.keep_session(id, member, ctx);
         }
-        if !may_wait || !head.needs_target() {
+        // After a rollback no target is under way, so the request would wait in vain.
+        if !may_wait || !head.needs_target() || self.planner.is_paused() {
             return self.answer(id, asked, ctx);
         }
         let until = self.held.hold(id.clone(), asked, head.group.epoch, ctx.now);
