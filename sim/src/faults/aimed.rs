@@ -31,7 +31,7 @@ impl FaultInjector {
             return self.aim_at_unsynced(&fault).await;
         }
         let Fault::AtProbe { ref probe, within_ms, after_us, strike, for_ms } = fault else {
-            return Some(fault);
+            return Some(self.aim_at_uneven(fault).await);
         };
         let after = Duration::from_micros(after_us);
         let deadline = (clock::now() + Duration::from_millis(within_ms)).min(self.end - after);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use norn_clients::check::Flip;
 use norn_clients::workload::COMPACTED_TOPIC;
+use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{world, DiskCtl};
 use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
@@ -20,13 +21,15 @@ use norn_protocol::types::PartitionIndex;
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::{segment_name, stored_batches, topic_id};
+use crate::world::{segment_name, stored_batches, topic_id, BrokerHost};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
 /// Positions within the leader epoch. The low bytes give wrong values that seem right.
 const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
 
+/// Each look reads the journals of all brokers.
+const UNEVEN_POLL: Duration = Duration::from_millis(400);
 /// How long after its request a move may be missing in the metadata.
 const MOVE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
@@ -66,6 +69,7 @@ impl Corrupted {
 }
 
 /// A segment with durable batches.
+#[derive(Clone)]
 struct Candidate {
     path: String,
     topic: String,
@@ -86,34 +90,68 @@ impl Candidate {
 }
 
 impl FaultInjector {
+    /// Lets a flip wait until a broker has a batch that the replicas do not hold alike, and directs it there.
+    pub(super) async fn aim_at_uneven(&self, mut fault: Fault) -> Fault {
+        let Fault::BitFlip { broker, batch, within_ms, .. } = &mut fault else { return fault };
+        let deadline = self.after_ms(*within_ms);
+        while clock::now() + UNEVEN_POLL < deadline {
+            let has_one = |it: &usize| !self.needs_all_records() && self.uneven(*it, *batch).is_some();
+            if let Some(found) = (0..self.brokers.len()).find(has_one) {
+                *broker = found;
+                break;
+            }
+            clock::sleep(UNEVEN_POLL).await;
+        }
+        fault
+    }
+
+    /// Damage can spread only from a leader whose follower has yet to copy the batch. And a repair can bring other records than were
+    /// lost only if the replica has copied what another one had cleaned.
+    fn uneven(&self, broker: usize, choice: u64) -> Option<(Candidate, (usize, BatchHeader))> {
+        let (host, image) = (&self.brokers[broker], self.log(|log| log.newest.image()));
+        let (mut files, mut found) = (candidates(host.key), vec![]);
+        files.retain(|file| segment_name(&file.path).is_some_and(|name| name.rewritten.is_none()));
+        for log in files.chunk_by(|one, next| (&one.topic, one.partition) == (&next.topic, next.partition)) {
+            let (topic, newest) = (image.topic_by_name(&log[0].topic), &log[log.len() - 1]);
+            let Some(partition) = topic.and_then(|it| it.partition(PartitionIndex(newest.partition))) else {
+                continue;
+            };
+            for file in
+                log.iter().filter(|_| topic.is_some_and(|it| it.configs.get("cleanup.policy").is_some()))
+            {
+                found.extend(
+                    file.batches(host.key).into_iter().filter(|(_, it)| it.is_empty()).map(|it| (file, it)),
+                );
+            }
+            if partition.leader == Some(host.node())
+                && (2..partition.replicas.len()).contains(&partition.isr.len())
+            {
+                let is_awaited = |(_, last): &(_, _)| {
+                    self.valid_copies(broker, newest, &[*last]) + 1 == partition.isr.len()
+                };
+                found.extend(newest.batches(host.key).pop().filter(is_awaited).map(|it| (newest, it)));
+            }
+        }
+        pick(&found, choice).map(|(file, batch)| ((*file).clone(), *batch))
+    }
+
     pub(super) fn bit_flip(&self, fault: &Fault) {
-        let Fault::BitFlip { broker, file, batch, bit, ref log, in_epoch } = *fault else { return };
+        let Fault::BitFlip { broker, file, batch, bit, ref log, in_epoch, within_ms } = *fault else {
+            return;
+        };
         if self.needs_all_records() {
             return;
         }
-        let key = self.brokers[broker].key;
-        let is_cluster = self.brokers.len() > 1;
+        let (key, is_cluster) = (self.brokers[broker].key, self.brokers.len() > 1);
         let mut candidates = candidates(key);
         candidates.retain(|file| !file.topic.starts_with("__") || is_cluster);
-        // Damage can spread only while a replica has yet to copy the records, which are the newest.
-        let image = self.log(|log| log.newest.image());
-        let is_awaited = |file: &&Candidate| {
-            let partition =
-                image.topic_by_name(&file.topic).and_then(|it| it.partition(PartitionIndex(file.partition)));
-            partition.is_some_and(|it| {
-                it.leader == Some(self.brokers[broker].node()) && it.isr.len() < it.replicas.len()
-            })
+        let any = || {
+            let file = choose(&candidates, log, file).or(pick(&candidates, file))?;
+            Some((file.clone(), *pick(&file.batches(key), batch)?))
         };
-        let newest = BTreeMap::from_iter(
-            candidates.iter().filter(is_awaited).map(|it| ((&it.topic, it.partition), it)),
-        );
-        let awaited = pick(&Vec::from_iter(newest.into_values()), file).copied().filter(|_| log.is_some());
-        let Some(file) = awaited.or(choose(&candidates, log, file)).or(pick(&candidates, file)) else {
-            return;
-        };
-        let batches = file.batches(key);
-        let Some((at, header)) = awaited.and(batches.last()).or(pick(&batches, batch)) else { return };
-        if is_cluster && !self.are_valid_elsewhere(broker, file, &[*header]) {
+        let uneven = (within_ms > 0).then(|| self.uneven(broker, batch)).flatten();
+        let Some((file, (at, header))) = &uneven.or_else(any) else { return };
+        if is_cluster && self.valid_copies(broker, file, &[*header]) == 0 {
             return;
         }
         let covered = (header.total_len() - CRC_AT) as u64;
@@ -153,7 +191,7 @@ impl FaultInjector {
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
             let offsets =
                 lost.first().zip(lost.last()).map(|(first, last)| first.base_offset.0..=last.last_offset().0);
-            if let Some(offsets) = offsets.filter(|_| self.are_valid_elsewhere(broker, file, &lost)) {
+            if let Some(offsets) = offsets.filter(|_| self.valid_copies(broker, file, &lost) > 0) {
                 self.count(fault);
                 self.note_corrupted(broker, file, offsets, (0, 0));
                 disks.remove(host.key, &file.path);
@@ -206,19 +244,18 @@ impl FaultInjector {
         self.log(|log| log.corrupted.push(corrupted));
     }
 
-    /// Whether another broker has each of these batches of `file`, durably and valid. Each replica cleans in its own way, so for a cleaned
-    /// segment one without any corruption must reach as far.
-    fn are_valid_elsewhere(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> bool {
+    /// How many other replicas have each of these batches of `file`, durably and valid. Each replica cleans in its own way, so for a
+    /// cleaned segment one without any corruption must reach as far.
+    fn valid_copies(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> usize {
         let fault_log = self.fault_log();
-        let mut missing: BTreeSet<_> = wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
         let image = fault_log.newest.image();
         let partition =
             image.topic_by_name(&file.topic).and_then(|it| it.partition(PartitionIndex(file.partition)));
-        let is_replica =
-            |other: usize| partition.is_some_and(|it| it.replicas.contains(&self.brokers[other].node()));
-        for (other, host) in
-            self.brokers.iter().enumerate().filter(|(other, _)| *other != broker && is_replica(*other))
-        {
+        let is_replica = |host: &&BrokerHost| partition.is_some_and(|it| it.replicas.contains(&host.node()));
+        let has_copy = |host: &&BrokerHost| {
+            let other = host.index;
+            let mut missing: BTreeSet<_> =
+                wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
             let is_corrupt = |offset| {
                 fault_log.corrupted_at(&file.topic, file.partition, offset).any(|it| it.broker == other)
             };
@@ -236,11 +273,9 @@ impl FaultInjector {
                 batches.first().is_some_and(|(_, first)| first.base_offset <= name.base)
                     && name.rewritten.is_some_and(|it| has_end(it.end))
             };
-            if missing.is_empty() || is_intact && segment_name(&file.path).is_some_and(reaches) {
-                return true;
-            }
-        }
-        false
+            missing.is_empty() || is_intact && segment_name(&file.path).is_some_and(reaches)
+        };
+        self.brokers.iter().filter(|host| host.index != broker).filter(is_replica).filter(has_copy).count()
     }
 }
 

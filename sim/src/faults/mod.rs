@@ -94,6 +94,9 @@ pub enum Fault {
         log: Option<String>,
         #[serde(default)]
         in_epoch: bool,
+        /// It waits so long for any broker to have a batch that the replicas do not hold alike, and prefers that.
+        #[serde(default)]
+        within_ms: u64,
     },
     /// The process is killed, and a segment's file is gone before the next one starts, if other replicas have all its records. `file`
     /// selects it among those of `log`, of the offsets topic, or of the topics that keep all records or the last of each key.

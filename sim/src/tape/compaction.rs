@@ -5,25 +5,38 @@ use std::collections::BTreeMap;
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
-use super::Tape;
+use super::{Tape, Timed};
+use crate::faults::Fault;
 
 /// The share of these worlds that have the topic. The others clean internal topics.
 const WITH_TOPIC: f64 = 0.8;
 /// The share of them in which some cleaners are busy elsewhere, so that replicas copy and repair what others have cleaned.
-const UNEVEN: f64 = 0.4;
+const UNEVEN: f64 = 0.5;
 /// A key map for each data directory that 18 keys fill.
 const SMALLEST_MAP_BYTES: usize = 400;
 
 /// Gives the world such a cleaner.
-pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, may_damage: bool) {
     tape.world.configure(&settings(rng));
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
-    let is_uneven = rng.chance(UNEVEN);
-    for broker in tape.world.brokers.iter_mut().filter(|_| is_uneven && rng.chance(0.5)) {
-        broker.config.insert("log.cleaner.backoff.ms".to_owned(), rng.range(20_000..35_000).to_string());
+    let count = tape.world.brokers.len();
+    if count == 1 || !rng.chance(UNEVEN) {
+        return;
     }
+    let prompt = rng.below(count as u64) as usize;
+    for index in (0..count).filter(|index| *index != prompt && rng.chance(0.9)) {
+        let backoff_ms = rng.range(20_000..35_000).to_string();
+        tape.world.brokers[index].config.insert("log.cleaner.backoff.ms".to_owned(), backoff_ms);
+    }
+    let (within_ms, [file, batch, bit]) = (tape.world.phases.chaos_ms, [(); 3].map(|()| rng.u64()));
+    let fault = Fault::BitFlip { broker: prompt, file, batch, bit, log: None, in_epoch: false, within_ms };
+    tape.faults.extend(may_damage.then(|| Timed {
+        at_ms: rng.range(within_ms / 3..within_ms * 2 / 3),
+        role: None,
+        fault,
+    }));
 }
 
 /// Lets passes end within the segments of compacted transactions, unless the busy topic would make that expensive.

@@ -57,7 +57,9 @@ impl Tape {
         add(&mut tape, Feature::IdlePartitions, &|rng, tape| {
             tape.clients.idle_partitions = tape.world.phases.scaled(rng.range(300..2_001)) as i32;
         });
-        add(&mut tape, Feature::Cleaner, &super::compaction::draw);
+        add(&mut tape, Feature::Cleaner, &|rng, tape| {
+            super::compaction::draw(rng, tape, has_faults && !only_delays)
+        });
         add(&mut tape, Feature::Changes, &|rng, tape| changes.add_changes(rng, tape));
         add(&mut tape, Feature::Upgrade, &super::levels::draw);
         add(&mut tape, Feature::Transactions, &super::transactions::draw);

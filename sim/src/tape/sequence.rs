@@ -126,6 +126,17 @@ impl Step {
         let (count, mut steps) = (rng.range(2..5) as usize, vec![]);
         while steps.len() < count {
             let step = Self::draw(rng, tape, subject);
+            // Damage spreads when a replica catches up.
+            if ["bit-flip", "segment-loss"].contains(&step.kind) && rng.chance(0.6) {
+                let kind = *rng.pick(&["kill", "graceful-stop", "pause"]);
+                steps.push(Self {
+                    kind,
+                    target: Target::Follower,
+                    times: 1,
+                    outlasts: true,
+                    next: Next::During,
+                });
+            }
             if subject.only_delays || !INTERRUPTED.contains(&step.kind) || rng.chance(0.5) {
                 steps.push(step);
                 continue;

@@ -162,6 +162,7 @@ impl Subject {
                 bit: rng.u64(),
                 log: own_log(),
                 in_epoch: rng.chance(0.4),
+                within_ms: if world.brokers.len() > 2 && rng.chance(0.6) { 8_000 } else { 0 },
             },
             "segment-loss" => Fault::SegmentLoss {
                 broker,
@@ -189,7 +190,7 @@ impl Subject {
             "unclean-election" => Fault::UncleanElection {
                 topic,
                 partition,
-                lag_ms: rng.range(300..2_500),
+                lag_ms: rng.range(800..3_000),
                 down_ms: rng.range(1_000..4_000),
             },
             "lost-majority" => Fault::LostMajority { broker, is_wiped: rng.chance(0.5) },

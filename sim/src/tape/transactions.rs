@@ -17,7 +17,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let plan = tape.clients.add_transactions(rng);
     plan.sync = !rng.chance(ASYNC);
     plan.configs.insert("flush.mode".to_owned(), if plan.sync { "sync" } else { "async" }.to_owned());
-    if tape.world.brokers[0].config.contains_key("log.cleaner.backoff.ms") && rng.chance(0.6) {
+    if tape.world.brokers[0].config.contains_key("log.cleaner.backoff.ms") && rng.chance(0.8) {
         let compacted = [
             ("cleanup.policy", "compact"),
             ("min.cleanable.dirty.ratio", "0"),

@@ -329,6 +329,11 @@ impl Cluster {
         self.epochs.get(&(topic.to_owned(), id, partition)).copied().unwrap_or(-1)
     }
 
+    /// The brokers of the last metadata.
+    pub fn nodes(&self) -> Vec<i32> {
+        self.brokers.keys().copied().collect()
+    }
+
     /// The connection to a broker. Connects if there is none.
     pub async fn broker(&mut self, node: i32) -> Result<Arc<Connection>, CallError> {
         let addr = self.brokers.get(&node).copied().ok_or(CallError::Lost)?;

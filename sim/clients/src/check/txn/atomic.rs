@@ -23,8 +23,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         match event {
             TxnEvent::Read { client: FINAL_READER, tp, offsets, records, .. } => {
                 let found = partitions.entry(tp).or_default();
-                found.records.extend(records);
-                found.reached = offsets.end;
+                // The reads of the followers come after that of the leader.
+                if found.reached < i64::MAX {
+                    found.records.extend(records);
+                    found.reached = offsets.end;
+                }
             }
             TxnEvent::ReadBack { tp } => partitions.entry(tp).or_default().reached = i64::MAX,
             TxnEvent::Initialized { id, span } => fences.entry(id).or_default().push(*span),

@@ -73,7 +73,8 @@ async fn read(actor: &mut Actor, tp: TopicPartition, deadline: Instant) {
         let (position, (last_stable, hw)) =
             (reader.positions[&tp], reader.ends.get(&tp).copied().unwrap_or((-1, -1)));
         if hw >= 0 && last_stable == hw && position >= hw {
-            return actor.record_txn(TxnEvent::ReadBack { tp });
+            actor.record_txn(TxnEvent::ReadBack { tp: tp.clone() });
+            return Reader::read_followers(actor, &tp, hw).await;
         }
         if position > before {
             deadline = deadline.max(clock::now() + 4 * POLL_INTERVAL);

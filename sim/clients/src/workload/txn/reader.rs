@@ -9,7 +9,7 @@ use crate::check::{Span, TopicPartition, TxnEvent};
 use crate::client::{filter_committed, Connection, FetchFrom, FetchLimits, Fetched, Fetcher, Filtered};
 use crate::workload::actor::Actor;
 use crate::workload::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
-use crate::workload::reading::{EARLIEST, LATEST};
+use crate::workload::reading::{earliest, EARLIEST, LATEST};
 use crate::workload::requests::{list_offset, listed_offset};
 use crate::workload::txn_plan::TOPICS;
 
@@ -79,6 +79,27 @@ impl Reader {
         let partitions = Vec::from_iter(self.positions.keys().cloned());
         if let Ok(connection) = actor.cluster.random().await {
             self.fetch(actor, connection, (&partitions, FOR_FOLLOWERS), 100).await;
+        }
+    }
+
+    /// Reads each follower's copy of a partition. What it has derived from its log would otherwise show only after an election.
+    pub async fn read_followers(actor: &mut Actor, tp: &TopicPartition, end: i64) {
+        let (start, leader) = (earliest(actor, tp).await, actor.cluster.leader_of(&tp.topic, tp.partition));
+        for node in actor.cluster.nodes().into_iter().filter(|node| Some(*node) != leader) {
+            let (mut reader, mut failures) = (Self::new(false), 0);
+            reader.positions.insert(tp.clone(), start);
+            // The first read of corrupt records starts their repair.
+            while reader.positions[tp] < end && failures < 2 {
+                let (before, Ok(connection)) = (reader.positions[tp], actor.cluster.broker(node).await)
+                else {
+                    break;
+                };
+                reader.fetch(actor, connection, (std::slice::from_ref(tp), FOR_FOLLOWERS), 100).await;
+                if reader.positions[tp] == before {
+                    failures += 1;
+                    actor.cluster.pause().await;
+                }
+            }
         }
     }
 

@@ -120,7 +120,7 @@ async fn transact(
     for _ in 0..actor.cluster.rng().range(fewest..fewest + 3) {
         let tp = actor.cluster.rng().pick(partitions);
         producer.write(actor, txn, tp).await?;
-        if actor.cluster.rng().chance(0.3) {
+        if actor.cluster.rng().chance(0.6) {
             actor.think().await;
         }
     }
