@@ -108,7 +108,7 @@ blackbox-full: build-old ## run the black-box tests at full size, and upgrade fr
 
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
 	program=$$(tests/prometheus.sh target/prometheus) && \
-	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/test_monitoring.py
+	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
 page-test: build-sim tools ## test the simulator's report page in a browser
 	$(PYTEST) tests/page
@@ -130,7 +130,7 @@ ratchet: ## lower the exceptions to the length limits after shortening code
 	NORN_RATCHET=write $(STAMP) $(CARGO) test $(BROKER) --test tree files_and_functions
 
 reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
-	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/reference.py
+	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/support/reference.py
 
 ##@ Real clusters on this machine
 .PHONY: cluster chaos chaos-real outages degraded

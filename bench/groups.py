@@ -22,7 +22,7 @@ from confluent_kafka import Consumer
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
 
-sys.path.append(str(ROOT / "tests/blackbox"))
+sys.path.append(str(ROOT / "tests/blackbox/support"))
 from group_wire import ANSWERS, KEYS, heartbeat
 
 API = "ConsumerGroupHeartbeat"

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from cluster import ROOT, Cluster, wait_for
 
-sys.path.append(str(ROOT / "tests/blackbox"))
+sys.path.append(str(ROOT / "tests/blackbox/support"))
 from broker import norn, wait_until_healthy  # noqa: E402
 from load import PARTITIONS, Reader, TimedLoad, create_topics  # noqa: E402
 

@@ -28,7 +28,7 @@ lints_are_denied() {
 }
 
 # The test files that run norn-sim, themselves or through cluster/chaos.py.
-tests_with_simulator() { grep -lE '\bSIM\b|chaos\.py|import chaos' tests/*/test_*.py; }
+tests_with_simulator() { grep -rlE '\bSIM\b|chaos\.py|import chaos' --include 'test_*.py' tests | sort; }
 run_pytest() {
   NORN_TEST_BINARY=$PWD/target/debug/norn .venv/bin/python -m pytest -q -p no:cacheprovider -n 3 --durations 10 "$@"
 }

@@ -4,6 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${VENV:-.venv}/bin
 
+blackbox=$(printf '%s:' tests/blackbox/[a-z]*/)
+
 failed=0
 "$bin/ruff" check --quiet || failed=1
 # One run for each directory, since their modules share names.
@@ -15,7 +17,7 @@ while read -r directory; do
   done <<< "$files"
   annotations=--disallow-untyped-defs
   [[ $directory/ != "$(pwd -P)"/tests/* ]] || annotations=--allow-untyped-defs
-  MYPYPATH=$directory:tests/blackbox:cluster "$bin/mypy" --no-error-summary --cache-dir target/mypy --follow-imports silent \
+  MYPYPATH=$directory:${blackbox}cluster "$bin/mypy" --no-error-summary --cache-dir target/mypy --follow-imports silent \
     --ignore-missing-imports $annotations "${own[@]}" || failed=1
 done < <(xargs -d '\n' dirname <<< "$files" | sort -u)
 exit $failed

@@ -6,10 +6,9 @@ import random
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
-from broker import JAVA_JAR, admin_of, norn
+from broker import JAVA_JAR, ROOT, admin_of, norn
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from voters import bootstrap, three_voters
@@ -40,7 +39,7 @@ class Copier:
 
     @staticmethod
     def command(addresses, name, _):
-        return [sys.executable, Path(__file__).with_name("copier.py"), addresses, "input", "output", name]
+        return [sys.executable, ROOT / "tests/blackbox/support/copier.py", addresses, "input", "output", name]
 
     @staticmethod
     def check(key, values):

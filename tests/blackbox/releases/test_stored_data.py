@@ -3,12 +3,11 @@
 import fcntl
 import json
 import os
-import pathlib
 import shutil
 import subprocess
 
 import pytest
-from broker import FULL, NORN, Broker, norn, wait_until_healthy
+from broker import FULL, NORN, ROOT, Broker, norn, wait_until_healthy
 from load import Load, Reader, create_topics
 from stored_data import FIXTURES, Client, Fixture
 from stored_features import Features
@@ -85,7 +84,7 @@ def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_kee
         features, servers = Features(nodes), bootstrap(nodes)
         create_topics(servers, "orders")
         load = Load(servers, "orders", 30, pause=0.02, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
-        for binary, end in [(NORN, Broker.stop), (release, Broker.kill), (NORN, Broker.kill)]:
+        for binary, end in [(NORN, ROOT, Broker.stop), (release, Broker.kill), (NORN, ROOT, Broker.kill)]:
             for node in nodes:
                 assert not end(node), node.log()
                 node.binary = binary
@@ -170,7 +169,7 @@ def test_a_directory_that_is_away_keeps_its_partitions_offline_and_is_migrated_w
 
 
 def test_a_migration_that_finds_the_disk_full_says_so_and_continues_at_the_next_start(tmp_path):
-    library, source = tmp_path / "faulty_host.so", pathlib.Path(__file__).with_name("faulty_host.c")
+    library, source = tmp_path / "faulty_host.so", ROOT / "tests/blackbox/support/faulty_host.c"
     subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
     # The last two fail after a commit. Segments and the WAL wait some seconds for space.
     suffixes = [".log", ".wal"] * FULL + [".staged.tmp", "/snapshot.tmp", "b/meta.properties.tmp", ".snapshot.tmp"]

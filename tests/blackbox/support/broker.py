@@ -14,7 +14,7 @@ import urllib.request
 from cluster import free_port
 from confluent_kafka.admin import AdminClient
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 NORN = pathlib.Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
 IS_OPTIMISED = NORN.parent.name != "debug"
 KCAT = "kcat"
