@@ -1,4 +1,4 @@
-//! Stores that `openssl` and `keytool` write are tested in `tests/blackbox/test_key_stores.py`.
+//! Stores that `openssl` and `keytool` write are tested in `tests/blackbox/security/test_key_stores.py`.
 
 use std::str::FromStr;
 
