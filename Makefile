@@ -34,11 +34,11 @@ run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9
 	@echo 'This build is not optimised. For measurements and production: make build, then target/release/norn serve' >&2
 	exec $(QUICK) serve
 
-demo: build-sim ## put two deadlocks back; see the simulator find, replay, shrink and draw each
+demo: chart build-sim ## put two deadlocks back; see the simulator find, replay, shrink and draw each
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-quick build-sim build-drive build-old package
+.PHONY: build build-quick build-sim chart build-drive build-old package
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
@@ -50,6 +50,10 @@ build-quick: ## build the broker without optimisation: target/debug/norn
 
 build-sim: ## build the simulator: target/sim/release/norn-sim
 	sim/cargo.sh build --release --locked
+	@! command -v npm > /dev/null || sim/chart.sh || echo 'The simulator is built, but writes no pages until `make chart` succeeds.' >&2
+
+chart: ## install the chart library of the simulator's pages, with npm
+	@sim/chart.sh
 
 build-drive: ## build the simulator's clients for real brokers: target/debug/norn-drive
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog

@@ -1,8 +1,6 @@
 //! Collects facts about the source tree for the simulator: the names of all `sometimes!` probes in the broker's
 //! crates, to report those never reached; the commit, to reproduce a failure; and the lines where functions begin.
 //! The debug information of builds has line tables only, which name an `async fn` `{async_fn#0}`.
-//!
-//! Also installs the chart library of the report page.
 
 #![allow(clippy::disallowed_methods, reason = "runs when the simulator is built, not in it")]
 
@@ -51,32 +49,10 @@ fn main() -> io::Result<()> {
     let list = format!("pub const KNOWN: &[&str] = &{names:#?};\n");
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it"));
     fs::write(out.join("probes.rs"), list)?;
-    if std::env::var_os("CARGO_CFG_MADSIM").is_some() {
-        install_chart_library(&here.join("src/timeline/page"), &out)?;
-    }
     files.sort();
     let table =
         format!("pub const FUNCTIONS: &[(&str, &[(u32, &str)])] = &{files:?};\n").replace(", [(", ", &[(");
     fs::write(out.join("functions.rs"), table.replace(", [])", ", &[])"))
-}
-
-/// Installs the npm packages that `page` locks into `out`, unless they are there.
-fn install_chart_library(page: &Path, out: &Path) -> io::Result<()> {
-    let (lock, installed) = (fs::read(page.join("package-lock.json"))?, out.join("installed-lock.json"));
-    if fs::read(&installed).is_ok_and(|installed| installed == lock) {
-        return Ok(());
-    }
-    for name in ["package.json", "package-lock.json"] {
-        fs::copy(page.join(name), out.join(name))?;
-    }
-    let mut npm = Command::new("npm");
-    npm.current_dir(out).args(["ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"]);
-    let failure = match npm.stdout(Stdio::null()).status() {
-        Ok(status) if status.success() => return fs::write(installed, lock),
-        Ok(status) => format!("`npm ci` failed ({status}): check the connection to the npm registry"),
-        Err(error) => format!("cannot run npm ({error}): install Node.js with npm"),
-    };
-    Err(io::Error::other(format!("the simulator's report page needs a chart library, but {failure}")))
 }
 
 fn rust_files(dir: &Path) -> io::Result<Vec<PathBuf>> {

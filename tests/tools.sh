@@ -17,6 +17,8 @@ if ! { command -v kcat && command -v chromium && command -v chromedriver && PATH
   $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends kcat chromium chromium-driver iproute2 nftables
 fi
 
+sim/chart.sh
+
 jar=tests/java/target/norn-java-tests.jar
 if [ ! -e "$jar" ] || [ -n "$(find tests/java/pom.xml tests/java/src -newer "$jar" -print -quit)" ]; then
   mvn -q -B -f tests/java/pom.xml package

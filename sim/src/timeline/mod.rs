@@ -14,7 +14,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
+use anyhow::{anyhow, Context, Result};
 use clap::Args;
 use norn_clients::check::Event;
 use norn_clients::client::REQUESTS;
@@ -32,8 +32,8 @@ use crate::report::{Finding, Report, Verdict};
 use crate::run::logs::{LogLine, LOSSES, PHASES};
 use crate::run::{run, waits, RunOptions};
 
-/// The chart library, which `build.rs` installs. The page contains it, and so opens without a network.
-const LIBRARY: &str = include_str!(concat!(env!("OUT_DIR"), "/node_modules/echarts/dist/echarts.min.js"));
+/// The chart library, which `sim/chart.sh` installs. The page contains it, and so opens without a network.
+const LIBRARY: &str = "target/chart/echarts.min.js";
 
 /// The parts of the page's script. Each uses the constants of those before it.
 const SCRIPT: [&str; 5] = [
@@ -78,10 +78,20 @@ pub fn write(args: &ReportArgs) -> Result<Verdict> {
 
 /// Writes the page of a run that was recorded, with `line` as its summary.
 pub fn write_page(path: &Path, report: &Report, line: String) -> Result<()> {
-    fs::write(path, page(report, line)).map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
+    let page = page(report, line, &library()?);
+    fs::write(path, page).map_err(|error| anyhow!("cannot write {}: {error}", path.display()))
 }
 
-fn page(report: &Report, line: String) -> String {
+/// Reads the chart library from the source tree around this binary or the working directory, so that no build needs npm.
+fn library() -> Result<String> {
+    let places = Vec::from_iter([std::env::current_exe(), std::env::current_dir()].into_iter().flatten());
+    let mut roots = places.iter().flat_map(|place| place.ancestors());
+    roots.find_map(|root| fs::read_to_string(root.join(LIBRARY)).ok()).with_context(|| {
+        format!("a page needs {LIBRARY}: in Norn's source tree, run `make chart` (needs npm), and then this command")
+    })
+}
+
+fn page(report: &Report, line: String, library: &str) -> String {
     let Report { commit, findings, waits, errors, timeline, .. } = report;
     let (wait_graph, timeline) = (waits::graph(waits), timeline.as_deref());
     let data = Data { line, commit, findings, waits, wait_graph, errors, timeline };
@@ -90,7 +100,7 @@ fn page(report: &Report, line: String) -> String {
     // The marks are replaced from the last to the first, so that a mark within a part is never the first of its kind.
     include_str!("page/page.html")
         .replacen("{{script}}", &SCRIPT.concat(), 1)
-        .replacen("{{library}}", LIBRARY, 1)
+        .replacen("{{library}}", library, 1)
         .replacen("{{data}}", &data, 1)
         .replacen("{{style}}", include_str!("page/style.css"), 1)
         .replacen("{{title}}", &format!("seed {}: {}", report.seed, report.verdict), 1)
@@ -262,7 +272,7 @@ mod tests {
     #[test]
     fn text_in_the_data_cannot_end_the_pages_script() {
         let finding = Finding::new("order", "</script><b>{{script}}");
-        let page = page(&Report::bare(7, Verdict::Correctness, finding), String::new());
+        let page = page(&Report::bare(7, Verdict::Correctness, finding), String::new(), "");
         assert!(page.contains("<title>seed 7: correctness</title>"));
         assert!(page.contains("<\\/script><b>{{script}}"));
         assert_eq!(page.matches("</script>").count(), 3);
