@@ -65,12 +65,16 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full monitoring-test page-test sweep-short corpus deadlocks
-test: ## run the checks that every change must pass: lints, unit and black-box tests, fixed seeds
-	@tests/all.sh
+.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full monitoring-test page-test sweep-short corpus deadlocks
+test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
+	@tests/all.sh test
 
-test-all: ## run `make test`, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
+test-ci: ## run the other checks that every change must pass: lints, real Kafka clients, the corpus, more seeds
+	@tests/all.sh test-ci
+
+test-all: ## run both, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
 	$(MAKE) test
+	$(MAKE) test-ci
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
@@ -100,7 +104,7 @@ unit: ## run the unit and property tests
 unit-sim: ## run the unit tests in the simulator's build
 	sim/cargo.sh test --release --locked $(ARGS)
 
-tools: ## install the test tools: Kafka clients, Python linters, a browser
+tools: ## install the test tools: Kafka clients, Python linters, a browser, the chart library
 	@tests/tools.sh
 
 blackbox: build build-sim build-drive tools ## test the optimised broker with real clients

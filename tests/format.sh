@@ -5,5 +5,5 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 edition=$(sed -n 's/^edition = "\(.*\)"$/\1/p' Cargo.toml)
-find . -name '*.rs' -not -path '*/target/*' -not -path './.venv/*' -print0 |
+find . \( -name target -o -name .venv -o -name .git \) -prune -o -name '*.rs' -print0 |
   xargs -0 rustfmt --check --edition "$edition"

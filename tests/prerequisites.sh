@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
-# Names all programs that `make test` needs and cannot install. tests/tools.sh installs the others.
+# Names all programs that a half of the checks needs and cannot install. tests/tools.sh installs the others.
+#
+# usage: tests/prerequisites.sh [test|test-ci]
 set -uo pipefail
 
 missing=()
@@ -13,23 +15,36 @@ has_jdk() {
   [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17))
 }
 
-need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
-need 'rustfmt (rustup component add rustfmt)' rustfmt --version
-need 'clippy (rustup component add clippy)' clippy-driver --version
-need 'gcc (Debian: build-essential)' gcc --version
-need 'git' git --version
-need 'patch' patch --version
-need 'dpkg-deb (Debian: dpkg)' dpkg-deb --version
-need 'openssl' openssl version
-need 'Python 3.11 or later with venv (Debian: python3-venv)' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'
-need 'a JDK, 17 or later (Debian: default-jdk-headless)' has_jdk
-need 'Maven (Debian: maven)' command -v mvn
-need 'Node.js with npm (Debian: npm)' command -v npm
-if ! can_install &> /dev/null; then
-  for program in kcat chromium chromedriver tc nft; do
-    PATH=$PATH:/usr/sbin need "$program (it would be installed with apt-get and sudo)" command -v "$program"
-  done
-fi
+for_test() {
+  need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
+  need 'a C compiler (Debian: build-essential)' cc --version
+  [[ -z ${CI:-} ]] || need 'clippy, since CI is set (rustup component add clippy)' clippy-driver --version
+}
+for_test_ci() {
+  need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
+  need 'rustfmt (rustup component add rustfmt)' rustfmt --version
+  need 'clippy (rustup component add clippy)' clippy-driver --version
+  need 'gcc (Debian: build-essential)' gcc --version
+  need 'git' git --version
+  need 'patch' patch --version
+  need 'dpkg-deb (Debian: dpkg)' dpkg-deb --version
+  need 'openssl' openssl version
+  need 'Python 3.11 or later with venv (Debian: python3-venv)' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'
+  need 'a JDK, 17 or later (Debian: default-jdk-headless)' has_jdk
+  need 'Maven (Debian: maven)' command -v mvn
+  need 'Node.js with npm (Debian: npm)' command -v npm
+  if ! can_install &> /dev/null; then
+    for program in kcat chromium chromedriver tc nft; do
+      PATH=$PATH:/usr/sbin need "$program (it would be installed with apt-get and sudo)" command -v "$program"
+    done
+  fi
+}
+
+case ${1:-test-ci} in
+  test) for_test ;;
+  test-ci) for_test_ci ;;
+  *) echo 'usage: tests/prerequisites.sh [test|test-ci]' >&2; exit 2 ;;
+esac
 
 if ((${#missing[@]})); then
   echo 'Install these first:' >&2
