@@ -60,7 +60,8 @@ build-drive: ## build the simulator's clients for real brokers: target/debug/nor
 
 build-old: ## build earlier releases from git's history, for the tests of upgrades
 	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT); do old=target/old-$$commit; \
-	  test -d $$old/source || { mkdir -p $$old && git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
+	  test -f $$old/source/Cargo.toml || { rm -rf $$old/source && mkdir -p $$old && \
+	    git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
 	  (cd $$old/source && NORN_COMMIT=$$commit CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn); \
 	done
 

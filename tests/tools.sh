@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the tests drive: Python clients into .venv, the Java client by Maven, and by apt kcat, a browser and
-# the tools for link faults. Does nothing if all are installed.
+# Installs what the tests drive: Python clients into .venv, the Java client by Maven, the chart library by npm, and by apt kcat, a browser
+# and the tools for link faults. Installs only what is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,9 +12,18 @@ if [ "$(cat $stamp 2>/dev/null)" != "$want" ]; then
   echo "$want" > $stamp
 fi
 
-if ! { command -v kcat && command -v chromium && command -v chromedriver && PATH=$PATH:/usr/sbin type tc nft; } &> /dev/null; then
+packages=()
+for pair in kcat:kcat chromium:chromium chromedriver:chromium-driver tc:iproute2 nft:nftables; do
+  PATH=$PATH:/usr/sbin command -v "${pair%:*}" > /dev/null || packages+=("${pair#*:}")
+done
+if [[ ${packages[*]} == *chromium* ]] && grep -qsx ID=ubuntu /etc/os-release; then
+  echo "Ubuntu's packages of Chromium are stubs for a snap. Install a browser as /usr/bin/chromium, and its driver as /usr/bin/chromedriver." >&2
+  exit 1
+fi
+if ((${#packages[@]})); then
   sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
-  $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends kcat chromium chromium-driver iproute2 nftables
+  $sudo apt-get update -qq
+  $sudo apt-get install -y -qq --no-install-recommends "${packages[@]}"
 fi
 
 sim/chart.sh

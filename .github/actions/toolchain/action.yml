@@ -1,5 +1,5 @@
 name: toolchain
-description: Installs the pinned Rust toolchain, since each release of clippy brings new lints, and what `make test` needs beside it.
+description: Installs the pinned Rust toolchain, since each release of clippy brings new lints, and what `make test-ci` needs. Restores caches.
 runs:
   using: composite
   steps:
@@ -10,13 +10,29 @@ runs:
         echo CARGO_INCREMENTAL=0 >> "$GITHUB_ENV"
         # The tests of link faults make network namespaces of their own.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-    - uses: actions/setup-python@v5
+        # The builds need more space than the image leaves free.
+        sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+    # Keeps the compiled dependencies of each job, and not Norn's own crates. Paths are those of the two builds.
+    - uses: Swatinem/rust-cache@v2
+      with:
+        workspaces: |
+          . -> target
+          . -> target/sim
+        key: ${{ hashFiles('sim/profiles.toml', 'Cargo.toml') }}
+    - uses: actions/setup-python@v6
       with:
         python-version: "3.11"
-    - uses: actions/setup-java@v4
+    - uses: actions/setup-java@v5
       with:
         distribution: temurin
         java-version: "17"
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v6
       with:
-        node-version: "20"
+        node-version: "24"
+    - uses: actions/cache@v5
+      with:
+        path: |
+          ~/.cache/pip
+          ~/.m2/repository
+          ~/.npm
+        key: clients-${{ github.job }}-${{ hashFiles('tests/requirements.txt', 'tests/java/pom.xml', 'sim/src/timeline/page/package-lock.json') }}
