@@ -12,8 +12,11 @@ use crate::{
 
 /// The maximum lines of a file. Split a longer one by its nouns.
 pub const FILE_LINES_MAX: usize = 500;
-/// The maximum lines of a function, from `fn` to its closing brace.
-pub const FUNCTION_LINES_MAX: usize = 60;
+/// The maximum lines of a function, from `fn` to its closing brace. A function that is one flat `match` has no limit:
+/// it is read like a table, one arm at a time.
+pub const FUNCTION_LINES_MAX: usize = 100;
+/// The maximum lines of a block or a call in an arm of a flat `match`.
+const ARM_LINES_MAX: usize = 10;
 
 /// The length of a file (`path`) or of a function (`path name`).
 pub type Lengths = BTreeMap<String, usize>;
@@ -35,7 +38,7 @@ pub fn measure(tree: &[Source]) -> Lengths {
     found
 }
 
-/// All functions with a body, with their lengths.
+/// All functions with a body that is more than one flat `match`, with their lengths.
 fn functions(code: &str) -> impl Iterator<Item = (&str, usize)> {
     find(code, "fn").filter_map(|at| {
         let rest = &code[at..];
@@ -50,17 +53,44 @@ fn functions(code: &str) -> impl Iterator<Item = (&str, usize)> {
         if name.is_empty() || open.1 == ';' {
             return None;
         }
-        let mut depth = 0_usize;
-        let close = rest[open.0..].char_indices().find(|(_, c)| {
-            match c {
-                '{' => depth += 1,
-                '}' => depth = depth.saturating_sub(1),
-                _ => return false,
-            }
-            depth == 0
-        })?;
-        Some((name, 1 + rest[..open.0 + close.0].matches('\n').count()))
+        let body = &rest[open.0..];
+        let close = closing_bracket(body)?;
+        (!is_flat_match(&body[1..close])).then(|| (name, lines(&rest[..open.0 + close])))
     })
+}
+
+/// Whether a function's body is one `match` with short arms. Imports may precede it.
+fn is_flat_match(body: &str) -> bool {
+    let mut body = body.trim();
+    while let Some((_, rest)) = body.strip_prefix("use ").and_then(|import| import.split_once(';')) {
+        body = rest.trim_start();
+    }
+    let Some(open) = body.strip_prefix("match ").and(body.find('{')) else { return false };
+    if closing_bracket(&body[open..]) != Some(body.len() - open - 1) {
+        return false;
+    }
+    let arms = &body[open + 1..];
+    let is_short =
+        |group: &str| closing_bracket(group).is_some_and(|at| lines(&group[..at]) <= ARM_LINES_MAX);
+    arms.match_indices(['{', '(', '[']).all(|(at, _)| is_short(&arms[at..]))
+}
+
+/// The position of the bracket that closes the one with which `code` begins.
+fn closing_bracket(code: &str) -> Option<usize> {
+    let mut depth = 0_usize;
+    code.find(|c| {
+        match c {
+            '{' | '(' | '[' => depth += 1,
+            '}' | ')' | ']' => depth = depth.saturating_sub(1),
+            _ => return false,
+        }
+        depth == 0
+    })
+}
+
+/// The number of lines that a piece of code touches.
+fn lines(code: &str) -> usize {
+    1 + code.matches('\n').count()
 }
 
 /// Finds lengths above the ratchet's values.
@@ -120,29 +150,54 @@ mod tests {
     fn a_long_function_or_file_is_reported() {
         let source = Source::new("a.rs", function(FUNCTION_LINES_MAX + 1));
         let found = check(&measure(&[source]), &Lengths::new());
-        assert_eq!(found, [Violation::new("a.rs long", "a function of 61 lines; at most 60: split it")]);
+        assert_eq!(found, [Violation::new("a.rs long", "a function of 101 lines; at most 100: split it")]);
         let source = Source::new("a.rs", "// a line\n".repeat(FILE_LINES_MAX + 1));
         assert_eq!(check(&measure(&[source]), &Lengths::new()).len(), 1);
         let source = Source::new("a.rs", function(FUNCTION_LINES_MAX));
         assert_eq!(measure(&[source]), Lengths::new());
     }
 
+    /// Whether a function is reported that has a long `match` with this first arm, between `before` and `after`.
+    fn is_reported(before: &str, arm: &str, after: &str) -> bool {
+        let arms = "        A::B { c } => d(c),\n".repeat(FUNCTION_LINES_MAX);
+        let text = format!("fn table(a: A) {{\n{before}    match a {{\n{arm}{arms}    }}{after}\n}}\n");
+        !measure(&[Source::new("a.rs", text)]).is_empty()
+    }
+
+    #[test]
+    fn a_function_that_is_one_match_has_no_limit() {
+        assert!(!is_reported("", "", ""));
+        assert!(!is_reported("    // A remark.\n    use A::{B, C};\n", "", ""));
+        assert!(is_reported("    let a = a.b();\n", "", ""));
+        assert!(is_reported("", "", "\n    b();"));
+        assert!(is_reported("", "", "\n    match b {}"));
+    }
+
+    #[test]
+    fn a_match_with_a_long_arm_is_not_flat() {
+        for (open, close) in [("{", "}"), ("b(", "),")] {
+            let arm = |lines: usize| format!("A::C => {open}\n{}{close}\n", "c\n".repeat(lines - 2));
+            assert!(!is_reported("", &arm(ARM_LINES_MAX), ""));
+            assert!(is_reported("", &arm(ARM_LINES_MAX + 1), ""));
+        }
+    }
+
     #[test]
     fn an_exception_may_shrink_but_not_grow() {
-        let allowed = parse("# remark\n70 a.rs long\n").unwrap();
+        let allowed = parse("# remark\n170 a.rs long\n").unwrap();
         let measured = |lines| measure(&[Source::new("a.rs", function(lines))]);
-        assert_eq!(check(&measured(70), &allowed), []);
-        assert_eq!(check(&measured(65), &allowed), []);
-        assert_eq!(check(&measured(71), &allowed).len(), 1);
+        assert_eq!(check(&measured(170), &allowed), []);
+        assert_eq!(check(&measured(165), &allowed), []);
+        assert_eq!(check(&measured(171), &allowed).len(), 1);
     }
 
     #[test]
     fn tightening_never_raises_or_adds() {
-        let allowed = parse("70 a.rs long\n600 gone.rs\n").unwrap();
+        let allowed = parse("170 a.rs long\n600 gone.rs\n").unwrap();
         let of = |text: &str| parse(text).unwrap();
-        let now = of("65 a.rs long\n501 new.rs\n");
-        assert_eq!(parse(&tightened(&now, &allowed)), Ok(of("65 a.rs long\n")));
-        assert_eq!(parse(&tightened(&of("80 a.rs long\n"), &allowed)), Ok(of("70 a.rs long\n")));
+        let now = of("165 a.rs long\n501 new.rs\n");
+        assert_eq!(parse(&tightened(&now, &allowed)), Ok(of("165 a.rs long\n")));
+        assert_eq!(parse(&tightened(&of("180 a.rs long\n"), &allowed)), Ok(of("170 a.rs long\n")));
     }
 
     #[test]
