@@ -54,6 +54,7 @@ impl LogDir {
         let written = self.written.get(&name).copied().filter(|_| first).unwrap_or(Offset::ZERO);
         let moved = self.moved_here().get(&id).copied().filter(|_| known == LogState::default());
         let MovedLog { last_shutdown, high_watermark } = moved.unwrap_or(recorded);
+
         let open = OpenLog {
             disk: self.disk().clone(),
             dir: name,
@@ -72,6 +73,7 @@ impl LogDir {
             is_replicated,
         };
         let opened = PartitionLog::open(open, visit).await;
+
         match &opened {
             Ok((log, _)) => {
                 let end = log.end();

@@ -136,46 +136,77 @@ impl LogDir {
     /// Opens the directory. The returned handle's task ends when the directory is closed or goes offline, and frees
     /// the lock then. Dropping the handle stops the task at once, as a crash would.
     pub async fn open(disk: Disk, config: DirConfig) -> Result<(LogDir, Handle<DirExit>), DirError> {
+        // The lock comes first: each later step may write, and another process may still use the directory.
         let disk = disk.with_cache_note(LOCK);
         let files = Files { disk: disk.clone() };
         let lock = lock(&files).await?;
+
+        // The identity is checked before any recovery, so that a directory of another node or cluster stays unchanged.
+        // `meta.properties` also decides an interrupted switch of the metadata log.
         let mut report = DirReport::default();
         let (meta, new) =
             meta_properties::load_or_create(&files, config.node_id, config.cluster_id.as_deref()).await?;
         report.new = new;
         metadata_log::finish_switch(&files, &meta).await?;
+
+        // Without a clean-shutdown marker, this replays the journal into the segments and syncs them. Only then may the
+        // journal's files be used again.
         let LastProcess { next_sequence, logs, closed, written, newest_journal_file, is_journal_corrupt } =
             last_process(&files, config.journal, &mut report).await?;
-        // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before.
+
+        // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before. The
+        // former boot is read here, before the present one replaces it below.
         let is_synced = report.new || report.clean && closed.len() == logs.len();
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
+        let may_hide_loss = report.lost_unsynced;
+
+        // The new checkpoint below hides that the journal was corrupt. So that fact is made durable first, for the logs
+        // that this process may never open.
         let has_lost_epochs = epochs_lost::note(&files, is_journal_corrupt && !report.new).await?;
         let is_journal_corrupt = is_journal_corrupt || has_lost_epochs;
+
+        // The ring begins with a durable checkpoint of all logs. Until then the newest journal file, or the marker, is
+        // the only record of their flushed offsets, and stays unchanged.
         let newest = newest_journal_file.as_deref();
         let ring =
             journal::ring_files::open_ring(&files, config.journal, next_sequence, &logs, newest).await?;
-        if !report.lost_unsynced {
-            // Else this start would seem to follow a loss of power if it ended early. On a full disk it may seem so.
+
+        // Without the present boot, a start that ends early would look like a power loss to the next one. That errs on
+        // the safe side, so a full disk may prevent the write. After a possible loss the former boot stays, until the
+        // controller knows of it; see `LogDir::note_boot`.
+        if !may_hide_loss {
             let _may_fail = note_boot(&files).await;
         }
-        // After the journal has recorded the marker's content, so that no crash loses it; and before anything is
-        // appended.
+
+        // The marker is removed after the journal has recorded its content, so that no crash loses both. It is removed
+        // before anything is appended, so that no later crash looks like a clean shutdown.
         clean_shutdown::remove(&files).await?;
+
+        // The directory is recovered. Its task takes over the ring and the lock.
         let queue = Arc::new(Queue::new(logs.keys().cloned()));
         let (health_sender, health) = watch::channel(Health::Online);
         let (trigger, closing) = task::shutdown();
         let health_sender = HealthSender(health_sender);
-        let task =
+        let group_commits =
             GroupCommitTask::new(disk, config.journal, queue.clone(), ring, logs.clone(), closed.clone());
         let has_marker = Arc::default();
-        let may_hide_loss = report.lost_unsynced;
-        let task =
-            run(task, files.clone(), lock, health_sender, closing, Arc::clone(&has_marker), may_hide_loss);
+        let task = run(
+            group_commits,
+            files.clone(),
+            lock,
+            health_sender,
+            closing,
+            Arc::clone(&has_marker),
+            may_hide_loss,
+        );
+
+        // Offsets above the flushed ones prove a loss only if the page cache and the journal are both intact.
+        let written = if may_hide_loss || is_journal_corrupt { BTreeMap::new() } else { written };
         let dir = LogDir {
             files,
             format: DirFormat::new(meta.format_version),
             meta: Arc::new(meta),
-            written: Arc::new(if may_hide_loss || is_journal_corrupt { BTreeMap::new() } else { written }),
+            written: Arc::new(written),
             report: Arc::new(report),
             logs: Arc::new(logs),
             closed: Arc::new(closed),

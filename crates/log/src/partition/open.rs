@@ -116,6 +116,7 @@ impl LogOpener {
         let restart_at = self.cleaning.checkpoint.restart_at;
         let exists = |name: &str| entries.iter().any(|e| e.name == name);
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
+
         let start = if exists(START_FILE) { self.stored_start().await? } else { Offset::ZERO };
         let start = restart_at.unwrap_or(start);
         let files = self.remove_reappeared(files, start).await?;
@@ -135,12 +136,14 @@ impl LogOpener {
         }
         let epochs = self.open.check_epochs(epochs, &segments, start).await?;
         self.report.has_lost_records = segments.iter().any(|recovered| recovered.is_incomplete);
+
         // The last process may have died before it synced what it had created, renamed or removed. From now on records
         // are acknowledged that need these files, and a loss of power would take them.
         if matches!(self.open.last_shutdown, LastShutdown::Unclean { .. }) && !self.report.created {
             let synced = self.open.disk.sync_dir(&self.open.dir).await;
             synced.map_err(LogError::io("sync", &*self.open.dir))?;
         }
+
         let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
         let mut log = self.assemble(&segments, start, snapshots).await?;
         self.report.epochs_from_records =
@@ -339,6 +342,7 @@ impl LogOpener {
         let (writer, lost_tail) =
             (Writer::resume(segment.clone(), &disk, first_ts, *entries, *len), *lost_tail);
         let end = writer.segment().next_offset();
+
         let mut log = PartitionLog {
             start: start.max(segments[0].base()),
             end,
@@ -368,6 +372,7 @@ impl LogOpener {
             config,
             group_commit,
         };
+
         // A snapshot of removed records must not be used for the next ones at their offsets.
         if log.snapshots.iter().any(|at| *at > end) {
             log.remove_snapshots(|at| at > end).await?;

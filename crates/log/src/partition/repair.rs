@@ -73,6 +73,7 @@ impl LogView {
     pub fn replacement(&self, range: &CorruptRange, batches: &Bytes) -> Option<Replacement> {
         let segment = self.segment_of(range.first).filter(|it| it.base() >= self.cleaning.reach)?;
         let (first, _) = BatchIter::new(batches).next()?.ok()?;
+
         let is_lost_tail = self.segments.get(1).is_some_and(|second| second.base() == range.next);
         if is_lost_tail && range.first < first.base_offset && first.base_offset <= self.start {
             return Some(Replacement {
@@ -87,6 +88,7 @@ impl LogView {
                 is_rebased: true,
             });
         }
+
         let (mut len, mut next, mut max_ts) = (0, range.first, -1);
         while next < range.next {
             let rest = &batches[len..];
@@ -99,6 +101,7 @@ impl LogView {
                 _ => break,
             }
         }
+
         let (size, end, is_whole) = (segment.size(), range.position + len as u64, next == range.next);
         // A closed segment that has lost its end may have less or more space than the batches need.
         let is_closed = self.segments.last().is_some_and(|last| last.base() != segment.base());
@@ -107,6 +110,7 @@ impl LogView {
             false if is_whole && end != range.end || end > range.end => return None,
             false => None,
         };
+
         (len > 0 && end <= SEGMENT_BYTES_MAX).then(|| Replacement {
             segment: segment.base(),
             position: range.position,

@@ -154,6 +154,7 @@ impl SegmentRecovery<'_> {
         };
         let bound = offset_bound(base, next);
         let interval = self.open.config.index_interval_bytes;
+
         let index::Decoded { entries: mut stored, seal, has_empty, .. } =
             index::decode(&self.stored_index().await?);
         let last_stored = stored.last().copied();
@@ -163,6 +164,7 @@ impl SegmentRecovery<'_> {
         stored.retain(|e| {
             begins && !was_flushed && u64::from(e.position) < len && base.plus(i64::from(e.delta)) <= flushed
         });
+
         let from_start = stored.is_empty();
         let known = |entries| KnownState { entries, flushed, bound, epochs: self.epochs };
         let mut scanned = recovery_scan(&file, base, len, known(stored), interval).await?;
@@ -171,6 +173,7 @@ impl SegmentRecovery<'_> {
             scanned = recovery_scan(&file, base, len, known(Vec::new()), interval).await?;
         }
         self.report.scanned_bytes += scanned.scanned;
+
         let has_empty = has_empty || scanned.has_empty;
         let ScanResult { entries, size, next: reached, max_ts, verified_from, lost_tail, corrupt, .. } =
             scanned;
@@ -189,6 +192,7 @@ impl SegmentRecovery<'_> {
             none_if_missing(self.open.disk.remove(&self.name.path(&self.open.dir, INDEX_SUFFIX)).await)?;
             self.open.disk.sync_dir(&self.open.dir).await?;
         }
+
         let opened = Opened { size, next: reached, max_ts, has_empty, verified_from, entries: Some(entries) };
         let segment = self.opened(file, base, opened);
         // A seal would hide a loss from the next start.

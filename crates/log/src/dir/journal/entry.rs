@@ -148,6 +148,7 @@ fn decode_group_commit(mut payload: Bytes) -> Option<Result<JournalFrame, Unknow
     let count = payload.try_get_u32_le().ok()?;
     let mut entries = Vec::new();
     let mut lengths = Vec::new();
+
     for _ in 0..count {
         let kind = payload.try_get_u8().ok()?;
         if !(RANGE..=EPOCHS_SAVED).contains(&kind) {
@@ -155,6 +156,7 @@ fn decode_group_commit(mut payload: Bytes) -> Option<Result<JournalFrame, Unknow
             return Some(Err(UnknownKind(kind)));
         }
         let log = get_name(&mut payload)?;
+
         let change = match kind {
             RANGE => {
                 let segment = Offset(payload.try_get_i64_le().ok()?);
@@ -186,6 +188,8 @@ fn decode_group_commit(mut payload: Bytes) -> Option<Result<JournalFrame, Unknow
         };
         entries.push(Entry { log, change });
     }
+
+    // The bytes of all ranges follow the list, in the order of their entries.
     for (index, length) in lengths {
         if length > payload.len() {
             return None;
