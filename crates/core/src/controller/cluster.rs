@@ -44,6 +44,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     if let Some(same) = present.filter(|present| present.incarnation == asked.incarnation) {
         return Ok(Response::BrokerRegistered { epoch: same.epoch });
     }
+
     let (current, former) = (present.map(|present| present.epoch), present.cloned());
     if current != asked.previous_epoch {
         return Err(ControllerError::StaleRegistration { node: asked.node });
@@ -63,6 +64,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     if !asked.is_broker() && replicas > 0 {
         return Err(ControllerError::ControllerWithReplicas { node: asked.node, replicas });
     }
+
     if asked.is_broker() && lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
         clear_eligible(draft, ConfigResource::ClusterDefault);
     }
@@ -71,6 +73,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         // An older build has left them at a removal.
         None => clear_settings(draft, asked.node),
     }
+
     draft.write_splitting(&Record::RegisterBroker(Broker {
         node: asked.node,
         epoch,

@@ -213,6 +213,7 @@ fn broker_changes(
         Some(node) => (ConfigResource::Broker(node), present),
         None => (ConfigResource::ClusterDefault, &none),
     };
+
     let table = config.broker_configs;
     for edit in &edits {
         if table.get(&edit.name)?.update == UpdateMode::ReadOnly {
@@ -226,6 +227,8 @@ fn broker_changes(
     if changes.iter().any(|change| change.name == MODE_SETTING) {
         check_mode_change(image, node)?;
     }
+
+    // Topics inherit these settings, and each must stay valid with the new values.
     let bears_on_topics = |name: &str| bears_on_sync_intervals(name) || name.ends_with(".compaction.lag.ms");
     if changes.iter().any(|change| bears_on_topics(&change.name)) {
         let next = changed(present, &changes);
@@ -245,6 +248,7 @@ fn broker_changes(
             }
         }
     }
+
     bounds::check_configs(image, present, &changes)?;
     Ok((resource, changes))
 }

@@ -54,7 +54,7 @@ pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
 use mutations::{Meter, Mutations};
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId};
 use sessions::Sessions;
 
 /// The most outcomes that are kept for one broker: more requests than it ever has under way.
@@ -233,27 +233,25 @@ impl Lead {
             self.answer(Answer { ticket, response, confirm: true }, actions);
             return;
         }
-        let mut scratch;
-        let (state, writes) = match request.validate_only() {
-            true => {
-                scratch = self.state.clone();
-                (&mut scratch, false)
-            }
-            false => (&mut self.state, true),
-        };
-        let mut draft = Draft::new(state);
+
+        // A request that is only validated writes to a copy of the state.
+        let is_validation = request.validate_only();
+        let mut scratch = is_validation.then(|| self.state.clone());
+        let mut draft = Draft::new(scratch.as_mut().unwrap_or(&mut self.state));
         let mut meter = self.mutations.meter(draft.image(), &request);
         let decided = match request.items() {
             items if items > ITEMS_MAX => Err(ControllerError::TooManyItems { items }),
             _ => decide(config, &mut draft, &mut self.sessions, &mut meter, capacity, request),
         };
         let response = meter.finish(decided.unwrap_or_else(|error| Response::Failed(error.into())));
+
         // The sender takes a rejection for final. So a copy that this one has overtaken must get the same.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
-        if !writes || (draft.is_empty() && !may_have_overtaken) {
+        if is_validation || (draft.is_empty() && !may_have_overtaken) {
             self.answer(Answer { ticket, response, confirm: true }, actions);
             return;
         }
+
         // A sender that has unregistered itself has no outcomes any more.
         if let Some(header) = header.filter(|header| draft.image().broker(header.id.node).is_some()) {
             draft.write_last(&Record::RequestOutcome {
@@ -398,10 +396,17 @@ fn decide(
         }
         Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
-            resign(draft, sessions, (topic, partition), (node, broker_epoch), leader_epoch, is_offline)
+            let (replica, leader) = ((topic, partition), (node, broker_epoch));
+            let offline = |other| other == node && is_offline || sessions.is_offline(other, replica);
+            let resigned = replication::resign(draft, topic, partition, leader, leader_epoch, offline)?;
+            if is_offline {
+                sessions.replica_offline(draft.image(), node, replica);
+            }
+            Ok(resigned)
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
-            replica_online(draft, sessions, (topic, partition), (node, broker_epoch))
+            let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
+            elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
             replication::replica_lost(draft, topic, partition, (node, broker_epoch))
@@ -415,33 +420,6 @@ fn decide(
         Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
     }
-}
-
-fn replica_online(
-    draft: &mut Draft<'_>,
-    sessions: &mut Sessions,
-    (topic, partition): (TopicId, PartitionIndex),
-    (node, broker_epoch): (NodeId, BrokerEpoch),
-) -> Result<Response, ControllerError> {
-    let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
-    elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
-}
-
-fn resign(
-    draft: &mut Draft<'_>,
-    sessions: &mut Sessions,
-    (topic, partition): (TopicId, PartitionIndex),
-    (node, broker_epoch): (NodeId, BrokerEpoch),
-    leader_epoch: LeaderEpoch,
-    is_offline: bool,
-) -> Result<Response, ControllerError> {
-    let replica = (topic, partition);
-    let offline = |other| other == node && is_offline || sessions.is_offline(other, replica);
-    let resigned = replication::resign(draft, topic, partition, (node, broker_epoch), leader_epoch, offline)?;
-    if is_offline {
-        sessions.replica_offline(draft.image(), node, replica);
-    }
-    Ok(resigned)
 }
 
 impl Image {

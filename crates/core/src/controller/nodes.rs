@@ -117,6 +117,7 @@ impl From<NodeError> for Failure {
 pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Response, ControllerError> {
     let image = draft.image().clone();
     image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
+
     let (mut changes, mut response) = (image.node_changes().clone(), Response::Done);
     match request {
         NodeRequest::Remove { node } => remove(&image, &mut changes, node)?,
@@ -156,6 +157,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::Move { moves } => response = begin_moves(draft, &mut changes, moves),
         NodeRequest::TakeBack { partitions } => take_back(draft, |id, _| partitions.contains(&id)),
     }
+
     changes.moves.retain(|id, target| draft.image().moving_to(*id, target).is_some());
     if changes != *image.node_changes() {
         draft.write_last(&Record::NodeChanges(changes));

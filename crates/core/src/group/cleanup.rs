@@ -102,6 +102,7 @@ impl StepContext<'_> {
             self.cleanup.needs_recheck = true;
             return (1, Progress::After(group_id));
         }
+
         let partitions = self.offsets.written_after(&group_id, after.as_ref(), keys);
         let mut is_whole = partitions.len() < keys;
         let mut batch = TombstoneBatch::new(self.cleanup.limits.batch_bytes);
@@ -124,11 +125,14 @@ impl StepContext<'_> {
             }
             last = Some(partition);
         }
+
         let mut records = batch.records;
         let progress = match last {
             Some(partition) if !is_whole => Progress::Within(group_id.clone(), partition),
             _ => Progress::After(group_id.clone()),
         };
+
+        // A vacant group is removed with its last offsets, in the same batch.
         let removes_all = is_whole && expires && self.removes_all_offsets(&group_id, &records);
         match group {
             Some(group) if removes_all && group.is_vacant() => {

@@ -282,6 +282,7 @@ fn complete_append(
             }
         }
     }
+
     let result = appended.map_err(error::of_append);
     match follow_up {
         FollowUp::Nothing | FollowUp::Transaction(_) => {}
@@ -303,6 +304,7 @@ fn complete_append(
         }
         FollowUp::Staged { group } => staged_written(groups, &group, token, appended, ctx),
     }
+
     if let Some((slot, response)) = reply {
         let response = match result {
             Ok(()) => response,

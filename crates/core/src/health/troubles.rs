@@ -171,6 +171,7 @@ impl<'a> Facts<'a> {
     fn troubles(&self, now: Instant) -> Vec<Trouble> {
         let mut troubles = vec![];
         let mut add = |subject, count, text: String| troubles.push(Trouble { subject, count, text });
+
         if self.quorum_at + SILENT_FOR <= now {
             let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A majority of the voters \
                         must run and reach each other";
@@ -183,6 +184,7 @@ impl<'a> Facts<'a> {
             );
             add(Subject::Isolated, self.isolated.count, text);
         }
+
         for broker in self.image.registrations().filter(|broker| broker.fenced && self.is_needed(broker.node))
         {
             let text = match broker.node {
@@ -203,6 +205,7 @@ impl<'a> Facts<'a> {
             );
             add(Subject::Unreachable(*node, *link), 1, text);
         }
+
         // Those of a fenced broker are no news.
         for (node, partitions) in self.stuck.iter().filter(|(node, _)| self.image.is_alive(**node)) {
             let text = format!(
@@ -218,6 +221,7 @@ impl<'a> Facts<'a> {
                 format!("the removal of node {node} cannot go on: {reasons}"),
             );
         }
+
         troubles.into_iter().chain(self.frozen_topics()).chain(self.stalled_shares()).collect()
     }
 

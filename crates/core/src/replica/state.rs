@@ -293,7 +293,8 @@ impl Replica {
 
     /// Handles an event; appends the resulting orders to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
-        let before = (self.bounds(), self.leads_in(), actions.len());
+        let (bounds_before, led_in, earlier_actions) = (self.bounds(), self.leads_in(), actions.len());
+
         match event {
             Event::Assigned(partition) => self.assigned(partition, now, actions),
             Event::Configured(settings) => self.shared.settings = settings,
@@ -346,8 +347,9 @@ impl Replica {
                 }
             }
         }
+
         self.advance(now, actions);
-        self.assert_step(before.0, before.1, &actions[before.2..]);
+        self.assert_step(bounds_before, led_in, &actions[earlier_actions..]);
     }
 
     fn connected(

@@ -302,6 +302,7 @@ impl ShareGroup {
             },
             (Some(_), _) => before.current.clone(),
         };
+
         let has_new_topics = member.is_none()
             || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
         let mut records = Vec::from_iter(
@@ -310,6 +311,7 @@ impl ShareGroup {
         if current.epoch != before.current.epoch {
             records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
         }
+
         if self.is_empty() {
             self.storage.check_all(&self.staged.head().stored);
         }
@@ -320,6 +322,7 @@ impl ShareGroup {
         } else {
             self.staged.stage(Some(&id), records_of(&self.id, records));
         }
+
         let (state, mut interval) = (self.staged.head(), settings.share_heartbeat_interval);
         if has_new_topics || current.epoch < state.epoch || !state.stored.initializing.is_empty() {
             let waited = self.changed_at.map_or(interval, |at| ctx.now.saturating_duration_since(at));

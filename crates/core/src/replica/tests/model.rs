@@ -146,8 +146,8 @@ impl History {
         History { node: Node::new(initial, 0), model, ticked: false }
     }
 
-    /// What happens to the log and to those who wait for it.
-    fn log_step(&mut self, slot: u64, step: Step) -> Vec<Action> {
+    /// Applies a step to the replica and to the model.
+    fn apply(&mut self, slot: u64, step: Step) -> Vec<Action> {
         let History { node, model, ticked } = self;
         match step {
             Step::Append(count) if model.leads() => {
@@ -192,14 +192,6 @@ impl History {
                 }
                 actions
             }
-            _ => vec![],
-        }
-    }
-
-    /// What other nodes and the image say.
-    fn cluster_step(&mut self, step: Step) -> Vec<Action> {
-        let History { node, model, .. } = self;
-        match step {
             Step::Acked { node: from, back, stale } => {
                 let end = (model.end - back).max(0);
                 let epoch = if stale { model.epoch - 1 } else { model.epoch };
@@ -228,7 +220,7 @@ impl History {
                 model.advance();
                 node.step(Event::Configured(settings))
             }
-            _ => vec![],
+            Step::Append(_) | Step::Await { .. } => vec![],
         }
     }
 
@@ -236,12 +228,7 @@ impl History {
     fn step(&mut self, slot: u64, step: Step) {
         let mut published = self.node.replica.bounds().high_watermark;
         self.ticked = false;
-        let actions = match step {
-            Step::Acked { .. } | Step::Isr(_) | Step::NewEpoch(_) | Step::Configure(_) => {
-                self.cluster_step(step)
-            }
-            _ => self.log_step(slot, step),
-        };
+        let actions = self.apply(slot, step);
         let History { node, model, ticked } = self;
         for action in actions {
             match action {
