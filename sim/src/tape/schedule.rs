@@ -119,6 +119,7 @@ pub(super) fn fault(
 ) -> Fault {
     let client = |rng: &Stream| rng.chance(0.6).then_some(some_client);
     let down_ms = for_ms.min(8_000);
+    let dir_from = |first| rng.range(first..world.brokers[broker].dir_count() as u64) as usize;
     match kind {
         "kill" => Fault::Kill { broker, down_ms },
         "restart" => Fault::Restart { broker },
@@ -162,14 +163,6 @@ pub(super) fn fault(
         "clock-jump" => Fault::ClockJump { broker, by_ms: rng.range(0..600_000) as i64 - 300_000 },
         "clock-drift" => Fault::ClockDrift { broker, ppm: rng.range(0..20_000) as i64 - 10_000 },
         "client-pause" => Fault::ClientPause { client: some_client, for_ms },
-        kind => other_fault(kind, rng, world, broker, for_ms),
-    }
-}
-
-fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
-    let node = &world.brokers[broker];
-    let dir_from = |first| rng.range(first..node.dir_count() as u64) as usize;
-    match kind {
         "disk-replace" => disk_replace(rng, world, broker),
         "log-damage" => log_damage::draw(rng, broker, for_ms),
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
@@ -193,7 +186,7 @@ fn other_fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u
             let other = another(broker, rng, world);
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
-        "at-unsynced" => crate::faults::unsynced::draw(rng, node, for_ms),
+        "at-unsynced" => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
         kind if operator::is_change(kind) => super::changes::change(kind, rng, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
             .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),
