@@ -54,7 +54,7 @@ pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
 use mutations::{Meter, Mutations};
-use norn_protocol::types::{BrokerEpoch, NodeId};
+use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use sessions::Sessions;
 
 /// The most outcomes that are kept for one broker: more requests than it ever has under way.
@@ -423,6 +423,11 @@ fn decide(
 }
 
 impl Image {
+    /// The `min.insync.replicas` that the controller applies to the partitions of a topic.
+    pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
+        replication::min_insync_replicas(self, topic)
+    }
+
     /// The broker's registration, if its present epoch is this one.
     fn broker_in(
         &self,

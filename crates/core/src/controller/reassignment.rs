@@ -165,10 +165,3 @@ pub(super) fn complete_ready(draft: &mut Draft<'_>) {
         }
     }
 }
-
-impl Image {
-    /// The `min.insync.replicas` that the controller applies to the partitions of a topic.
-    pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
-        min_insync_replicas(self, topic)
-    }
-}

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::image::{Image, Topic};
+use super::image::Image;
+use super::topics::Topic;
 
 /// The changes from one image to another.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,12 +43,12 @@ impl ImageDelta {
     /// Compares two images.
     pub fn between(old: &Image, new: &Image) -> ImageDelta {
         let mut delta = ImageDelta {
-            brokers: keys(old.brokers.diff(&new.brokers)),
-            broker_configs: keys(old.broker_configs.diff(&new.broker_configs)),
-            cluster_configs: old.cluster_configs != new.cluster_configs,
+            brokers: keys(old.registrations.by_node().diff(new.registrations.by_node())),
+            broker_configs: keys(old.configs.brokers().diff(new.configs.brokers())),
+            cluster_configs: old.configs.cluster() != new.configs.cluster(),
             ..ImageDelta::default()
         };
-        for item in old.topics.diff(&new.topics) {
+        for item in old.topics.by_id().diff(new.topics.by_id()) {
             match item {
                 DiffItem::Remove(_, topic) => delta.deleted.push(topic.clone()),
                 DiffItem::Add(_, topic) => delta.changed.push(TopicDelta {

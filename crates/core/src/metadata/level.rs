@@ -6,7 +6,6 @@
 use std::fmt;
 
 use super::broker::FeatureRange;
-use super::image::Image;
 
 /// A set of record kinds, fields, messages and file formats. Each level includes those below it. An image without a cluster has
 /// level 0.
@@ -50,19 +49,4 @@ pub struct LevelTooLow {
     pub what: &'static str,
     pub needed: FeatureLevel,
     pub current: FeatureLevel,
-}
-
-impl Image {
-    /// Whether what belongs to this level may be written and sent.
-    pub fn has_level(&self, level: FeatureLevel) -> bool {
-        self.feature_level() >= level
-    }
-
-    /// As [`Image::has_level`], with the error for whoever asks for `what`.
-    pub fn require_level(&self, needed: FeatureLevel, what: &'static str) -> Result<(), LevelTooLow> {
-        match self.has_level(needed) {
-            true => Ok(()),
-            false => Err(LevelTooLow { what, needed, current: self.feature_level() }),
-        }
-    }
 }

@@ -4,22 +4,22 @@
 //! [`Image`] that is published and the window that makes retries safe. Records state facts: what they say was decided by the
 //! [`controller`](crate::controller), against an image that contains all batches before.
 
-mod acls;
 mod apply;
 mod broker;
 mod config_def;
 mod config_layers;
+mod configs;
 mod delta;
 mod group_config;
 mod group_config_table;
-mod groups;
 mod image;
 mod level;
 mod node_changes;
 mod partition;
+mod partition_summary;
 mod reassignment;
 mod record;
-mod redirect;
+mod registrations;
 mod request_window;
 mod size;
 mod snapshot;
@@ -29,6 +29,7 @@ mod sync_intervals;
 mod tests;
 mod topic_config;
 mod topic_config_table;
+mod topics;
 mod users;
 
 pub use apply::ApplyError;
@@ -41,11 +42,12 @@ pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};
 pub use group_config::{Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset};
 pub use group_config_table::GROUP_CONFIGS;
-pub use image::{is_internal, Image, PartitionTotals, ReplicaCount, Topic};
+pub use image::Image;
 pub use level::{FeatureLevel, LevelTooLow};
 pub use node_changes::{Balance, Departure, NodeChanges};
 pub(crate) use partition::KNOWN_MEMBER;
 pub use partition::{Partition, PartitionChange, PartitionEpoch};
+pub use partition_summary::{PartitionTotals, ReplicaCount};
 pub use reassignment::{MoveWait, Reassignment};
 pub(crate) use record::put_record;
 pub use record::{Batch, ConfigResource, Record, RecordError, RequestId};
@@ -62,4 +64,5 @@ pub(crate) use sync_intervals::{
 };
 pub use topic_config::{CleanupPolicy, FlushMode, TimestampSource, TopicConfig};
 pub use topic_config_table::TOPIC_CONFIGS;
+pub use topics::{is_internal, Topic};
 pub use users::{CredentialId, ScramCredential, ScramMechanism, Users};

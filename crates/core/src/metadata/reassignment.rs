@@ -10,7 +10,7 @@ use std::fmt;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use uuid::Uuid;
 
-use super::{Image, Partition};
+use super::Partition;
 
 /// A move in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,17 +144,5 @@ impl Partition {
             next.leader_epoch = next.leader_epoch.max(LeaderEpoch(self.leader_epoch.0 + 1));
         }
         next
-    }
-}
-
-impl Image {
-    /// What the move of this partition waits for; `None` if it does not move.
-    pub fn move_wait(&self, partition: &Partition, min_insync_replicas: usize) -> Option<MoveWait> {
-        let wait = partition.move_wait(min_insync_replicas)?;
-        let is_down = |node: &NodeId| !self.is_eligible(partition, *node);
-        match wait {
-            MoveWait::Copy(_) => Some(partition.adding().find(is_down).map_or(wait, MoveWait::Broker)),
-            _ => Some(wait),
-        }
     }
 }

@@ -3,8 +3,8 @@
 
 use super::broker::Broker;
 use super::config_def::ConfigMap;
-use super::image::Topic;
 use super::partition::Partition;
+use super::topics::Topic;
 use crate::quota::Entity;
 
 /// The fixed part of a topic or a broker: ids, epochs, lengths.
@@ -18,6 +18,24 @@ const REPLICA: usize = 26;
 const ADDRESS: usize = 16;
 /// The lengths of a setting's name and value.
 const SETTING: usize = 16;
+
+/// The bytes of the part of the image that a record has changed, before and after. The default is no change.
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub(super) struct Resize {
+    pub before: usize,
+    pub after: usize,
+}
+
+impl Resize {
+    pub fn added(bytes: usize) -> Resize {
+        Resize { before: 0, after: bytes }
+    }
+
+    pub fn removed(bytes: usize) -> Resize {
+        Resize { before: bytes, after: 0 }
+    }
+}
 
 pub(super) fn topic(topic: &Topic) -> usize {
     let partitions = topic.partitions().map(|(_, partition)| self::partition(partition)).sum::<usize>();

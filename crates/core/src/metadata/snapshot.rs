@@ -10,11 +10,12 @@ use norn_protocol::types::NodeId;
 
 use super::apply::ApplyError;
 use super::config_def::ConfigMap;
-use super::image::Topic;
 use super::node_changes::NodeChanges;
 use super::record::{put_record, records, Batch, ConfigResource, Record, RecordError, RequestId};
+use super::registrations::Registrations;
 use super::request_window::RequestWindow;
 use super::state::State;
+use super::topics::Topic;
 
 /// The chunks of a state, made one by one.
 pub struct Chunks {
@@ -87,12 +88,12 @@ impl Iterator for Chunks {
 fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
     let State { image, requests } = state;
     let header =
-        Record::SnapshotHeader { applied: image.applied, last_broker_epoch: image.last_broker_epoch };
+        Record::SnapshotHeader { applied: image.applied, last_broker_epoch: image.last_broker_epoch() };
     let cluster = image.cluster_id.clone().map(|cluster_id| Record::Cluster { cluster_id });
     let level = Record::FeatureLevel { level: image.feature_level };
     let producer_ids = Record::ProducerIds {
         node: NodeId::NONE,
-        broker_epoch: image.last_broker_epoch,
+        broker_epoch: image.last_broker_epoch(),
         next: image.next_producer_id,
     };
     let brokers: Vec<Record> = image.registrations().cloned().map(Record::RegisterBroker).collect();
@@ -103,11 +104,11 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
     let acls = acls.into_iter().map(|acl| Record::Acl { acl: (*acl).clone(), is_removed: false });
     let topics: Vec<Arc<Topic>> = image.topics().cloned().collect();
     let of_brokers: Vec<(NodeId, Arc<ConfigMap>)> =
-        image.broker_configs.iter().map(|(node, configs)| (*node, configs.clone())).collect();
+        image.configs.brokers().iter().map(|(node, configs)| (*node, configs.clone())).collect();
     let of_brokers = of_brokers
         .into_iter()
         .flat_map(|(node, configs)| settings(ConfigResource::Broker(node), configs))
-        .chain(settings(ConfigResource::ClusterDefault, image.cluster_configs.clone()));
+        .chain(settings(ConfigResource::ClusterDefault, image.configs.cluster().clone()));
     let quotas = image.quotas.clone().into_entries();
     std::iter::once(header)
         .chain(cluster)
@@ -118,7 +119,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(acls)
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
-        .chain(image.group_records())
+        .chain(image.configs.group_records())
         .chain(quotas.map(|(entity, rates)| Record::ClientQuota { entity, rates }))
         .chain(requests.into_iter().flat_map(|(node, window)| outcomes(node, window)))
 }
@@ -187,7 +188,7 @@ impl Restore {
         match record {
             Record::SnapshotHeader { applied, last_broker_epoch } if self.records == 0 => {
                 self.state.image.applied = *applied;
-                self.state.image.last_broker_epoch = *last_broker_epoch;
+                self.state.image.registrations = Registrations::after_epoch(*last_broker_epoch);
             }
             Record::SnapshotFooter { records } if *records == self.records => self.ended = true,
             Record::SnapshotHeader { .. } | Record::SnapshotFooter { .. } => {

@@ -5,8 +5,9 @@ use std::fmt;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::image::Image;
+use super::apply::Applied;
 use super::record::Record;
+use super::size::Resize;
 use super::state::State;
 
 /// The fixed part of a credential in a snapshot: mechanism, iterations, serial number, lengths.
@@ -139,49 +140,33 @@ impl Users {
         count.into_iter().chain(credentials)
     }
 
-    #[cfg(test)]
-    pub(super) fn bytes(&self) -> usize {
-        self.iter().map(|(user, _, credential)| credential.bytes(user)).sum()
-    }
-}
-
-impl Image {
-    pub fn users(&self) -> &Users {
-        &self.users
-    }
-
-    pub(super) fn set_credential(
-        &mut self,
-        id: &CredentialId,
-        credential: &ScramCredential,
-    ) -> Result<(), &'static str> {
-        if self.users.id(&id.user, id.mechanism).is_some_and(|known| known != *id) {
+    pub(super) fn set_credential(&mut self, id: &CredentialId, credential: &ScramCredential) -> Applied {
+        if self.id(&id.user, id.mechanism).is_some_and(|known| known != *id) {
             return Err("the credential has another serial number");
         }
-        self.users.created = self.users.created.max(id.serial);
+        self.created = self.created.max(id.serial);
         let before =
-            self.users.credentials.insert((id.user.clone(), id.mechanism), (id.serial, credential.clone()));
-        self.resized(before.map_or(0, |(_, before)| before.bytes(&id.user)), credential.bytes(&id.user));
-        Ok(())
+            self.credentials.insert((id.user.clone(), id.mechanism), (id.serial, credential.clone()));
+        let before = before.map_or(0, |(_, before)| before.bytes(&id.user));
+        Ok(Resize { before, after: credential.bytes(&id.user) })
     }
 
-    pub(super) fn remove_credential(
-        &mut self,
-        user: &str,
-        mechanism: ScramMechanism,
-    ) -> Result<(), &'static str> {
-        let removed = self.users.credentials.remove(&(user.to_owned(), mechanism));
+    pub(super) fn remove_credential(&mut self, user: &str, mechanism: ScramMechanism) -> Applied {
+        let removed = self.credentials.remove(&(user.to_owned(), mechanism));
         let (_, credential) = removed.ok_or("there is no such credential")?;
-        self.resized(credential.bytes(user), 0);
-        Ok(())
+        Ok(Resize::removed(credential.bytes(user)))
     }
 
-    pub(super) fn count_credentials(&mut self, created: u64) -> Result<(), &'static str> {
-        if created < self.users.created {
+    pub(super) fn set_created(&mut self, created: u64) -> Applied {
+        if created < self.created {
             return Err("the number of created credentials falls");
         }
-        self.users.created = created;
-        Ok(())
+        self.created = created;
+        Ok(Resize::default())
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.iter().map(|(user, _, credential)| credential.bytes(user)).sum()
     }
 }
 
@@ -189,10 +174,8 @@ impl State {
     /// This state without any credential, for a copy that leaves the data directory.
     pub fn without_users(&self) -> State {
         let mut state = self.clone();
-        for (user, _, credential) in self.image().users().iter() {
-            state.image.resized(credential.bytes(user), 0);
-        }
-        state.image.users = Users::default();
+        let users = std::mem::take(&mut state.image.users);
+        state.image.resize(Resize::removed(users.bytes()));
         state
     }
 }

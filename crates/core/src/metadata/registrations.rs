@@ -1,0 +1,55 @@
+//! The registrations of brokers and dedicated controllers in the image (Kafka's `ClusterImage`).
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use norn_protocol::types::{BrokerEpoch, NodeId};
+
+use super::apply::Applied;
+use super::broker::Broker;
+use super::size::{self, Resize};
+
+/// All registrations. Clones are cheap.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Registrations {
+    by_node: OrdMap<NodeId, Arc<Broker>>,
+    /// The newest epoch that any registration was given, even one that has ended since.
+    last_epoch: BrokerEpoch,
+}
+
+impl Registrations {
+    /// No registrations yet, as at the beginning of a snapshot.
+    pub fn after_epoch(last_epoch: BrokerEpoch) -> Registrations {
+        Registrations { by_node: OrdMap::new(), last_epoch }
+    }
+
+    pub fn by_node(&self) -> &OrdMap<NodeId, Arc<Broker>> {
+        &self.by_node
+    }
+
+    pub fn last_epoch(&self) -> BrokerEpoch {
+        self.last_epoch
+    }
+
+    pub fn register(&mut self, broker: &Broker) -> Applied {
+        if broker.epoch <= self.by_node.get(&broker.node).map_or(BrokerEpoch(0), |known| known.epoch) {
+            return Err("the broker's epoch does not rise");
+        }
+        self.last_epoch = self.last_epoch.max(broker.epoch);
+        let before = self.by_node.insert(broker.node, Arc::new(broker.clone()));
+        Ok(Resize { before: before.map_or(0, |before| size::broker(&before)), after: size::broker(broker) })
+    }
+
+    pub fn change(&mut self, node: NodeId, epoch: BrokerEpoch, change: impl FnOnce(&mut Broker)) -> Applied {
+        let broker = self.by_node.get_mut(&node).filter(|broker| broker.epoch == epoch);
+        let broker = Arc::make_mut(broker.ok_or("the broker is not registered in this epoch")?);
+        let before = size::broker(broker);
+        change(broker);
+        Ok(Resize { before, after: size::broker(broker) })
+    }
+
+    pub fn unregister(&mut self, node: NodeId) -> Applied {
+        let broker = self.by_node.remove(&node).ok_or("the broker is not registered")?;
+        Ok(Resize::removed(size::broker(&broker)))
+    }
+}

@@ -1,0 +1,219 @@
+//! The topics in the image, with their partitions (Kafka's `TopicsImage`). Each change passes through [`TopicsImage`], which keeps
+//! its indexes and counts in step.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use norn_protocol::topic::{collision_key, TopicName};
+use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use uuid::Uuid;
+
+use super::apply::Applied;
+use super::config_def::ConfigMap;
+use super::configs::set_value;
+use super::partition::{Partition, PartitionChange};
+use super::partition_summary::PartitionSummary;
+use super::size::{self, Resize};
+
+/// A topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Topic {
+    pub name: TopicName,
+    pub id: TopicId,
+    /// Numbered from 0 on, without gaps.
+    pub(super) partitions: OrdMap<PartitionIndex, Arc<Partition>>,
+    /// The topic's own settings.
+    pub configs: ConfigMap,
+}
+
+impl Topic {
+    /// The partition of this index.
+    pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
+        self.partitions.get(&index)
+    }
+
+    /// All partitions, by index.
+    pub fn partitions(&self) -> impl ExactSizeIterator<Item = (PartitionIndex, &Arc<Partition>)> {
+        self.partitions.iter().map(|(index, partition)| (*index, partition))
+    }
+
+    /// The partitions from this index on, by index.
+    pub fn partitions_from(
+        &self,
+        first: PartitionIndex,
+    ) -> impl Iterator<Item = (PartitionIndex, &Arc<Partition>)> {
+        self.partitions.range(first..).map(|(index, partition)| (*index, partition))
+    }
+
+    /// How many partitions there are, which is the index of the next.
+    pub fn partition_count(&self) -> i32 {
+        i32::try_from(self.partitions.len()).expect("a partition's index has 31 bits")
+    }
+
+    /// How many replicas the first partition has. Moves can give others another number.
+    pub fn replication_factor(&self) -> usize {
+        self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replication_factor())
+    }
+
+    /// Whether clients should not write to it.
+    pub fn is_internal(&self) -> bool {
+        is_internal(&self.name)
+    }
+}
+
+/// Whether a topic of this name is the cluster's own (Kafka's `Topic.INTERNAL_TOPICS`).
+pub fn is_internal(name: &str) -> bool {
+    matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
+}
+
+/// All topics. Clones are cheap.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct TopicsImage {
+    by_id: OrdMap<TopicId, Arc<Topic>>,
+    /// Index by name.
+    ids: OrdMap<TopicName, TopicId>,
+    /// Index of the names that contain `.` or `_`, by the key that is equal for names that collide in metrics.
+    collisions: OrdMap<String, TopicName>,
+    summary: PartitionSummary,
+}
+
+impl TopicsImage {
+    pub fn by_id(&self) -> &OrdMap<TopicId, Arc<Topic>> {
+        &self.by_id
+    }
+
+    pub fn by_name(&self, name: &str) -> Option<&Arc<Topic>> {
+        self.by_id.get(self.ids.get(name)?)
+    }
+
+    pub fn sorted_by_name(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.ids.values().filter_map(|id| self.by_id.get(id))
+    }
+
+    pub fn sorted_by_name_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> {
+        self.ids.range(TopicName::from(name)..).filter_map(|(_, id)| self.by_id.get(id))
+    }
+
+    /// Another topic whose metrics would have the same name.
+    pub fn colliding(&self, name: &str) -> Option<&TopicName> {
+        let other = has_collisions(name).then(|| self.collisions.get(&collision_key(name)))??;
+        (**other != *name).then_some(other)
+    }
+
+    pub fn summary(&self) -> &PartitionSummary {
+        &self.summary
+    }
+
+    /// Adds a topic without partitions, whose id and name must be free.
+    pub fn create(&mut self, id: TopicId, name: &TopicName) -> Applied {
+        if self.by_id.contains_key(&id) || self.by_name(name).is_some() || self.colliding(name).is_some() {
+            return Err("two topics of one name");
+        }
+        let topic = Topic { name: name.clone(), id, partitions: OrdMap::new(), configs: ConfigMap::new() };
+        let bytes = size::topic(&topic);
+        self.ids.insert(name.clone(), id);
+        if has_collisions(name) {
+            self.collisions.insert(collision_key(name), name.clone());
+        }
+        self.by_id.insert(id, Arc::new(topic));
+        Ok(Resize::added(bytes))
+    }
+
+    pub fn remove(&mut self, id: TopicId) -> Applied {
+        let topic = self.by_id.remove(&id).ok_or("there is no such topic")?;
+        self.summary.count_replicas(id, topic.partitions(), -1);
+        self.ids.remove(&topic.name);
+        if has_collisions(&topic.name) {
+            self.collisions.remove(&collision_key(&topic.name));
+        }
+        Ok(Resize::removed(size::topic(&topic)))
+    }
+
+    pub fn set_config(&mut self, id: TopicId, name: &str, value: Option<&str>) -> Applied {
+        let topic = self.topic_mut(id).ok_or("a setting of a topic that does not exist")?;
+        Ok(set_value(&mut topic.configs, name, value))
+    }
+
+    pub fn add_partition(&mut self, id: TopicId, index: PartitionIndex, partition: &Partition) -> Applied {
+        let topic = self.topic_mut(id).ok_or("there is no such topic")?;
+        if index.0 != topic.partition_count() {
+            return Err("it is not the topic's next partition");
+        }
+        let partition = Arc::new(partition.clone());
+        topic.partitions.insert(index, partition.clone());
+        self.summary.count_replicas(id, [(index, &partition)], 1);
+        Ok(Resize::added(size::partition(&partition)))
+    }
+
+    pub fn change_partition(
+        &mut self,
+        topic: TopicId,
+        index: PartitionIndex,
+        change: &PartitionChange,
+    ) -> Applied {
+        let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
+        if change.partition_epoch <= partition.partition_epoch {
+            return Err("the partition epoch does not rise");
+        }
+        let after = Arc::new(partition.changed(change));
+        let before = std::mem::replace(partition, after.clone());
+        self.summary.count_partition(&before, -1);
+        self.summary.count_partition(&after, 1);
+        Ok(Resize::default())
+    }
+
+    pub fn change_replicas(&mut self, topic: TopicId, index: PartitionIndex, next: &Partition) -> Applied {
+        let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
+        if next.partition_epoch <= partition.partition_epoch {
+            return Err("the partition epoch does not rise");
+        }
+        let after = Arc::new(next.clone());
+        let before = std::mem::replace(partition, after.clone());
+        self.summary.count_replicas(topic, [(index, &before)], -1);
+        self.summary.count_replicas(topic, [(index, &after)], 1);
+        Ok(Resize { before: size::partition(&before), after: size::partition(&after) })
+    }
+
+    pub fn move_replica(
+        &mut self,
+        topic: TopicId,
+        index: PartitionIndex,
+        node: NodeId,
+        directory: Uuid,
+    ) -> Applied {
+        let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
+        let before = partition.directory_on(node);
+        *partition = Arc::new(partition.moved_to(node, directory).ok_or("there is no such replica")?);
+        let changes = before.map(|before| (before, -1)).into_iter().chain([(directory, 1)]);
+        self.summary.count_in_directories(changes);
+        Ok(Resize::default())
+    }
+
+    /// Names another leader without a new epoch, and without counting it. No record may be applied afterwards.
+    pub fn redirect(&mut self, topic: TopicId, index: PartitionIndex, leader: NodeId) {
+        if let Some(known) = self.partition_mut(topic, index) {
+            *known = Arc::new(Partition { leader: Some(leader), ..Partition::clone(known) });
+        }
+    }
+
+    /// Computes the summary anew.
+    #[cfg(test)]
+    pub fn recount(&mut self) {
+        self.summary = PartitionSummary::default();
+        for topic in self.by_id.values() {
+            self.summary.count_replicas(topic.id, topic.partitions(), 1);
+        }
+    }
+
+    fn topic_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
+        self.by_id.get_mut(&id).map(Arc::make_mut)
+    }
+
+    fn partition_mut(&mut self, topic: TopicId, index: PartitionIndex) -> Option<&mut Arc<Partition>> {
+        self.topic_mut(topic)?.partitions.get_mut(&index)
+    }
+}
+
+fn has_collisions(name: &str) -> bool {
+    name.contains(['.', '_'])
+}
