@@ -3,32 +3,29 @@
 //! A swap renames a durable file, syncs the directory, and only then removes the inputs. After a crash in between, a start finds
 //! both, and removes the lower generations. A full disk fails the step, and leaves the log online.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use norn_env::disk::Open;
 use norn_protocol::types::Offset;
 
-use super::PartitionLog;
-use crate::checkpoint_file;
-use crate::cleaning::checkpoint::{CleanerCheckpoint, ReplicaNotes, CLEANER_FILE};
+use super::{log_start, PartitionLog};
+use crate::cleaning::checkpoint::{CleanerCheckpoint, ReplicaNotes};
 use crate::cleaning::step::{Applied, Change, CleaningStep, Swap};
 use crate::durability::FileChange;
-use crate::epoch_changes::EpochChange;
-use crate::error::{is_full, LogError};
+use crate::error::LogError;
 use crate::segment::writer::Writer;
 use crate::segment::{Rewritten, Segment, SegmentName, LOG_SUFFIX};
 
 impl PartitionLog {
     /// The state of the log's compaction.
     pub fn cleaning(&self) -> &CleanerCheckpoint {
-        &self.cleaning
+        self.cleaner.checkpoint()
     }
 
     /// Saves the replica's notes, durably. After an error for a full disk, the log is still online.
     pub async fn save_replica_notes(&mut self, notes: ReplicaNotes) -> Result<(), LogError> {
         self.begin_operation()?;
-        let saved = self.change_checkpoint(|it| it.notes = notes).await;
+        let saved = self.cleaner.change(&self.files, |it| it.notes = notes).await;
         self.in_operation = false;
         saved
     }
@@ -42,7 +39,7 @@ impl PartitionLog {
             _ => None,
         };
         let is_current =
-            Arc::ptr_eq(&basis.truncations_now, &self.truncations_begun) && !basis.is_truncated();
+            Arc::ptr_eq(&basis.truncations_now, self.truncations.counter()) && !basis.is_truncated();
         let applied = if is_current {
             self.apply_change(change, &basis.cleaning).await
         } else {
@@ -53,7 +50,7 @@ impl PartitionLog {
             applied => applied?,
         };
         if let Some(temporary) = temporary.filter(|_| !applied.is_done()) {
-            let _left_to_the_next_rewrite = self.disk.remove(&temporary).await;
+            let _left_to_the_next_rewrite = self.files.disk.remove(&temporary).await;
         }
         self.in_operation = false;
         Ok(applied)
@@ -66,42 +63,40 @@ impl PartitionLog {
             Change::Begin { reach } => self.begin_pass(reach).await?,
             Change::Swap(swap) => return self.swap(swap).await,
             // The source was chosen for a lower cleaned offset.
-            Change::Repair(_) if basis.cleaned < self.cleaning.cleaned => return Ok(Applied::Cancelled),
+            Change::Repair(_) if basis.cleaned < self.cleaning().cleaned => return Ok(Applied::Cancelled),
             Change::Repair(swap) => return self.swap_repaired(swap).await,
-            Change::Finish { .. } if self.is_pass_undone => return Ok(Applied::Cancelled),
+            Change::Finish { .. } if self.cleaner.is_pass_undone() => return Ok(Applied::Cancelled),
             Change::Finish { cleaned, first_removable } => {
-                assert!(cleaned <= self.cleaning.reach, "a pass over {} ends within its reach", self.id);
+                assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
                 let mut generations = Vec::from_iter(left.map(|it| (it.base(), it.name().generation())));
                 generations.dedup_by_key(|(_, generation)| *generation);
-                self.change_checkpoint(|it| {
-                    (it.cleaned, it.first_removable, it.generations) = (cleaned, first_removable, generations)
-                })
-                .await?;
+                let finish = |it: &mut CleanerCheckpoint| {
+                    it.cleaned = cleaned;
+                    it.first_removable = first_removable;
+                    it.generations = generations;
+                };
+                self.cleaner.change(&self.files, finish).await?;
             }
-            Change::Note { passed } => self.change_checkpoint(|it| it.passed = passed).await?,
+            Change::Note { passed } => self.cleaner.change(&self.files, |it| it.passed = passed).await?,
         }
         Ok(Applied::Done)
     }
 
     async fn begin_pass(&mut self, reach: Offset) -> Result<(), LogError> {
-        assert!(reach <= self.writer.segment().base(), "the cleaner takes closed segments of {}", self.id);
+        assert!(reach <= self.writer.segment().base(), "the cleaner takes closed segments of {}", self.id());
         // A replay from an older snapshot would miss removed markers and sequences, and keep their transactions open.
-        if self.snapshots.first().is_some_and(|oldest| *oldest < reach) {
-            self.remove_snapshots(|at| at < reach).await?;
-            self.sync_dir().await?;
+        if self.snapshots.offsets().first().is_some_and(|oldest| *oldest < reach) {
+            self.snapshots.remove(&self.files, |at| at < reach).await?;
+            self.files.sync_dir().await?;
         }
-        self.is_pass_undone = false;
-        self.change_checkpoint(|it| it.reach = it.reach.max(reach)).await
+        self.cleaner.begin_pass(&self.files, reach).await
     }
 
     async fn swap_repaired(&mut self, swap: Swap) -> Result<Applied, LogError> {
         // The new generation is never truncated, so the log must not lose anything before its end.
         self.sync().await?;
-        let reach = self.cleaning.reach.max(swap.opened.next);
-        // Saved even if unchanged: the start may have lowered the cleaned offset, on which the choice of the source relied.
-        self.save_checkpoint(CleanerCheckpoint { reach, ..self.cleaning().clone() }).await?;
-        self.is_pass_undone = true;
+        self.cleaner.begin_repair(&self.files, swap.opened.next).await?;
         norn_env::sometimes!("segment repaired by a rewrite");
         self.swap(swap).await
     }
@@ -116,28 +111,32 @@ impl PartitionLog {
         if present.count() < inputs.len() {
             return Ok(Applied::Cancelled);
         }
-        assert!(end <= self.cleaning.reach, "rewritten segments of {} lie within the reach", self.id);
+        assert!(end <= self.cleaning().reach, "rewritten segments of {} lie within the reach", self.id());
+
         let generation = inputs.iter().map(|input| input.name().generation()).max().unwrap_or(0) + 1;
-        let path =
-            SegmentName { base, rewritten: Some(Rewritten { end, generation }) }.path(&self.dir, LOG_SUFFIX);
-        match self.disk.rename(&temporary, &path).await {
+        let name = SegmentName { base, rewritten: Some(Rewritten { end, generation }) };
+        let path = name.path(&self.files.dir, LOG_SUFFIX);
+        match self.files.disk.rename(&temporary, &path).await {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Applied::Cancelled),
-            renamed => renamed.map_err(|e| self.failed_unless_full("rename a file to", &path, e))?,
+            renamed => renamed.map_err(|e| self.files.failed_unless_full("rename a file to", &path, e))?,
         }
         norn_env::sometimes!("cleaner has renamed a segment");
-        self.sync_dir().await?;
-        let file =
-            self.disk.open_cached(&path, Open::Write).await.map_err(|e| self.failed("open", &path, e))?;
+        self.files.sync_dir().await?;
+
+        let file = self.files.disk.open_cached(&path, Open::Write).await;
+        let file = file.map_err(|e| self.files.failed("open", &path, e))?;
         let interval = self.config.index_interval_bytes;
-        let segment = Arc::new(Segment::opened(self.disk.clone(), file, base, interval, opened));
+        let segment = Arc::new(Segment::opened(self.files.disk.clone(), file, base, interval, opened));
         segment.inherit(untimed);
         // A seal would hide corrupt ranges from the next start.
         if is_complete {
-            Writer::resume(segment.clone(), &self.disk, None, 0, 0).seal().await;
+            Writer::resume(segment.clone(), &self.files.disk, None, 0, 0).seal().await;
         }
+
         let (before, after) = (&self.segments[..first], &self.segments[first + inputs.len()..]);
         self.segments = [before, std::slice::from_ref(&segment), after].concat().into();
-        self.recent.retain(|(_, position)| position.segment >= end);
+        self.recent.remove_segments_before(end);
+
         norn_env::sometimes!("cleaner removes replaced segments");
         self.remove_segments(&inputs).await?;
         self.record_removed(&inputs).await?;
@@ -148,82 +147,41 @@ impl PartitionLog {
     async fn remove_segments(&mut self, segments: &[Arc<Segment>]) -> Result<(), LogError> {
         for segment in segments {
             self.dirty.remove(segment.base());
-            self.remove_file(&segment.index_path()).await?;
-            self.remove_file(segment.file().path()).await?;
+            self.files.remove_file(&segment.index_path()).await?;
+            self.files.remove_file(segment.file().path()).await?;
         }
-        self.sync_dir().await
+        self.files.sync_dir().await
     }
 
     /// Records the removal of segments in one group commit. The journal knows only those that were appended to.
     async fn record_removed(&self, segments: &[Arc<Segment>]) -> Result<(), LogError> {
         let appended = segments.iter().filter(|segment| segment.name().rewritten.is_none());
-        let deleted =
-            appended.map(|segment| self.record_file_change(FileChange::Deleted { segment: segment.base() }));
+        let deleted = appended
+            .map(|segment| self.files.record_file_change(FileChange::Deleted { segment: segment.base() }));
         futures::future::join_all(Vec::from_iter(deleted)).await.into_iter().collect()
     }
 
     /// [`PartitionLog::restart`] for a log with a checkpoint. A part of a cleaned log lacks records without having those that
     /// replaced them. So the checkpoint decides the restart first, and a start completes it.
     pub(super) async fn restart_cleaned(&mut self, start: Offset) -> Result<(), LogError> {
-        let decided = self.change_checkpoint(|it| it.restart_at = Some(start)).await;
-        decided.inspect_err(|error| _ = self.shared.fail(&error.to_string()))?;
+        let decided = self.cleaner.change(&self.files, |it| it.restart_at = Some(start)).await;
+        decided.inspect_err(|error| _ = self.files.fault.set(&error.to_string()))?;
         norn_env::sometimes!("cleaned log is being emptied");
-        self.truncations_begun.fetch_add(1, Relaxed);
-        self.record_file_change(FileChange::Truncating { segment: start, len: 0, end: start }).await?;
-        self.remove_snapshots(|_| true).await?;
+
+        self.truncations.begin();
+        self.files.record_file_change(FileChange::Truncating { segment: start, len: 0, end: start }).await?;
+        self.snapshots.remove(&self.files, |_| true).await?;
         self.remove_segments(&self.segments.clone()).await?;
-        self.record_file_change(FileChange::Truncated { segment: start, len: 0, end: start }).await?;
+        self.files.record_file_change(FileChange::Truncated { segment: start, len: 0, end: start }).await?;
         self.record_removed(&self.segments).await?;
-        self.save_start(start).await?;
+
+        log_start::save(&self.files, start).await?;
         (self.start, self.end, self.flushed_offset, self.high_watermark) = (start, start, start, start);
-        self.shared.truncations().push(start);
+        self.truncations.ended_at(start);
         self.recent.clear();
         self.begin_segment(start, vec![]).await?;
-        self.epochs = Arc::default();
-        self.change_epochs(EpochChange::Truncated { end: Offset::ZERO });
-        self.flush_epochs().await?;
-        self.remove_file(&format!("{}/{CLEANER_FILE}", self.dir)).await?;
-        self.cleaning = Arc::default();
-        self.sync_dir().await
-    }
 
-    /// Gives the data directory the format that has compaction and transactions.
-    pub(super) async fn raise_format(&self) -> Result<(), LogError> {
-        let raised = self.format.raise(&self.disk).await;
-        raised.map_err(|e| self.failed("raise the format version for", &self.dir, e))
-    }
-
-    async fn change_checkpoint(
-        &mut self,
-        change: impl FnOnce(&mut CleanerCheckpoint),
-    ) -> Result<(), LogError> {
-        let mut changed = self.cleaning().clone();
-        change(&mut changed);
-        match changed == *self.cleaning {
-            true => Ok(()),
-            false => self.save_checkpoint(changed).await,
-        }
-    }
-
-    async fn save_checkpoint(&mut self, checkpoint: CleanerCheckpoint) -> Result<(), LogError> {
-        let saved = match self.format.raise(&self.disk).await {
-            Ok(()) => checkpoint_file::write(&self.disk, &self.dir, CLEANER_FILE, &checkpoint.encode()).await,
-            failed => failed,
-        };
-        saved.map_err(|e| self.failed_unless_full("write the cleaner's checkpoint of", &self.dir, e))?;
-        self.cleaning = Arc::new(checkpoint);
-        Ok(())
-    }
-
-    async fn sync_dir(&self) -> Result<(), LogError> {
-        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))
-    }
-
-    /// Takes the log offline, unless the operation found the disk full and has changed nothing.
-    fn failed_unless_full(&self, operation: &'static str, path: &str, source: std::io::Error) -> LogError {
-        match is_full(&source) {
-            true => LogError::io(operation, path)(source),
-            false => self.failed(operation, path, source),
-        }
+        self.epochs.clear(&self.files).await?;
+        self.cleaner.remove(&self.files).await
     }
 }

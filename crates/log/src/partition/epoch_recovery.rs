@@ -8,10 +8,10 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::open::Stored;
-use super::PartitionLog;
 use crate::epoch_cache::{EpochCache, EpochRun};
-use crate::epoch_changes::{EpochChange, EpochChanges};
+use crate::epoch_changes::EpochChanges;
 use crate::error::LogError;
+use crate::log_id::LogId;
 use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
 use crate::segment::index::Entry;
 use crate::segment::validation::Check;
@@ -21,52 +21,60 @@ use crate::segment::Segment;
 /// corruption.
 const RUNS_MAX: usize = 4000;
 
-impl PartitionLog {
-    /// Recovers the epochs. `stored` has the `changes` applied, if it is valid. Returns whether they had to be read from the batches.
+/// Where the recovered epochs come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum EpochSource {
+    /// The checkpoint file with the journal's changes, or changes that replace the file.
+    Stored,
+    /// The journal's changes alone: the log is empty, and has no checkpoint file.
+    Journal,
+    /// The headers of the batches.
+    Records,
+}
+
+/// The records of a log whose epochs are being recovered.
+pub(super) struct EpochRecovery<'a> {
+    pub id: &'a LogId,
+    pub segments: &'a [Arc<Segment>],
+    pub start: Offset,
+    pub end: Offset,
+}
+
+impl EpochRecovery<'_> {
+    /// Recovers the epochs. `stored` has the `changes` applied, if it is valid.
     ///
     /// A corrupt journal may have lost any change of the epochs, not only the last. So all are compared with the batches then.
-    pub(super) async fn recover_epochs(
-        &mut self,
+    pub async fn run(
+        &self,
         stored: Stored<EpochCache>,
         changes: &EpochChanges,
         is_journal_corrupt: bool,
-    ) -> Result<bool, LogError> {
+    ) -> Result<(EpochCache, EpochSource), LogError> {
         let is_empty = self.segments.iter().all(|s| s.size() == 0);
-        let cache = match stored {
-            Stored::Valid(cache) => Some(cache),
+        let recorded = match stored {
+            Stored::Valid(cache) => Some((cache, EpochSource::Stored)),
             Stored::Missing if is_empty => {
-                self.epochs_file_missing = true;
                 let mut cache = EpochCache::default();
                 changes.apply(&mut cache);
-                Some(cache)
+                Some((cache, EpochSource::Journal))
             }
             Stored::Missing | Stored::Corrupt => None,
         };
-        let (mut cache, from_records) = match cache {
-            Some(cache) if !is_journal_corrupt => (cache, false),
-            stored => {
-                let (read, mut runs) = self.read_epochs().await?;
-                // A batch whose epoch contradicts those around it is corrupt itself, and proves nothing.
-                runs.retain(|run| self.has_run(&read, run));
-                stored
-                    .filter(|stored| runs.iter().all(|run| self.has_run(stored, run)))
-                    .map_or((read, true), |stored| (stored, false))
-            }
+        let suspect = match recorded {
+            Some(recorded) if !is_journal_corrupt => return Ok(recorded),
+            suspect => suspect,
         };
-        if from_records {
-            norn_env::sometimes!("leader epochs read from the records");
-            tracing::warn!(log = %self.id, "the checkpoint file or the journal has lost leader epochs: they are read from the records");
+
+        let (read, mut runs) = self.read_epochs().await?;
+        // A batch whose epoch contradicts those around it is corrupt itself, and proves nothing.
+        runs.retain(|run| self.has_run(&read, run));
+        if let Some(verified) = suspect.filter(|(cache, _)| runs.iter().all(|run| self.has_run(cache, run))) {
+            return Ok(verified);
         }
-        let truncated = cache.truncate_from_end(self.end);
-        cache.truncate_from_start(self.start);
-        self.epochs = Arc::new(cache);
-        match from_records {
-            true => self.save_epochs().await?,
-            // The truncation is durable before anything is appended.
-            false if truncated => self.change_epochs(EpochChange::Truncated { end: self.end }),
-            false => {}
-        }
-        Ok(from_records)
+
+        norn_env::sometimes!("leader epochs read from the records");
+        tracing::warn!(log = %self.id, "the checkpoint file or the journal has lost leader epochs: they are read from the records");
+        Ok((read, EpochSource::Records))
     }
 
     /// Whether a cache has the epoch of these records, as far as they are in the log.

@@ -12,7 +12,8 @@ impl PartitionLog {
         if !cfg!(debug_assertions) {
             return;
         }
-        let PartitionLog { id, start, end, flushed_offset, segments, snapshots, cleaning, .. } = self;
+        let PartitionLog { start, end, flushed_offset, segments, .. } = self;
+        let (id, snapshots, cleaning) = (self.id(), self.snapshots.offsets(), self.cleaning());
         assert!(start <= end, "{id} starts at {start}, behind its end {end}");
         assert!(flushed_offset <= end, "{id} is flushed up to {flushed_offset}, beyond its end {end}");
         assert!(segments.is_sorted_by(|one, next| one.base() < next.base()), "the segments of {id} rise");
@@ -25,7 +26,7 @@ impl PartitionLog {
         assert_eq!(active.next_offset(), *end, "{id} ends with its last segment");
         assert!(snapshots.is_sorted_by(|one, next| one < next), "the snapshots of {id} rise: {snapshots:?}");
         assert!(snapshots.last() <= Some(end), "{id} ends at {end}, before a snapshot: {snapshots:?}");
-        assert!(self.recent.back().is_none_or(|(at, _)| at <= end), "{id} remembers only ends that it has");
+        assert!(self.recent.last().is_none_or(|at| at <= *end), "{id} remembers only ends that it has");
         assert!(cleaning.cleaned <= cleaning.reach, "{id} is cleaned only within the reach: {cleaning:?}");
         let epochs = self.epochs();
         assert!(
@@ -37,11 +38,11 @@ impl PartitionLog {
     /// Records of `epoch` are about to be written at the log end.
     pub(super) fn assert_may_write(&self, epoch: LeaderEpoch) {
         debug_assert_eq!(
-            self.epochs.epoch_at(self.end),
+            self.epochs.cache().epoch_at(self.end),
             Some(epoch),
             "{} knows the epoch of its records",
-            self.id
+            self.id()
         );
-        debug_assert!(self.epoch_tickets.is_empty(), "an epoch of {} is durable before its records", self.id);
+        debug_assert!(self.epochs.is_flushed(), "an epoch of {} is durable before its records", self.id());
     }
 }

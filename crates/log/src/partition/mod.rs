@@ -6,51 +6,61 @@
 //! offset is used twice.
 //!
 //! Operations that change files must run to their end. Dropping one earlier takes the log offline.
+//!
+//! [`PartitionLog`] owns the segments and the offsets. This file appends to them, [`truncation`] removes records, and [`cleaning`]
+//! and [`repair`] replace records. Leader epochs, producer snapshots and the cleaner's checkpoint each have a type that owns their
+//! state and their files.
 
+mod batch_search;
+mod cleaner_state;
 mod cleaning;
 mod cleaning_recovery;
 mod dirty_ranges;
-mod epoch_recording;
 mod epoch_recovery;
+mod files;
 mod invariants;
+mod leader_epochs;
 mod log_start;
 mod loss;
 mod metadata;
 mod open;
 mod positions;
 mod producer_snapshots;
+mod recent_ends;
 mod repair;
 mod retention;
 mod segment_recovery;
 mod truncation;
+mod truncation_history;
 pub(crate) mod view;
 mod written;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
-use norn_env::disk::Disk;
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::config::{FlushMode, LogConfig};
-use crate::durability::{
-    EpochTicket, FileChange, GroupCommitHandle, LogKey, SyncError, SyncRequest, SyncTicket,
-};
-use crate::epoch_cache::{EpochCache, EpochStart};
+use crate::durability::{FileChange, LogKey, SyncError, SyncRequest, SyncTicket};
+use crate::epoch_cache::EpochStart;
 use crate::error::LogError;
 use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use crate::segment::writer::{Limits, Writer};
 use crate::segment::Segment;
+use cleaner_state::CleanerState;
 use dirty_ranges::DirtyRanges;
+use files::LogFiles;
+use leader_epochs::LeaderEpochs;
+use producer_snapshots::ProducerSnapshots;
+use recent_ends::RecentEnds;
+use truncation_history::TruncationHistory;
 
 pub use metadata::read_topic_id;
 pub(crate) use metadata::{has_only_first_files, is_unfinished, write as write_topic_id, METADATA_FILE};
@@ -66,83 +76,50 @@ pub use written::WrittenBatch;
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// Checkpoint file of the log start offset: the evidence that the records before it were deleted, not lost.
 pub(crate) const START_FILE: &str = "log-start-offset-checkpoint";
-/// The number of appends whose end positions are remembered: the high watermark is a few syncs behind the log end
-/// offset.
-const RECENT_ENDS_MAX: usize = 64;
 
 /// The log of one partition.
 pub struct PartitionLog {
-    id: LogId,
-    key: LogKey,
-    disk: Disk,
-    dir: Arc<str>,
+    files: LogFiles,
     config: LogConfig,
-    group_commit: GroupCommitHandle,
+    format: DirFormat,
+
     start: Offset,
     end: Offset,
     flushed_offset: Offset,
-    segments: Arc<[Arc<Segment>]>,
-    writer: Writer,
-    epochs: Arc<EpochCache>,
-    /// Changes of the epochs that may not be durable yet.
-    epoch_tickets: Vec<EpochTicket>,
-    /// Number of epoch changes since the checkpoint file was written.
-    epoch_changes: usize,
-    /// The epochs' checkpoint file is missing, and the journal has not recorded that.
-    epochs_file_missing: bool,
     /// See [`PartitionLog::high_watermark`].
     high_watermark: Offset,
+
+    segments: Arc<[Arc<Segment>]>,
+    writer: Writer,
     dirty: DirtyRanges,
-    /// Ends of the last appends, with their file positions.
-    recent: VecDeque<(Offset, FilePosition)>,
+    recent: RecentEnds,
     /// Syncs without a caller that waits: of segments that were closed before their records were synced.
     background_syncs: Vec<SyncTicket>,
-    /// Offsets of the stored producer snapshots, in rising order.
-    snapshots: Vec<Offset>,
-    bytes_since_snapshot: u64,
-    cleaning: Arc<CleanerCheckpoint>,
-    /// A repair has rewritten a segment since the last pass began, perhaps with records that the pass had removed.
-    is_pass_undone: bool,
-    format: DirFormat,
+
+    epochs: LeaderEpochs,
+    snapshots: ProducerSnapshots,
+    cleaner: CleanerState,
+    truncations: TruncationHistory,
+
     /// An operation that changes files is in progress, or was dropped before its end.
     in_operation: bool,
-    /// For the log's readers; see [`LogView::is_truncated`].
-    truncations_begun: Arc<AtomicUsize>,
-    shared: Arc<Shared>,
-}
-
-/// State that a log shares with its tickets.
-#[derive(Default)]
-struct Shared {
-    fault: OnceLock<Arc<str>>,
-    /// The ends that truncations gave the log, in order of time.
-    truncations: Mutex<Vec<Offset>>,
-}
-
-impl Shared {
-    fn fail(&self, reason: &str) -> Arc<str> {
-        self.fault.get_or_init(|| Arc::from(reason)).clone()
-    }
-
-    fn truncations(&self) -> MutexGuard<'_, Vec<Offset>> {
-        self.truncations.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    /// The flushed offset that a ticket gives, if it was issued after the first `known` truncations and would have
-    /// given `end`. After a later truncation, higher offsets name other records.
-    fn flushed_by_ticket(&self, end: Offset, known: usize) -> Offset {
-        self.truncations().iter().skip(known).fold(end, |end, truncated| end.min(*truncated))
-    }
 }
 
 impl PartitionLog {
+    /// Opens the log in a directory, or creates it. `visit` gets everything that the log has of its producers.
+    ///
+    /// When it returns, the whole log is durable.
+    pub async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
+        open::open(open, visit).await
+    }
+
     pub fn id(&self) -> &LogId {
-        &self.id
+        &self.files.id
     }
 
     /// The log's key in its disk's group commits.
     pub fn key(&self) -> LogKey {
-        self.key
+        self.files.key
     }
 
     /// The log start offset: the first that may be read.
@@ -169,7 +146,7 @@ impl PartitionLog {
     /// the last one, a power loss those of the last half second.
     pub fn record_high_watermark(&mut self, high_watermark: Offset) {
         self.high_watermark = high_watermark;
-        self.group_commit.set_high_watermark(self.key, high_watermark);
+        self.files.group_commit.set_high_watermark(self.files.key, high_watermark);
     }
 
     pub fn config(&self) -> &LogConfig {
@@ -186,18 +163,18 @@ impl PartitionLog {
 
     /// Why the log is offline, if it is.
     pub fn fault(&self) -> Option<Arc<str>> {
-        self.shared.fault.get().cloned()
+        self.files.fault.get()
     }
 
     /// Takes the log offline if the disk's cache has failed to sync one of its segments.
     pub fn check_write_backs(&self) -> Result<(), LogError> {
-        if self.disk.cache_stats().failed_write_backs == 0 {
+        if self.files.disk.cache_stats().failed_write_backs == 0 {
             return Ok(());
         }
         let Some(segment) = self.segments.iter().find(|it| it.file().has_failed_write_back()) else {
             return Ok(());
         };
-        Err(self.failed(
+        Err(self.files.failed(
             "sync",
             segment.file().path(),
             io::Error::other("it failed before the file was closed"),
@@ -210,10 +187,10 @@ impl PartitionLog {
             start: self.start,
             end: self.end,
             segments: self.segments.clone(),
-            epochs: self.epochs.clone(),
-            cleaning: self.cleaning.clone(),
-            truncations: self.truncations_begun.load(Relaxed),
-            truncations_now: self.truncations_begun.clone(),
+            epochs: self.epochs.cache().clone(),
+            cleaning: self.cleaner.checkpoint().clone(),
+            truncations: self.truncations.begun(),
+            truncations_now: self.truncations.counter().clone(),
         }
     }
 
@@ -243,8 +220,8 @@ impl PartitionLog {
         if !self.format.is_raised() && batches.iter().any(needs_format) {
             Box::pin(self.raise_format()).await?;
         }
-        self.add_epoch(epoch, first)?;
-        self.flush_epochs().await?;
+        self.epochs.assign(&self.files, epoch, first)?;
+        self.epochs.flush(&self.files).await?;
         let mut rest = batches;
         while !rest.is_empty() {
             let count = self.writer.count_fitting(rest, log_append_time, &self.limits());
@@ -273,7 +250,7 @@ impl PartitionLog {
         let mut bytes = Vec::with_capacity(batches.len() * 2);
         let mut end = self.end;
         for (batch, base) in batches {
-            assert_eq!(*base, end, "offsets of {} rise without gaps", self.id);
+            assert_eq!(*base, end, "offsets of {} rise without gaps", self.id());
             let header = BatchHeader {
                 base_offset: *base,
                 leader_epoch: epoch,
@@ -284,19 +261,21 @@ impl PartitionLog {
             headers.push(header);
             bytes.extend(batch.patched(*base, epoch, time));
         }
+
         self.assert_may_write(epoch);
         let keep_bytes = self.config.flush == FlushMode::Sync;
         let len = bytes.iter().map(|piece| piece.len() as u64).sum();
-        let sync_early = keep_bytes && self.group_commit.claim_early_sync(len);
+        let sync_early = keep_bytes && self.files.group_commit.claim_early_sync(len);
         let written = self.writer.append(&headers, bytes.clone(), sync_early).await;
-        written.map_err(|e| self.failed("write", segment.file().path(), e))?;
+        written.map_err(|e| self.files.failed("write", segment.file().path(), e))?;
+
         if let Some(shown) = shown {
             shown.extend(written::of_write(segment.file(), position, &headers, &bytes));
         }
         let at = FilePosition { segment: segment.base(), byte: segment.size() };
-        self.remember_end(end, at);
+        self.recent.push(end, at);
         self.end = end;
-        self.bytes_since_snapshot += at.byte - position;
+        self.snapshots.count_appended(at.byte - position);
         self.dirty.add(segment.base(), segment.file(), position, bytes, keep_bytes);
         Ok(())
     }
@@ -308,13 +287,13 @@ impl PartitionLog {
             return SyncTicket::new(async { Err(SyncError { reason }) });
         }
         let ranges = self.dirty.take();
-        let ticket = self.group_commit.submit(SyncRequest { log: self.key, ranges, end: self.end });
-        let shared = self.shared.clone();
-        let known = shared.truncations().len();
+        let ticket =
+            self.files.group_commit.submit(SyncRequest { log: self.files.key, ranges, end: self.end });
+        let (fault, limit) = (self.files.fault.clone(), self.truncations.ticket_limit());
         SyncTicket::new(async move {
             match ticket.await {
-                Ok(end) => Ok(shared.flushed_by_ticket(end, known)),
-                Err(error) => Err(SyncError { reason: shared.fail(&error.reason) }),
+                Ok(end) => Ok(limit(end)),
+                Err(error) => Err(SyncError { reason: fault.set(&error.reason) }),
             }
         })
     }
@@ -326,7 +305,7 @@ impl PartitionLog {
 
     /// Takes over the flushed offset that a ticket gave.
     pub fn synced(&mut self, flushed_offset: Offset) {
-        assert!(flushed_offset <= self.end, "nothing is durable beyond the end of {}", self.id);
+        assert!(flushed_offset <= self.end, "nothing is durable beyond the end of {}", self.id());
         self.flushed_offset = self.flushed_offset.max(flushed_offset);
     }
 
@@ -344,7 +323,7 @@ impl PartitionLog {
         norn_env::sometimes!("segment-rolled");
         if self.segments.len() == 1 && self.start == Offset::ZERO {
             // Retention may have to record a later start on a full disk, where it can only overwrite this file.
-            self.try_save_start(self.start).await?;
+            log_start::try_save(&self.files, self.start).await?;
         }
         self.writer.seal().await;
         if self.config.flush == FlushMode::Async {
@@ -358,11 +337,12 @@ impl PartitionLog {
     /// Creates the segment at `base`, after those in `before`. Its directory entry is durable before any of its
     /// records are.
     async fn begin_segment(&mut self, base: Offset, mut before: Vec<Arc<Segment>>) -> Result<(), LogError> {
-        let created = Writer::create(&self.disk, &self.dir, base, self.config.index_interval_bytes).await;
-        self.writer = created.map_err(|e| self.failed("create a segment in", &self.dir, e))?;
-        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
-        self.record_file_change(FileChange::Created { segment: base }).await?;
-        tracing::debug!(log = %self.id, base = base.0, "segment created");
+        let created =
+            Writer::create(&self.files.disk, &self.files.dir, base, self.config.index_interval_bytes).await;
+        self.writer = created.map_err(|e| self.files.failed("create a segment in", &self.files.dir, e))?;
+        self.files.sync_dir().await?;
+        self.files.record_file_change(FileChange::Created { segment: base }).await?;
+        tracing::debug!(log = %self.id(), base = base.0, "segment created");
         before.push(self.writer.segment().clone());
         self.segments = before.into();
         Ok(())
@@ -378,49 +358,97 @@ impl PartitionLog {
     /// the ends of the last appends. For others, the position may be that of an earlier index entry, since this never
     /// waits for the disk. See [`PartitionLog::find_position`].
     pub fn position_of(&self, offset: Offset) -> FilePosition {
-        let after = self.recent.partition_point(|(at, _)| *at < offset);
-        if let Some((_, position)) = self.recent.get(after).filter(|(at, _)| *at == offset) {
-            return *position;
-        }
-        view::indexed_position(&self.segments, offset)
+        self.recent.position_of(offset).unwrap_or_else(|| view::indexed_position(&self.segments, offset))
     }
 
     /// The log as it is now, with the positions of the last appends from offset `from` on. Its owner uses it while an
     /// operation borrows the log.
     pub fn snapshot(&self, from: Offset) -> LogSnapshot {
-        let known = self.recent.partition_point(|(at, _)| *at < from);
-        let mut boundaries: Vec<_> = self.recent.range(known..).copied().collect();
+        let mut boundaries: Vec<_> = self.recent.since(from).collect();
         if boundaries.last().is_none_or(|(last, _)| *last < self.end) {
             boundaries.push((self.end, self.position_of(self.end)));
         }
         LogSnapshot { view: self.view(), boundaries }
     }
 
-    fn remember_end(&mut self, offset: Offset, position: FilePosition) {
-        if self.recent.len() >= RECENT_ENDS_MAX {
-            self.recent.pop_front();
-        }
-        self.recent.push_back((offset, position));
-    }
-
     /// The start of each epoch, rising.
     pub fn epochs(&self) -> &[EpochStart] {
-        self.epochs.entries()
+        self.epochs.cache().entries()
     }
 
-    /// The largest epoch up to `epoch` and its end offset; see [`EpochCache::end_of_epoch`].
+    /// The largest epoch up to `epoch` and its end offset; see
+    /// [`EpochCache::end_of_epoch`](crate::epoch_cache::EpochCache::end_of_epoch).
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
-        self.epochs.end_of_epoch(epoch, self.end)
+        self.epochs.cache().end_of_epoch(epoch, self.end)
+    }
+
+    /// Starts `epoch` at `start`, as this replica becomes its leader. Durable with one of the next group commits,
+    /// which the first record of the epoch waits for.
+    pub async fn assign_epoch(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<(), LogError> {
+        self.begin_operation()?;
+        self.epochs.assign(&self.files, epoch, start)?;
+        self.in_operation = false;
+        Ok(())
+    }
+
+    /// Whether a new snapshot is due.
+    pub fn snapshot_due(&self) -> bool {
+        self.snapshots.is_due(self.config.segment_bytes)
+    }
+
+    /// Makes a new snapshot due, since the state has changed in a way that no batch shows.
+    pub fn make_snapshot_due(&mut self) {
+        self.snapshots.make_due();
+    }
+
+    /// Whether so little was written since the last snapshot that another would not make a start faster.
+    pub fn has_short_tail(&self) -> bool {
+        self.snapshots.has_short_tail()
+    }
+
+    /// Whether the latest snapshot was taken at the log end offset, or the log never had a record.
+    pub fn is_snapshot_current(&self) -> bool {
+        self.snapshots.latest() == Some(self.end) || self.end == Offset::ZERO
+    }
+
+    /// Stores the state of the producers at the log end offset, durably.
+    pub async fn store_producer_snapshot(&mut self, bytes: Bytes) -> Result<(), LogError> {
+        self.begin_operation()?;
+        self.snapshots.store(&self.files, self.end, &bytes).await?;
+        self.in_operation = false;
+        Ok(())
+    }
+
+    /// Passes everything that the log has of its producers to `visit`. This rebuilds their state at a start, and
+    /// after a truncation. Returns the offset of the snapshot that was used.
+    pub async fn replay_producers(&self, visit: Visitor<'_>) -> Result<Option<Offset>, LogError> {
+        self.snapshots.replay(&self.files, &self.segments, self.epochs.cache(), visit).await
+    }
+
+    /// Durably removes the snapshots that were taken after the record at `offset` was written, and makes a new one due.
+    pub async fn discard_snapshots_after(&mut self, offset: Offset) -> Result<(), LogError> {
+        self.begin_operation()?;
+        self.snapshots.remove(&self.files, |at| at > offset).await?;
+        self.files.sync_dir().await?;
+        self.snapshots.make_due();
+        self.in_operation = false;
+        Ok(())
     }
 
     /// Makes everything durable and completes the index, so that the next start needs no scan. Returns the log end
     /// offset.
     pub async fn close(mut self) -> Result<Offset, LogError> {
         self.begin_operation()?;
-        self.flush_epochs().await?;
+        self.epochs.flush(&self.files).await?;
         let end = self.sync().await?;
         self.writer.seal().await;
         Ok(end)
+    }
+
+    /// Gives the data directory the format that has compaction and transactions.
+    async fn raise_format(&self) -> Result<(), LogError> {
+        let raised = self.format.raise(&self.files.disk).await;
+        raised.map_err(|e| self.files.failed("raise the format version for", &self.files.dir, e))
     }
 
     fn limits(&self) -> Limits {
@@ -442,7 +470,7 @@ impl PartitionLog {
             None => true,
         });
         if self.in_operation {
-            self.shared.fail("an operation on the log was dropped before its end");
+            self.files.fault.set("an operation on the log was dropped before its end");
         }
         match self.fault() {
             Some(reason) => Err(LogError::Offline { reason }),
@@ -452,18 +480,5 @@ impl PartitionLog {
                 Ok(())
             }
         }
-    }
-
-    /// Takes the log offline.
-    fn failed(&self, operation: &'static str, path: &str, source: io::Error) -> LogError {
-        self.shared.fail(&format!("{operation} {path}: {source}"));
-        LogError::Io { operation, path: path.to_owned(), source }
-    }
-
-    async fn record_file_change(&self, change: FileChange) -> Result<(), LogError> {
-        self.group_commit.change_file(self.key, change).await.map_err(|error| {
-            self.shared.fail(&error.reason);
-            LogError::from(error)
-        })
     }
 }

@@ -7,12 +7,18 @@ use norn_env::budget::Budget;
 use norn_env::disk::{DirEntry, Disk, Open, TEMPORARY_SUFFIX};
 use norn_protocol::types::Offset;
 
+use super::batch_search::first_timestamp;
+use super::cleaner_state::CleanerState;
 use super::cleaning_recovery::FoundCleaning;
 use super::dirty_ranges::DirtyRanges;
-use super::producer_snapshots::{Visitor, SNAPSHOT_SUFFIX};
+use super::epoch_recovery::{EpochRecovery, EpochSource};
+use super::files::LogFiles;
+use super::leader_epochs::LeaderEpochs;
+use super::producer_snapshots::{ProducerSnapshots, Visitor, SNAPSHOT_SUFFIX};
+use super::recent_ends::RecentEnds;
 use super::segment_recovery::{RecoveredSegment, SegmentRecovery};
-use super::truncation::first_timestamp;
-use super::{metadata, PartitionLog, Shared, EPOCHS_FILE, METADATA_FILE, START_FILE};
+use super::truncation_history::TruncationHistory;
+use super::{log_start, metadata, PartitionLog, EPOCHS_FILE, METADATA_FILE, START_FILE};
 use crate::checkpoint_file::{self, Found};
 use crate::config::LogConfig;
 use crate::durability::{GroupCommitHandle, LogKey};
@@ -83,24 +89,23 @@ pub struct Recovered {
     pub epochs_from_records: bool,
 }
 
-impl PartitionLog {
-    /// Opens the log in a directory, or creates it. `visit` gets everything that the log has of its producers.
-    ///
-    /// When it returns, the whole log is durable.
-    pub async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
-        let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
-        let (disk, dir) = (open.disk.clone(), open.dir.clone());
-        let opened =
-            LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
-        let (mut log, mut report) = match is_quick {
-            true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
-            false => opened.await?,
-        };
-        log.assert_at_rest();
-        report.producer_snapshot = log.replay_producers(visit).await?;
-        log.note_used_snapshot(report.producer_snapshot);
-        Ok((log, report))
+/// See [`PartitionLog::open`].
+pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
+    let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
+    let (disk, dir) = (open.disk.clone(), open.dir.clone());
+    let opened = LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
+    let (mut log, mut report) = match is_quick {
+        true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
+        false => opened.await?,
+    };
+
+    log.assert_at_rest();
+    report.producer_snapshot = log.replay_producers(visit).await?;
+    // Without a new snapshot, each start of an idle log would read its records again.
+    if report.producer_snapshot != log.snapshots.latest() {
+        log.snapshots.make_due();
     }
+    Ok((log, report))
 }
 
 struct LogOpener {
@@ -117,7 +122,7 @@ impl LogOpener {
         let exists = |name: &str| entries.iter().any(|e| e.name == name);
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
 
-        let start = if exists(START_FILE) { self.stored_start().await? } else { Offset::ZERO };
+        let start = if exists(START_FILE) { log_start::read(&self.open).await? } else { Offset::ZERO };
         let start = restart_at.unwrap_or(start);
         let files = self.remove_reappeared(files, start).await?;
         let mut files = self.open.replace_first_segments(&entries, files, start).await?;
@@ -146,13 +151,24 @@ impl LogOpener {
 
         let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
         let mut log = self.assemble(&segments, start, snapshots).await?;
-        self.report.epochs_from_records =
-            log.recover_epochs(epochs, &self.open.epochs, self.open.is_journal_corrupt).await?;
+        self.recover_epochs(&mut log, epochs).await?;
         if let Some(start) = restart_at {
             log.restart(start).await?;
         }
         self.report.high_watermark = self.open.high_watermark;
         Ok((log, self.report))
+    }
+
+    async fn recover_epochs(
+        &mut self,
+        log: &mut PartitionLog,
+        stored: Stored<EpochCache>,
+    ) -> Result<(), LogError> {
+        let recovery =
+            EpochRecovery { id: &self.open.id, segments: &log.segments, start: log.start, end: log.end };
+        let (cache, source) = recovery.run(stored, &self.open.epochs, self.open.is_journal_corrupt).await?;
+        self.report.epochs_from_records = source == EpochSource::Records;
+        log.epochs.restore(&log.files, cache, source, log.start..log.end).await
     }
 
     /// Recovers the segments with these base offsets and lengths, up to the first that ends in a torn write.
@@ -312,94 +328,48 @@ impl LogOpener {
         Ok(files)
     }
 
-    async fn stored_start(&self) -> Result<Offset, LogError> {
-        let OpenLog { disk, dir, id, .. } = &self.open;
-        let found = checkpoint_file::read(disk, dir, START_FILE).await;
-        let start = match found.map_err(LogError::io("read the start of", &**dir))? {
-            Found::Missing => return Ok(Offset::ZERO),
-            Found::Corrupt => None,
-            Found::Body(text) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()),
-        };
-        if start.is_none() {
-            tracing::error!(log = %id, "the checkpoint of the log start offset is corrupt: records that were deleted may be readable again");
-        }
-        Ok(start.map_or(Offset::ZERO, Offset))
-    }
-
     async fn assemble(
         &self,
         recovered: &[RecoveredSegment],
         start: Offset,
         snapshots: Vec<Offset>,
     ) -> Result<PartitionLog, LogError> {
-        let OpenLog { disk, dir, id, key, config, group_commit, high_watermark, format, .. } =
-            self.open.clone();
-        let io = || LogError::io("open", &*dir);
+        let OpenLog { disk, dir, config, high_watermark, format, epochs: epoch_changes, .. } = &self.open;
+        let io = || LogError::io("open", &**dir);
         let segments: Vec<_> = recovered.iter().map(|r| r.segment.clone()).collect();
         let last = recovered.last().expect("a missing segment was replaced");
         let RecoveredSegment { segment, index_kept: (entries, len), lost_tail, .. } = last;
         let first_ts = first_timestamp(segment).await.map_err(io())?;
-        let (writer, lost_tail) =
-            (Writer::resume(segment.clone(), &disk, first_ts, *entries, *len), *lost_tail);
+        let writer = Writer::resume(segment.clone(), disk, first_ts, *entries, *len);
         let end = writer.segment().next_offset();
 
         let mut log = PartitionLog {
+            files: LogFiles::of(&self.open),
+            config: config.clone(),
+            format: format.clone(),
             start: start.max(segments[0].base()),
             end,
             flushed_offset: end,
+            high_watermark: *high_watermark,
             segments: segments.into(),
             writer,
-            epochs: Arc::default(),
-            epoch_tickets: Vec::new(),
-            epoch_changes: self.open.epochs.started().len(),
-            epochs_file_missing: false,
-            high_watermark,
             dirty: DirtyRanges::default(),
-            recent: Default::default(),
+            recent: RecentEnds::default(),
             background_syncs: Vec::new(),
-            snapshots,
-            bytes_since_snapshot: 0,
-            cleaning: Arc::new(self.cleaning.checkpoint.clone()),
-            is_pass_undone: false,
-            format,
+            epochs: LeaderEpochs::new(epoch_changes.started().len()),
+            snapshots: ProducerSnapshots::new(snapshots),
+            cleaner: CleanerState::new(self.cleaning.checkpoint.clone(), format.clone()),
+            truncations: TruncationHistory::default(),
             in_operation: false,
-            truncations_begun: Arc::default(),
-            shared: Arc::new(Shared::default()),
-            id,
-            key,
-            disk,
-            dir: dir.clone(),
-            config,
-            group_commit,
         };
 
         // A snapshot of removed records must not be used for the next ones at their offsets.
-        if log.snapshots.iter().any(|at| *at > end) {
-            log.remove_snapshots(|at| at > end).await?;
-            log.disk.sync_dir(&log.dir).await.map_err(io())?;
+        if log.snapshots.offsets().iter().any(|at| *at > end) {
+            log.snapshots.remove(&log.files, |at| at > end).await?;
+            disk.sync_dir(dir).await.map_err(io())?;
         }
-        log.begin_after_loss(lost_tail).await?;
+        log.begin_after_loss(*lost_tail).await?;
         Ok(log)
-    }
-}
-
-impl PartitionLog {
-    /// Begins a new segment if the last one must not be continued: it has lost durable records at its end, or the
-    /// whole log lies before the log start offset.
-    async fn begin_after_loss(&mut self, lost_tail: bool) -> Result<(), LogError> {
-        let is_before_start = self.end < self.start;
-        if !lost_tail && !is_before_start {
-            return Ok(());
-        }
-        let old = self.segments.len();
-        self.end = self.end.max(self.start);
-        self.flushed_offset = self.end;
-        // The old segment gets no seal, which would hide its loss from the next start.
-        self.begin_segment(self.end, self.segments.to_vec()).await?;
-        if is_before_start {
-            self.remove_first_segments(old).await?;
-        }
-        Ok(())
     }
 }
 

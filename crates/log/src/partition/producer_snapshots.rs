@@ -1,17 +1,21 @@
 //! Producer snapshots: the state of a log's producers up to an offset, as opaque bytes (Kafka's `<offset>.snapshot`
 //! files). A start reads only the batches after the latest one.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::Offset;
 
-use super::{view, PartitionLog};
+use super::files::LogFiles;
+use super::view;
 use crate::checkpoint_file::{self, Found};
+use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
 use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
-use crate::segment::file_name;
 use crate::segment::index::floor_by_offset;
 use crate::segment::validation::Check;
+use crate::segment::{file_name, Segment};
 
 pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The latest snapshot, and one more in case that is corrupt or lies above a truncation.
@@ -25,7 +29,7 @@ const SHORT_TAIL_BYTES: u64 = 64 << 10;
 /// after that, in order.
 #[derive(Debug)]
 pub enum Visit<'a> {
-    /// The snapshot that [`PartitionLog::store_producer_snapshot`] stored when the log ended at `at`.
+    /// The snapshot that [`store_producer_snapshot`](super::PartitionLog::store_producer_snapshot) stored when the log ended at `at`.
     Snapshot {
         at: Offset,
         bytes: &'a Bytes,
@@ -47,132 +51,155 @@ pub enum Visit<'a> {
 /// The owner of the producers' state.
 pub type Visitor<'a> = &'a mut (dyn FnMut(Visit<'_>) + Send);
 
-impl PartitionLog {
-    /// Whether a new snapshot is due.
-    pub fn snapshot_due(&self) -> bool {
-        self.bytes_since_snapshot >= SNAPSHOT_BYTES.min(self.config.segment_bytes)
+/// The snapshot files of a log (the part of Kafka's `ProducerStateManager` that is on disk).
+pub(super) struct ProducerSnapshots {
+    /// The offsets of the stored snapshots, rising.
+    offsets: Vec<Offset>,
+    /// The bytes that were appended since the latest one.
+    tail_bytes: u64,
+}
+
+impl ProducerSnapshots {
+    pub fn new(offsets: Vec<Offset>) -> ProducerSnapshots {
+        ProducerSnapshots { offsets, tail_bytes: 0 }
     }
 
-    /// Makes a new snapshot due, since the state has changed in a way that no batch shows.
-    pub fn make_snapshot_due(&mut self) {
-        self.bytes_since_snapshot = SNAPSHOT_BYTES;
+    pub fn offsets(&self) -> &[Offset] {
+        &self.offsets
     }
 
-    /// Whether so little was written since the last snapshot that another would not make a start faster.
+    pub fn latest(&self) -> Option<Offset> {
+        self.offsets.last().copied()
+    }
+
+    pub fn count_appended(&mut self, bytes: u64) {
+        self.tail_bytes += bytes;
+    }
+
+    pub fn is_due(&self, segment_bytes: u64) -> bool {
+        self.tail_bytes >= SNAPSHOT_BYTES.min(segment_bytes)
+    }
+
+    pub fn make_due(&mut self) {
+        self.tail_bytes = SNAPSHOT_BYTES;
+    }
+
     pub fn has_short_tail(&self) -> bool {
-        self.bytes_since_snapshot < SHORT_TAIL_BYTES
+        self.tail_bytes < SHORT_TAIL_BYTES
     }
 
-    /// Makes a snapshot due if the start could not use the newest. Otherwise each start of an idle log would read its records again.
-    pub(super) fn note_used_snapshot(&mut self, used: Option<Offset>) {
-        if used != self.snapshots.last().copied() {
-            self.bytes_since_snapshot = SNAPSHOT_BYTES;
-        }
-    }
-
-    /// Whether the latest snapshot was taken at the log end offset, or the log never had a record.
-    pub fn is_snapshot_current(&self) -> bool {
-        self.snapshots.last() == Some(&self.end) || self.end == Offset::ZERO
-    }
-
-    /// Stores the state of the producers at the log end offset, durably.
-    pub async fn store_producer_snapshot(&mut self, bytes: Bytes) -> Result<(), LogError> {
-        self.begin_operation()?;
+    /// Stores a snapshot at the log end offset `end`, durably, and removes the oldest ones.
+    pub async fn store(&mut self, files: &LogFiles, end: Offset, bytes: &Bytes) -> Result<(), LogError> {
         norn_env::sometimes!("producer snapshot begins");
-        let name = file_name(self.end, SNAPSHOT_SUFFIX);
-        let stored = checkpoint_file::write(&self.disk, &self.dir, &name, &bytes).await;
-        stored.map_err(|e| self.failed("write a producer snapshot in", &self.dir, e))?;
-        self.bytes_since_snapshot = 0;
-        if self.snapshots.last() != Some(&self.end) {
-            self.snapshots.push(self.end);
+        let name = file_name(end, SNAPSHOT_SUFFIX);
+        let stored = checkpoint_file::write(&files.disk, &files.dir, &name, bytes).await;
+        stored.map_err(|e| files.failed("write a producer snapshot in", &files.dir, e))?;
+        self.tail_bytes = 0;
+        if self.latest() != Some(end) {
+            self.offsets.push(end);
         }
-        if let Some(surplus) = self.snapshots.len().checked_sub(SNAPSHOTS_KEPT).filter(|n| *n > 0) {
-            let oldest_kept = self.snapshots[surplus];
-            self.remove_snapshots(|at| at < oldest_kept).await?;
+        if let Some(surplus) = self.offsets.len().checked_sub(SNAPSHOTS_KEPT).filter(|n| *n > 0) {
+            let oldest_kept = self.offsets[surplus];
+            self.remove(files, |at| at < oldest_kept).await?;
         }
-        self.in_operation = false;
         Ok(())
     }
 
-    /// Passes everything that the log has of its producers to `visit`. This rebuilds their state at a start, and
-    /// after a truncation. Returns the offset of the snapshot that was used.
-    pub async fn replay_producers(&self, visit: Visitor<'_>) -> Result<Option<Offset>, LogError> {
-        let mut used = None;
-        for at in self.snapshots.iter().rev().copied() {
-            let name = file_name(at, SNAPSHOT_SUFFIX);
-            let found = checkpoint_file::read(&self.disk, &self.dir, &name).await;
-            let found = found.map_err(LogError::io("read a producer snapshot in", &*self.dir))?;
-            if let Found::Body(bytes) = found {
-                let (has_gap, mut is_rejected) = (at < self.segments[0].base(), false);
-                visit(Visit::Snapshot { at, bytes: &bytes, has_gap, is_rejected: &mut is_rejected });
-                if !is_rejected {
-                    used = Some(at);
-                    break;
-                }
-            }
-            norn_env::sometimes!("corrupt producer snapshot skipped");
-            tracing::warn!(log = %self.id, offset = at.0, "a producer snapshot is missing or corrupt: an older one and more records are read instead");
+    /// Removes the snapshots whose offsets `gone` selects. The caller syncs the directory where the order matters.
+    pub async fn remove(&mut self, files: &LogFiles, gone: impl Fn(Offset) -> bool) -> Result<(), LogError> {
+        for at in self.offsets.iter().copied().filter(|at| gone(*at)).collect::<Vec<_>>() {
+            files.remove_file(&format!("{}/{}", files.dir, file_name(at, SNAPSHOT_SUFFIX))).await?;
         }
-        let from = used.unwrap_or(self.segments[0].base());
-        let first = view::segment_of(&self.segments, from).map_or(self.segments[0].base(), |s| s.base());
-        for segment in self.segments.iter().filter(|s| s.base() >= first && s.next_offset() > s.base()) {
-            let io = || LogError::io("read", segment.file().path());
-            segment.load().await.map_err(io())?;
-            let delta = u32::try_from(from.0.saturating_sub(segment.base().0).max(0)).unwrap_or(u32::MAX);
-            let entries = segment.entries_from(0);
-            let entry = floor_by_offset(&entries, delta).map(|at| entries[at]);
-            let (position, due) = entry.map_or((0, segment.base()), |entry| {
-                (u64::from(entry.position), segment.base().plus(i64::from(entry.delta)))
-            });
-            let mut scanner = BatchScanner::new(segment.file(), position, due, segment.size(), CHUNK_LONG);
-            loop {
-                match scanner.next(Check::CrcAndEpoch(&self.epochs)).await.map_err(io())? {
-                    Next::Batch { header, .. } if header.base_offset < from => {}
-                    Next::Batch { position, header } if header.is_control() => {
-                        let batch = scanner.batch(position, &header).await.map_err(io())?;
-                        let marker = EndMarker::of_batch(&header, &batch);
-                        visit(marker.map_or(Visit::Batch(&header), |marker| Visit::Marker(&header, marker)));
-                    }
-                    Next::Batch { header, .. } => visit(Visit::Batch(&header)),
-                    Next::Corrupt => {
-                        let at = scanner.expected_offset();
-                        let goes_on = scanner.resync(segment.next_offset()).await.map_err(io())?;
-                        let end = if goes_on { scanner.expected_offset() } else { segment.next_offset() };
-                        report_corrupt(at, end, from, visit);
-                        if !goes_on {
-                            break;
-                        }
-                    }
-                    Next::End => {
-                        // The file is shorter than expected.
-                        if scanner.expected_offset() < segment.next_offset() {
-                            report_corrupt(scanner.expected_offset(), segment.next_offset(), from, visit);
-                        }
-                        break;
-                    }
-                }
-            }
+        self.offsets.retain(|at| !gone(*at));
+        Ok(())
+    }
+
+    /// Passes a snapshot and the batches after it to `visit`. Returns the offset of the snapshot that was used.
+    pub async fn replay(
+        &self,
+        files: &LogFiles,
+        segments: &[Arc<Segment>],
+        epochs: &EpochCache,
+        visit: Visitor<'_>,
+    ) -> Result<Option<Offset>, LogError> {
+        let first_stored = segments[0].base();
+        let used = self.visit_newest(files, first_stored, visit).await?;
+        let from = used.unwrap_or(first_stored);
+        let first = view::segment_of(segments, from).map_or(first_stored, |s| s.base());
+        for segment in segments.iter().filter(|s| s.base() >= first && s.next_offset() > s.base()) {
+            visit_batches(segment, from, epochs, visit).await?;
         }
         Ok(used)
     }
 
-    /// Durably removes the snapshots that were taken after the record at `offset` was written, and makes a new one due.
-    pub async fn discard_snapshots_after(&mut self, offset: Offset) -> Result<(), LogError> {
-        self.begin_operation()?;
-        self.remove_snapshots(|at| at > offset).await?;
-        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
-        self.bytes_since_snapshot = SNAPSHOT_BYTES;
-        self.in_operation = false;
-        Ok(())
-    }
-
-    /// Removes the snapshots at offsets that `selects` picks. The caller syncs the directory where the order matters.
-    pub(super) async fn remove_snapshots(&mut self, gone: impl Fn(Offset) -> bool) -> Result<(), LogError> {
-        for at in self.snapshots.iter().copied().filter(|at| gone(*at)).collect::<Vec<_>>() {
-            self.remove_file(&format!("{}/{}", self.dir, file_name(at, SNAPSHOT_SUFFIX))).await?;
+    /// Passes snapshots to `visit`, from the newest on, until it accepts one. Returns the offset of that one.
+    async fn visit_newest(
+        &self,
+        files: &LogFiles,
+        first_stored: Offset,
+        visit: Visitor<'_>,
+    ) -> Result<Option<Offset>, LogError> {
+        for at in self.offsets.iter().rev().copied() {
+            let name = file_name(at, SNAPSHOT_SUFFIX);
+            let found = checkpoint_file::read(&files.disk, &files.dir, &name).await;
+            let found = found.map_err(LogError::io("read a producer snapshot in", &*files.dir))?;
+            if let Found::Body(bytes) = found {
+                let (has_gap, mut is_rejected) = (at < first_stored, false);
+                visit(Visit::Snapshot { at, bytes: &bytes, has_gap, is_rejected: &mut is_rejected });
+                if !is_rejected {
+                    return Ok(Some(at));
+                }
+            }
+            norn_env::sometimes!("corrupt producer snapshot skipped");
+            tracing::warn!(log = %files.id, offset = at.0, "a producer snapshot is missing or corrupt: an older one and more records are read instead");
         }
-        self.snapshots.retain(|at| !gone(*at));
-        Ok(())
+        Ok(None)
+    }
+}
+
+/// Passes the batches of a segment to `visit`, from offset `from` on.
+async fn visit_batches(
+    segment: &Segment,
+    from: Offset,
+    epochs: &EpochCache,
+    visit: Visitor<'_>,
+) -> Result<(), LogError> {
+    let io = || LogError::io("read", segment.file().path());
+    segment.load().await.map_err(io())?;
+    let delta = u32::try_from(from.0.saturating_sub(segment.base().0).max(0)).unwrap_or(u32::MAX);
+    let entries = segment.entries_from(0);
+    let entry = floor_by_offset(&entries, delta).map(|at| entries[at]);
+    let (position, first) = entry.map_or((0, segment.base()), |entry| {
+        (u64::from(entry.position), segment.base().plus(i64::from(entry.delta)))
+    });
+    let mut scanner = BatchScanner::new(segment.file(), position, first, segment.size(), CHUNK_LONG);
+
+    loop {
+        match scanner.next(Check::CrcAndEpoch(epochs)).await.map_err(io())? {
+            Next::Batch { header, .. } if header.base_offset < from => {}
+            Next::Batch { position, header } if header.is_control() => {
+                let batch = scanner.batch(position, &header).await.map_err(io())?;
+                let marker = EndMarker::of_batch(&header, &batch);
+                visit(marker.map_or(Visit::Batch(&header), |marker| Visit::Marker(&header, marker)));
+            }
+            Next::Batch { header, .. } => visit(Visit::Batch(&header)),
+            Next::Corrupt => {
+                let at = scanner.expected_offset();
+                let goes_on = scanner.resync(segment.next_offset()).await.map_err(io())?;
+                let end = if goes_on { scanner.expected_offset() } else { segment.next_offset() };
+                report_corrupt(at, end, from, visit);
+                if !goes_on {
+                    return Ok(());
+                }
+            }
+            Next::End => {
+                // The file is shorter than expected.
+                if scanner.expected_offset() < segment.next_offset() {
+                    report_corrupt(scanner.expected_offset(), segment.next_offset(), from, visit);
+                }
+                return Ok(());
+            }
+        }
     }
 }
 

@@ -4,8 +4,6 @@
 //! of another replica are, byte for byte, those that were here, and fit in their place. All other records stay where they are,
 //! and so do positions and indexes. Compaction ends that: see [`crate::RepairedSegment`].
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use bytes::Bytes;
 use norn_env::disk::Open;
 use norn_protocol::batch::{BatchHeader, BatchIter};
@@ -130,11 +128,10 @@ impl PartitionLog {
     /// log was truncated or has deleted or cleaned the segment since the corrupt range was found, or if another replacement was first.
     pub async fn repair(&mut self, replacement: Replacement) -> Result<bool, LogError> {
         let found = self.segments.iter().find(|known| known.base() == replacement.segment).cloned();
-        let Some(segment) = found.filter(|_| replacement.truncations == self.truncations_begun.load(Relaxed))
-        else {
+        let Some(segment) = found.filter(|_| replacement.truncations == self.truncations.begun()) else {
             return Ok(false);
         };
-        if replacement.segment < self.cleaning.reach {
+        if replacement.segment < self.cleaning().reach {
             return Ok(false);
         }
         if replacement.resized.is_some_and(|(known, _)| known != segment.size()) {
@@ -148,28 +145,26 @@ impl PartitionLog {
         }
         if segment.base() != self.writer.segment().base() {
             // The index knows nothing of these batches, so the next start scans the segment instead.
-            self.remove_file(&segment.index_path()).await?;
+            self.files.remove_file(&segment.index_path()).await?;
         }
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
         let replaced =
             segment.replace(position, batches, resized.map(|(_, size)| size), (first, max_ts)).await;
-        replaced.map_err(|e| self.failed("repair", segment.file().path(), e))?;
+        replaced.map_err(|e| self.files.failed("repair", segment.file().path(), e))?;
         self.in_operation = false;
         Ok(true)
     }
 
     /// Replaces the first segment, which is closed, by an empty one from `base` on. A start that finds both removes the old one.
     async fn rebase_first_segment(&mut self, base: Offset) -> Result<(), LogError> {
-        let path = path(&self.dir, base, LOG_SUFFIX);
-        let file = self
-            .disk
-            .open_cached(&path, Open::CreateNew)
-            .await
-            .map_err(|e| self.failed("create", &path, e))?;
-        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
+        let path = path(&self.files.dir, base, LOG_SUFFIX);
+        let file = self.files.disk.open_cached(&path, Open::CreateNew).await;
+        let file = file.map_err(|e| self.files.failed("create", &path, e))?;
+        self.files.sync_dir().await?;
         let next = self.segments[0].next_offset();
         let opened = Opened { verified_from: u64::MAX, ..Opened::empty(next) };
-        let empty = Segment::opened(self.disk.clone(), file, base, self.config.index_interval_bytes, opened);
+        let empty =
+            Segment::opened(self.files.disk.clone(), file, base, self.config.index_interval_bytes, opened);
         let mut segments = self.segments.to_vec();
         segments.insert(1, empty.into());
         self.segments = segments.into();

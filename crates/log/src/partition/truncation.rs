@@ -1,39 +1,15 @@
-//! Truncates a log at its end, where its records differ from the leader's.
-
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::Arc;
+//! Removes records from a log: at its end, where they differ from the leader's; at its start, for retention or on a DeleteRecords
+//! request; or all of them.
 
 use norn_protocol::types::Offset;
 
-use super::{view, FilePosition, PartitionLog};
+use super::batch_search::{batch_end_before, first_timestamp, BatchEnd};
+use super::{log_start, retention, view, Deleted, FilePosition, PartitionLog};
 use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::durability::FileChange;
-use crate::epoch_changes::EpochChange;
 use crate::error::LogError;
-use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
-use crate::segment::index::floor_by_offset;
-use crate::segment::validation::Check;
 use crate::segment::writer::Writer;
 use crate::segment::{path, Segment, INDEX_SUFFIX, LOG_SUFFIX};
-
-/// The end of a batch in a segment.
-struct BatchEnd {
-    /// Position in the file.
-    position: u64,
-    /// Offset after the batch.
-    offset: Offset,
-    /// Largest timestamp of the segment up to here.
-    max_ts: i64,
-    /// Corrupt or missing records follow, up to this position. They hide the batch boundary that was asked for.
-    corrupt_until: Option<u64>,
-}
-
-impl BatchEnd {
-    /// The file ends here. If that is before `offset`, the records between are missing.
-    fn of_file(self, offset: Offset) -> BatchEnd {
-        BatchEnd { corrupt_until: (self.offset < offset).then_some(self.position), ..self }
-    }
-}
 
 impl PartitionLog {
     /// Removes all records from `offset` on, and the whole batch that contains it. Epochs that start at the new end or
@@ -46,13 +22,13 @@ impl PartitionLog {
         if offset < self.start {
             return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
         }
-        if offset < self.cleaning.reach {
-            return Err(LogError::Cleaned { offset, reach: self.cleaning.reach });
+        if offset < self.cleaning().reach {
+            return Err(LogError::Cleaned { offset, reach: self.cleaning().reach });
         }
         self.begin_operation()?;
         self.remove_from(offset).await?;
         if self.end < self.start {
-            self.save_start(self.end).await?;
+            log_start::save(&self.files, self.end).await?;
             self.start = self.end;
         }
         self.in_operation = false;
@@ -64,10 +40,7 @@ impl PartitionLog {
         if offset < self.end {
             self.truncate_segments(offset).await?;
         }
-        if Arc::make_mut(&mut self.epochs).truncate_from_end(offset.min(self.end)) {
-            self.change_epochs(EpochChange::Truncated { end: offset.min(self.end) });
-            self.flush_epochs().await?;
-        }
+        self.epochs.truncate_from_end(&self.files, offset.min(self.end)).await?;
         self.high_watermark = self.high_watermark.min(self.end);
         Ok(())
     }
@@ -79,7 +52,7 @@ impl PartitionLog {
     /// replica may be eligible as leader, and must not give committed offsets to other records.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         self.begin_operation()?;
-        if *self.cleaning != CleanerCheckpoint::default() {
+        if *self.cleaning() != CleanerCheckpoint::default() {
             Box::pin(self.restart_cleaned(start)).await?;
             self.in_operation = false;
             return Ok(());
@@ -87,29 +60,32 @@ impl PartitionLog {
         if self.start < start && start <= self.end {
             self.empty_at(start).await?;
         }
+
         let base = self.segments[0].base();
         self.remove_from(base).await?;
-        self.remove_snapshots(|_| true).await?;
+        self.snapshots.remove(&self.files, |_| true).await?;
         // The saved start never lies before the first segment, which a start would take for a loss.
         if start > base || start == base && start != self.start {
-            self.save_start(start).await?;
+            log_start::save(&self.files, start).await?;
         }
         self.start = start;
+
         if start != base {
             norn_env::sometimes!("log begins anew at its leader's start");
             self.writer.seal().await;
             (self.end, self.flushed_offset) = (start, start);
-            self.shared.truncations().push(start);
+            self.truncations.ended_at(start);
             self.begin_segment(start, vec![]).await?;
             self.dirty.remove(base);
-            self.remove_file(&path(&self.dir, base, LOG_SUFFIX)).await?;
-            self.remove_file(&path(&self.dir, base, INDEX_SUFFIX)).await?;
-            self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
-            self.record_file_change(FileChange::Deleted { segment: base }).await?;
+            self.files.remove_file(&path(&self.files.dir, base, LOG_SUFFIX)).await?;
+            self.files.remove_file(&path(&self.files.dir, base, INDEX_SUFFIX)).await?;
+            self.files.sync_dir().await?;
+            self.files.record_file_change(FileChange::Deleted { segment: base }).await?;
         }
         if start < base {
-            self.save_start(start).await?;
+            log_start::save(&self.files, start).await?;
         }
+
         self.recent.clear();
         self.high_watermark = start;
         self.in_operation = false;
@@ -125,7 +101,7 @@ impl PartitionLog {
             return Ok(());
         }
         norn_env::sometimes!("log is emptied where it begins anew");
-        self.remove_snapshots(|_| true).await?;
+        self.snapshots.remove(&self.files, |_| true).await?;
         if self.writer.segment().base() < start {
             self.roll_segment().await?;
         }
@@ -136,22 +112,22 @@ impl PartitionLog {
         let kept = self.segments.partition_point(|s| s.base() <= offset).max(1);
         let segment = self.segments[kept - 1].clone();
         let BatchEnd { position, offset: valid_end, max_ts, corrupt_until } =
-            self.batch_end_before(&segment, offset).await?;
+            batch_end_before(&segment, offset).await?;
         // Corrupt records before `offset` may be committed. They stay, until a repair replaces them.
         let (len, end) = corrupt_until.map_or((position, valid_end), |len| (len, offset));
-        self.truncations_begun.fetch_add(1, Relaxed);
+        self.truncations.begin();
         self.truncate_files(&segment, kept, len, end).await?;
-        tracing::debug!(log = %self.id, from = self.end.0, to = end.0, "log truncated");
+        tracing::debug!(log = %self.id(), from = self.end.0, to = end.0, "log truncated");
 
         segment.truncate(len, end, max_ts);
         self.dirty.truncate(segment.base(), len);
-        self.recent.retain(|(at, _)| *at <= end);
+        self.recent.truncate(end);
         self.end = end;
         self.flushed_offset = self.flushed_offset.min(end);
-        self.shared.truncations().push(end);
+        self.truncations.ended_at(end);
         let first_ts = first_timestamp(&segment).await;
-        let first_ts = first_ts.map_err(|e| self.failed("read", segment.file().path(), e))?;
-        self.writer = Writer::resume(segment, &self.disk, first_ts, 0, 0);
+        let first_ts = first_ts.map_err(|e| self.files.failed("read", segment.file().path(), e))?;
+        self.writer = Writer::resume(segment, &self.files.disk, first_ts, 0, 0);
         self.segments = self.segments[..kept].into();
         // The base of the next segment says where the corrupt records end.
         match corrupt_until {
@@ -172,79 +148,123 @@ impl PartitionLog {
     ) -> Result<(), LogError> {
         let base = segment.base();
         // Recorded first: if the process dies from here on, the flushed offset is `end` at most.
-        self.record_file_change(FileChange::Truncating { segment: base, len, end }).await?;
+        self.files.record_file_change(FileChange::Truncating { segment: base, len, end }).await?;
         norn_env::sometimes!("truncation recorded, before the files change");
         for later in self.segments[kept..].iter().rev() {
-            self.remove_file(&path(&self.dir, later.base(), LOG_SUFFIX)).await?;
-            self.remove_file(&path(&self.dir, later.base(), INDEX_SUFFIX)).await?;
+            self.files.remove_file(&path(&self.files.dir, later.base(), LOG_SUFFIX)).await?;
+            self.files.remove_file(&path(&self.files.dir, later.base(), INDEX_SUFFIX)).await?;
         }
-        self.remove_file(&path(&self.dir, base, INDEX_SUFFIX)).await?;
-        self.remove_snapshots(|at| at > end).await?;
+        self.files.remove_file(&path(&self.files.dir, base, INDEX_SUFFIX)).await?;
+        self.snapshots.remove(&self.files, |at| at > end).await?;
         let file = segment.file();
-        file.truncate(len).await.map_err(|e| self.failed("truncate", file.path(), e))?;
-        file.sync_data().await.map_err(|e| self.failed("sync", file.path(), e))?;
-        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))?;
-        self.record_file_change(FileChange::Truncated { segment: base, len, end }).await
+        file.truncate(len).await.map_err(|e| self.files.failed("truncate", file.path(), e))?;
+        file.sync_data().await.map_err(|e| self.files.failed("sync", file.path(), e))?;
+        self.files.sync_dir().await?;
+        self.files.record_file_change(FileChange::Truncated { segment: base, len, end }).await
     }
 
     /// The exact file position of `offset`, or of the last batch boundary before it.
     pub async fn find_position(&self, offset: Offset) -> Result<FilePosition, LogError> {
         let segment = view::segment_of(&self.segments, offset).unwrap_or(&self.segments[0]);
-        let end = self.batch_end_before(segment, offset).await?;
+        let end = batch_end_before(segment, offset).await?;
         Ok(FilePosition { segment: segment.base(), byte: end.position })
     }
 
-    /// The end of the last batch that has no records at or after `offset`.
-    async fn batch_end_before(&self, segment: &Arc<Segment>, offset: Offset) -> Result<BatchEnd, LogError> {
-        let file = segment.file();
-        let io = || LogError::io("read", file.path());
-        segment.load().await.map_err(io())?;
-        let entries = segment.entries_from(0);
-        let delta = u32::try_from(offset.0 - segment.base().0).unwrap_or(u32::MAX);
-        let Some(entry) = floor_by_offset(&entries, delta).map(|at| entries[at]) else {
-            let start = BatchEnd { position: 0, offset: segment.base(), max_ts: -1, corrupt_until: None };
-            return Ok(start.of_file(offset));
-        };
-        let position = u64::from(entry.position);
-        let first = segment.base().plus(i64::from(entry.delta));
-        let mut end = BatchEnd { position, offset: first, max_ts: entry.max_ts_before, corrupt_until: None };
-        let mut scanner = BatchScanner::new(file, position, first, segment.size(), CHUNK_LONG);
-        loop {
-            match scanner.next(Check::Crc).await.map_err(io())? {
-                Next::Batch { header, .. } if header.next_offset() <= offset => {
-                    let max_ts = end.max_ts.max(header.records_max_timestamp());
-                    end = BatchEnd {
-                        position: scanner.position(),
-                        offset: header.next_offset(),
-                        max_ts,
-                        ..end
-                    };
+    /// Raises the log start offset to `offset`, at most to the log end offset, and removes the segments that lie
+    /// completely before it (DeleteRecords, KIP-107). Durable when it returns. Returns the log start offset.
+    pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
+        if offset > self.end {
+            return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
+        }
+        if offset <= self.start {
+            return Ok(self.start);
+        }
+        self.begin_operation()?;
+        log_start::save(&self.files, offset).await?;
+        norn_env::sometimes!("log start saved, before segments go");
+        self.start = offset;
+        self.epochs.truncate_from_start(offset);
+        let count = self.segments.iter().skip(1).take_while(|next| next.base() <= offset).count();
+        self.remove_first_segments(count).await?;
+        self.in_operation = false;
+        Ok(self.start)
+    }
+
+    /// Removes the oldest segments that the configuration no longer retains, but no records at or above `limit`, the
+    /// high watermark. If all segments expire, the log continues in a new, empty one. `now_ms` is the wall clock.
+    ///
+    /// Also unloads indexes that no reader has used since the last run.
+    pub async fn retain(&mut self, now_ms: i64, limit: Offset) -> Result<Deleted, LogError> {
+        self.begin_operation()?;
+        let (count, bytes) = retention::expired(&self.view(), &self.config, now_ms, limit);
+        if count == self.segments.len() {
+            norn_env::sometimes!("all segments expired");
+            self.roll_segment().await?;
+        }
+        self.remove_first_segments(count).await?;
+        let closed = self.segments.len() - 1;
+        self.segments[..closed].iter().for_each(|segment| segment.unload_idle_index());
+        self.in_operation = false;
+        Ok(Deleted { segments: count, bytes, start: self.start })
+    }
+
+    /// The first offset that the segments still have. The log starts there again if the checkpoint of its start is lost.
+    pub fn first_stored(&self) -> Offset {
+        self.segments[0].base()
+    }
+
+    /// Removes the first `count` segments, but never the active one. Readers that have them open can continue to read.
+    pub(super) async fn remove_first_segments(&mut self, count: usize) -> Result<(), LogError> {
+        assert!(count < self.segments.len(), "the active segment of {} stays", self.id());
+        if count == 0 {
+            return Ok(());
+        }
+        let segments = self.segments.clone();
+        let (removed, kept) = segments.split_at(count);
+
+        // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete
+        // them again. If a full disk prevents that, each removal is synced before the next, oldest first. The next start
+        // then takes the segments for lost, until another replica shows that they were deleted.
+        let is_saved =
+            self.start >= kept[0].base() || log_start::try_save(&self.files, kept[0].base()).await?;
+        self.segments = kept.into();
+        self.start = self.start.max(kept[0].base());
+        self.epochs.truncate_from_start(self.start);
+
+        for segment in removed {
+            norn_env::sometimes!("oldest segment is removed");
+            self.dirty.remove(segment.base());
+            for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
+                self.files.remove_file(&segment.name().path(&self.files.dir, suffix)).await?;
+                if !is_saved {
+                    self.files.sync_dir().await?;
                 }
-                // Corrupt bytes stay in the log if valid batches below `offset` follow them.
-                Next::Corrupt if scanner.resync(offset).await.map_err(io())? => {}
-                Next::Corrupt if end.offset < offset => {
-                    // They also stay if a batch at `offset` follows them: another replica has them.
-                    let mut after =
-                        BatchScanner::new(file, end.position, end.offset, segment.size(), CHUNK_LONG);
-                    let is_found = after.resync(Offset(i64::MAX)).await.map_err(io())?;
-                    return Ok(match is_found && after.expected_offset() == offset {
-                        true => BatchEnd { position: after.position(), offset, ..end },
-                        false => BatchEnd { corrupt_until: Some(after.position()), ..end },
-                    });
-                }
-                Next::End => return Ok(end.of_file(offset)),
-                Next::Batch { .. } | Next::Corrupt => return Ok(end),
             }
         }
-    }
-}
+        self.files.sync_dir().await?;
 
-/// The timestamp of a segment's first batch, if that is valid and has records.
-pub(super) async fn first_timestamp(segment: &Segment) -> std::io::Result<Option<i64>> {
-    let chunk_len = norn_protocol::batch::HEADER_LEN;
-    let mut scanner = BatchScanner::new(segment.file(), 0, segment.base(), segment.size(), chunk_len);
-    match scanner.next(Check::Header).await? {
-        Next::Batch { header, .. } => Ok((!header.is_empty()).then_some(header.max_timestamp)),
-        Next::Corrupt | Next::End => Ok(None),
+        // One group commit records them all, since appends wait meanwhile.
+        let deleted = removed
+            .iter()
+            .map(|it| self.files.record_file_change(FileChange::Deleted { segment: it.base() }));
+        futures::future::join_all(Vec::from_iter(deleted)).await.into_iter().collect()
+    }
+
+    /// Begins a new segment if the last one must not be continued: it has lost durable records at its end, or the
+    /// whole log lies before the log start offset.
+    pub(super) async fn begin_after_loss(&mut self, lost_tail: bool) -> Result<(), LogError> {
+        let is_before_start = self.end < self.start;
+        if !lost_tail && !is_before_start {
+            return Ok(());
+        }
+        let old = self.segments.len();
+        self.end = self.end.max(self.start);
+        self.flushed_offset = self.end;
+        // The old segment gets no seal, which would hide its loss from the next start.
+        self.begin_segment(self.end, self.segments.to_vec()).await?;
+        if is_before_start {
+            self.remove_first_segments(old).await?;
+        }
+        Ok(())
     }
 }

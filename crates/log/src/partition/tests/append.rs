@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::durability::{FileChangeTicket, GroupCommit};
+use crate::partition::recent_ends::RECENT_ENDS_MAX;
 use norn_protocol::batch::{build_batch, BatchOptions};
 
 #[test]

@@ -6,6 +6,7 @@ use norn_env::seeded::Stream;
 use norn_protocol::batch::empty_batch;
 
 use super::*;
+use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::cleaning::{Applied, CleanedSegment, CleaningStep, ReplicaNotes, RewriteError, SegmentReader};
 use crate::dir::{DirConfig, JournalConfig, LogDir};
 use crate::segment::SegmentName;

@@ -88,7 +88,7 @@ impl World {
         assert!(!report.epochs_from_records && report.corrupt.is_empty(), "log {at}: {report:?}");
         let model = &mut self.models[at];
         model.epochs.truncate_from_end(log.end());
-        assert_eq!(*log.epochs, model.epochs, "log {at}");
+        assert_eq!(**log.epochs.cache(), model.epochs, "log {at}");
         assert!(report.high_watermark.0 <= model.high_watermark, "{report:?}");
         model.high_watermark = report.high_watermark.0;
         log
@@ -191,7 +191,7 @@ fn an_epoch_that_the_journal_has_lost_is_read_from_the_records() {
         (world.dir, world.task) = open_dir(&world.root).await;
         let (log, report) = world.dir.open_log(id(0), small(), &mut |_: Visit<'_>| {}).await.unwrap();
         assert!(report.epochs_from_records);
-        assert_eq!(log.epochs.entries().len(), 2);
+        assert_eq!(log.epochs().len(), 2);
     });
 }
 

@@ -67,7 +67,7 @@ async fn history(root: &Path, saves_epochs: bool) -> (Files, Vec<EpochStart>) {
             append_synced(&mut log, 2, 60 + epoch as usize, epoch).await;
         }
         if saves_epochs && epoch < 3 {
-            log.save_epochs().await.unwrap();
+            log.epochs.save(&log.files).await.unwrap();
         }
         if epoch == 1 {
             older = copy(root).await;

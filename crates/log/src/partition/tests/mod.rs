@@ -18,12 +18,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use norn_env::budget::Budget;
-use norn_env::disk::{File, Open};
+use norn_env::disk::{Disk, File, Open};
 use norn_protocol::batch::{decode_records, Batch, Record};
 use norn_protocol::types::TopicId;
 
 use super::*;
 use crate::decoding::Decoding;
+use crate::durability::GroupCommitHandle;
 use crate::epoch_changes::EpochChanges;
 use crate::error::ReadError;
 use crate::format_version::FORMAT_VERSION_MAX;

@@ -2,6 +2,7 @@
 //! of every offset.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 
 use super::*;
 use crate::durability::{EpochTicket, FileChangeTicket, GroupCommit};
@@ -331,13 +332,13 @@ impl World {
         let mut epochs = self.epochs.clone();
         epochs.truncate_from_start(Offset(start));
         // Whether a log without records knows the epoch before its start is not specified.
-        assert!(*log.epochs == epochs || start == end, "{:?}, not {epochs:?}", log.epochs);
+        assert!(**log.epochs.cache() == epochs || start == end, "{:?}, not {epochs:?}", log.epochs());
         let read = read_from(log, start, max).await;
         assert_eq!(read.len() as i64, end - start);
         for record in &read {
             let (epoch, value_len) = self.records[&record.offset.0];
             assert_eq!(record.value.as_ref().unwrap().len(), value_len, "offset {}", record.offset);
-            assert_eq!(log.epochs.epoch_at(record.offset), Some(LeaderEpoch(epoch)));
+            assert_eq!(log.epochs.cache().epoch_at(record.offset), Some(LeaderEpoch(epoch)));
         }
         let middle = start + (end - start) / 2;
         if middle < end {

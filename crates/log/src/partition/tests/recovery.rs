@@ -94,7 +94,7 @@ fn a_log_continues_after_each_kind_of_start() {
             assert_eq!(log.end().0, end);
             assert_eq!(offsets_from(&log, 0, 500).await, (0..end).collect::<Vec<_>>());
         }
-        assert_eq!(log.epochs.entries().len(), 12);
+        assert_eq!(log.epochs().len(), 12);
     });
 }
 
@@ -123,7 +123,7 @@ async fn tear_last_epoch(root: &Path) {
     append_synced(&mut log, 2, 60, 14).await;
     let size = log.segments[0].size() as usize;
     append(&mut log, 2, 60, 14).await;
-    log.save_epochs().await.unwrap();
+    log.epochs.save(&log.files).await.unwrap();
     drop(log);
     let mut bytes = read_raw(root, &segment_name(0)).await;
     assert_eq!(std::mem::take(&mut bytes[size + 15]), 14);
@@ -293,7 +293,7 @@ fn epochs_survive_with_their_file_and_without() {
             }
         }
         log.assign_epoch(LeaderEpoch(12), log.end()).await.unwrap();
-        let mut expected = (*log.epochs).clone();
+        let mut expected = (**log.epochs.cache()).clone();
         expected.truncate_from_end(log.end());
         log.close().await.unwrap();
         for case in 0..3 {
@@ -303,7 +303,7 @@ fn epochs_survive_with_their_file_and_without() {
                 _ => write_raw(&root, EPOCHS_FILE, b"0\n1\n77 0\n".to_vec()).await,
             }
             let (log, _) = open(&root, &small(), None).await;
-            assert_eq!(*log.epochs, expected);
+            assert_eq!(**log.epochs.cache(), expected);
             assert_eq!(log.end_of_epoch(LeaderEpoch(3)), (LeaderEpoch(1), Offset(20)));
             log.close().await.unwrap();
         }
@@ -320,8 +320,8 @@ fn an_epoch_that_replaced_one_without_records_survives_a_restart() {
         append_synced(&mut log, 1, 10, 5).await;
         log.close().await.unwrap();
         let (log, _) = open(&root, &small(), None).await;
-        assert_eq!(log.epochs.latest(), Some(LeaderEpoch(5)));
-        assert_eq!(log.epochs.entries().len(), 1);
+        assert_eq!(log.epochs.cache().latest(), Some(LeaderEpoch(5)));
+        assert_eq!(log.epochs().len(), 1);
     });
 }
 

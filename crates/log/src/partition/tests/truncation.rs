@@ -23,7 +23,7 @@ fn a_truncated_log_ends_at_a_batch_boundary_and_continues_there() {
             let end = log.truncate_to(Offset(target)).await.unwrap().0;
             assert_eq!(end, target & !1);
             assert!(log.flushed_offset().0 <= end);
-            assert!(log.epochs.entries().iter().all(|e| e.start.0 < end));
+            assert!(log.epochs().iter().all(|e| e.start.0 < end));
             assert_eq!(offsets_from(&log, 0, 500).await, (0..end).collect::<Vec<_>>());
             append_synced(&mut log, 1, 33, 20).await;
             assert_eq!(read_from(&log, end, 500).await[0].value.as_ref().unwrap().len(), 33);
@@ -153,7 +153,7 @@ fn a_truncation_without_records_still_removes_later_epochs() {
         let mut log = filled(&root, &small()).await;
         log.assign_epoch(LeaderEpoch(30), log.end()).await.unwrap();
         log.truncate_to(Offset(500)).await.unwrap();
-        assert_eq!((log.epochs.latest(), log.end().0), (Some(LeaderEpoch(3)), 80));
+        assert_eq!((log.epochs.cache().latest(), log.end().0), (Some(LeaderEpoch(3)), 80));
     });
 }
 
@@ -224,7 +224,7 @@ fn retention_by_size_keeps_at_least_what_is_configured() {
         assert!((4500..6500).contains(&after), "{after}");
         assert_eq!((deleted.start, log.start()), (log.segments[0].base(), log.segments[0].base()));
         assert_eq!(files(&root, ".log").await.len(), log.segments.len());
-        assert!(log.epochs.epoch_at(log.start()).is_some());
+        assert!(log.epochs.cache().epoch_at(log.start()).is_some());
         let start = log.start();
         log.close().await.unwrap();
         assert_eq!(open(&root, &config, None).await.0.start(), start);

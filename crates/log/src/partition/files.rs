@@ -1,0 +1,84 @@
+//! Access to the files of one log: its directory, and the journal that records their changes. The first failure of a change takes
+//! the log offline.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use norn_env::disk::Disk;
+
+use super::open::OpenLog;
+use crate::durability::{FileChange, GroupCommitHandle, LogKey};
+use crate::error::{is_full, none_if_missing, LogError};
+use crate::log_id::LogId;
+
+/// Why a log is offline, once it is. The log shares this with its tickets.
+#[derive(Clone, Default)]
+pub(super) struct Fault(Arc<OnceLock<Arc<str>>>);
+
+impl Fault {
+    pub fn get(&self) -> Option<Arc<str>> {
+        self.0.get().cloned()
+    }
+
+    /// Takes the log offline. Returns the first reason, which stays.
+    pub fn set(&self, reason: &str) -> Arc<str> {
+        self.0.get_or_init(|| Arc::from(reason)).clone()
+    }
+}
+
+/// Where a log is stored. Its components borrow this to write their files.
+pub(super) struct LogFiles {
+    pub id: LogId,
+    /// The log's key in its disk's group commits.
+    pub key: LogKey,
+    pub disk: Disk,
+    /// The log's directory, below the disk's root.
+    pub dir: Arc<str>,
+    pub group_commit: GroupCommitHandle,
+    pub fault: Fault,
+}
+
+impl LogFiles {
+    pub fn of(open: &OpenLog) -> LogFiles {
+        LogFiles {
+            id: open.id.clone(),
+            key: open.key,
+            disk: open.disk.clone(),
+            dir: open.dir.clone(),
+            group_commit: open.group_commit.clone(),
+            fault: Fault::default(),
+        }
+    }
+
+    /// Takes the log offline.
+    pub fn failed(&self, operation: &'static str, path: &str, source: io::Error) -> LogError {
+        self.fault.set(&format!("{operation} {path}: {source}"));
+        LogError::Io { operation, path: path.to_owned(), source }
+    }
+
+    /// Takes the log offline, unless the operation found the disk full and has changed nothing.
+    pub fn failed_unless_full(&self, operation: &'static str, path: &str, source: io::Error) -> LogError {
+        match is_full(&source) {
+            true => LogError::io(operation, path)(source),
+            false => self.failed(operation, path, source),
+        }
+    }
+
+    pub async fn sync_dir(&self) -> Result<(), LogError> {
+        self.disk.sync_dir(&self.dir).await.map_err(|e| self.failed("sync", &self.dir, e))
+    }
+
+    /// Removes a file, which may be missing.
+    pub async fn remove_file(&self, path: &str) -> Result<(), LogError> {
+        none_if_missing(self.disk.remove(path).await).map_err(|e| self.failed("remove", path, e))?;
+        Ok(())
+    }
+
+    /// Records the creation, truncation or removal of a segment in the journal, durably.
+    pub async fn record_file_change(&self, change: FileChange) -> Result<(), LogError> {
+        self.group_commit.change_file(self.key, change).await.map_err(|error| {
+            self.fault.set(&error.reason);
+            LogError::from(error)
+        })
+    }
+}

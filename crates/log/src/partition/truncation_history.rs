@@ -1,0 +1,46 @@
+//! The truncations of a log since it was opened. After one, the same offsets may name other records, so views and tickets from
+//! before it must notice it.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use norn_protocol::types::Offset;
+
+#[derive(Default)]
+pub(super) struct TruncationHistory {
+    /// Shared with the log's readers; see [`LogView::is_truncated`](super::LogView::is_truncated).
+    begun: Arc<AtomicUsize>,
+    /// The ends that truncations gave the log, in order of time. Shared with its tickets.
+    ends: Arc<Mutex<Vec<Offset>>>,
+}
+
+impl TruncationHistory {
+    /// Must be called before the files change.
+    pub fn begin(&self) {
+        self.begun.fetch_add(1, Relaxed);
+    }
+
+    pub fn ended_at(&self, end: Offset) {
+        lock(&self.ends).push(end);
+    }
+
+    /// The number of truncations that have begun.
+    pub fn begun(&self) -> usize {
+        self.begun.load(Relaxed)
+    }
+
+    /// The counter behind [`TruncationHistory::begun`].
+    pub fn counter(&self) -> &Arc<AtomicUsize> {
+        &self.begun
+    }
+
+    /// A function for a ticket that is issued now. It lowers the ticket's flushed offset to the ends of all later truncations.
+    pub fn ticket_limit(&self) -> impl FnOnce(Offset) -> Offset {
+        let (ends, known) = (self.ends.clone(), lock(&self.ends).len());
+        move |flushed| lock(&ends).iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))
+    }
+}
+
+fn lock(ends: &Mutex<Vec<Offset>>) -> MutexGuard<'_, Vec<Offset>> {
+    ends.lock().unwrap_or_else(PoisonError::into_inner)
+}
