@@ -41,7 +41,7 @@ impl PartitionManager {
         let opening = std::mem::take(&mut self.opening).into_iter();
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
         self.background.clear();
-        self.free_reserves().await;
+        self.disk_space.free_reserves(&self.setup).await;
         let mut logs = BTreeMap::new();
         for (id, open) in std::mem::take(&mut self.open) {
             if !open.is_deleted {
@@ -52,8 +52,7 @@ impl PartitionManager {
             logs.insert(id, (open.log, open.dir));
         }
         self.table.publish_empty();
-        let offline = self.offline.values().chain(self.reopening.values());
-        let offline = offline.map(|offline| offline.log.to_string()).collect();
+        let offline = self.offline.logs().map(LogId::to_string).collect();
         let mut report = CloseReport { offline, failed: vec![] };
         if !task::wait(|| "the partitions to close".into(), self.close_all(&mut logs, &mut report)).await {
             report.failed.push(self.timeout_message(&logs));
@@ -67,7 +66,7 @@ impl PartitionManager {
             "{} partitions did not close ({}), and {} logs of deleted topics were not renamed, within {CLOSE_TIMEOUT:?}",
             self.tasks.len(),
             names.join(", "),
-            self.opening.len() + self.renaming.len(),
+            self.opening.len() + self.deletions.renaming_count(),
         )
     }
 
@@ -75,9 +74,9 @@ impl PartitionManager {
     /// task has ended. Returns false after a timeout.
     async fn close_all(&mut self, logs: &mut BTreeMap<Id, (LogId, usize)>, report: &mut CloseReport) -> bool {
         let mut deadline = clock::now() + CLOSE_TIMEOUT;
-        while !(self.tasks.is_empty() && self.opening.is_empty() && self.renaming.is_empty()) {
+        while !(self.tasks.is_empty() && self.opening.is_empty() && self.deletions.renaming_count() == 0) {
             select! {
-                Some(renamed) = self.renaming.next(), if !self.renaming.is_empty() => self.log_renamed(renamed),
+                Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => self.delete_opened(opened),
                 Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
                     Ok((id, exit)) => {

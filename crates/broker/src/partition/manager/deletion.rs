@@ -4,51 +4,68 @@
 
 use std::io::ErrorKind;
 
-use futures::FutureExt;
+use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_env::budget::Budget;
 use norn_log::{dir::LogDir, LogError, LogId, RenameReason};
 use tracing::{info, warn};
 
-use super::PartitionManager;
-
 /// A log of a deleted topic whose name is free again: its data directory, and its new name if files are left to remove.
 pub(super) type RenamedLog = (LogId, usize, Option<String>);
 
-impl PartitionManager {
-    /// Starts the deletion of a closed log.
-    pub(super) fn begin_deletion(&mut self, log: LogId, dir: usize) {
-        self.names.reserve(&log, dir);
-        let was_created = self.logs_on_disk.remove(&log).is_some();
-        let deleter = self.deleters[dir].clone();
-        self.renaming.push(
-            async move {
-                let renamed = deleter.free_name(&log, was_created).await;
-                (log, dir, renamed)
-            }
-            .boxed(),
-        );
+/// The deletions in all data directories.
+pub(super) struct Deletions {
+    /// One for each data directory.
+    deleters: Vec<LogDeleter>,
+    /// A shutdown waits for these, since the next start could not distinguish their logs from strays.
+    renaming: FuturesUnordered<BoxFuture<'static, RenamedLog>>,
+}
+
+impl Deletions {
+    pub fn new(dirs: &[LogDir]) -> Self {
+        let deleters = dirs.iter().cloned().map(LogDeleter::new).collect();
+        Deletions { deleters, renaming: FuturesUnordered::new() }
     }
 
-    /// Removes the files of a renamed log in the background.
-    pub(super) fn log_renamed(&mut self, (log, dir, renamed): RenamedLog) {
-        self.release_name(&log);
-        if let Some(name) = renamed {
-            let deleter = self.deleters[dir].clone();
-            self.background.push(async move { deleter.remove_files(&name).await }.boxed());
-        }
+    /// Begins to rename a closed log; see [`LogDeleter::free_name`].
+    pub fn begin(&mut self, log: LogId, dir: usize, was_created: bool) {
+        let deleter = self.deleters[dir].clone();
+        let rename = async move {
+            let renamed = deleter.free_name(&log, was_created).await;
+            (log, dir, renamed)
+        };
+        self.renaming.push(rename.boxed());
+    }
+
+    pub fn renaming_count(&self) -> usize {
+        self.renaming.len()
+    }
+
+    pub async fn next_renamed(&mut self) -> Option<RenamedLog> {
+        self.renaming.next().await
+    }
+
+    pub fn removal(&self, dir: usize, name: String) -> BoxFuture<'static, ()> {
+        let deleter = self.deleters[dir].clone();
+        async move { deleter.remove_files(&name).await }.boxed()
+    }
+
+    /// For each data directory, the removals that the previous process did not finish.
+    pub fn leftovers(&self) -> impl Iterator<Item = BoxFuture<'static, ()>> {
+        let remove = |deleter: LogDeleter| async move { deleter.remove_leftovers().await }.boxed();
+        self.deleters.clone().into_iter().map(remove)
     }
 }
 
 /// Deletes logs in one data directory.
 #[derive(Clone)]
-pub(super) struct LogDeleter {
+struct LogDeleter {
     dir: LogDir,
     /// Permits one removal of files at a time.
     removal: Budget,
 }
 
 impl LogDeleter {
-    pub fn new(dir: LogDir) -> Self {
+    fn new(dir: LogDir) -> Self {
         LogDeleter { dir, removal: Budget::of_pending_work("the removal of other logs", 1) }
     }
 
@@ -93,7 +110,7 @@ impl LogDeleter {
     }
 
     /// Removes the renamed logs that the previous process did not remove.
-    pub async fn remove_leftovers(&self) {
+    async fn remove_leftovers(&self) {
         match self.dir.deleted().await {
             Ok(deleted) => {
                 for name in deleted {

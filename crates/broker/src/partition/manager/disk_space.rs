@@ -1,33 +1,48 @@
-//! The manager's part in handling full disks: it has their free space measured, and frees reserved space for the shutdown.
+//! Has the free space of the data directories measured, and frees reserved space for the shutdown.
 
 use futures::future::join_all;
 use norn_env::{
     clock::{self, Duration},
-    task,
+    task::{self, Handle},
 };
 use norn_log::reserve;
 
-use super::PartitionManager;
+use super::ManagerSetup;
+use crate::data_dirs::FreeSpace;
 
 /// How long the shutdown waits until the reserves are freed. A disk that exceeds it does not close its logs either.
 const FREE_RESERVES_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl PartitionManager {
+pub(super) struct DiskSpace {
+    /// One for each data directory.
+    free: Vec<FreeSpace>,
+    watchers: Vec<Handle<()>>,
+}
+
+impl DiskSpace {
+    pub fn new(setup: &ManagerSetup) -> Self {
+        let free = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
+        DiskSpace { free, watchers: vec![] }
+    }
+
+    pub fn of(&self, dir: usize) -> FreeSpace {
+        self.free[dir].clone()
+    }
+
     /// Starts a task for each data directory that measures its free space.
-    pub(super) fn measure_free_space(&mut self) {
-        let reserve_bytes = self.setup.storage.reserve_bytes;
-        for (dir, space) in self.setup.dirs.iter().zip(&self.free_space) {
-            let measure = space.clone().watch(dir.clone(), reserve_bytes, self.setup.metrics.clone());
-            self.space_watchers.push(task::spawn("free space", measure));
+    pub fn measure(&mut self, setup: &ManagerSetup) {
+        for (dir, space) in setup.dirs.iter().zip(&self.free) {
+            let measure =
+                space.clone().watch(dir.clone(), setup.storage.reserve_bytes, setup.metrics.clone());
+            self.watchers.push(task::spawn("free space", measure));
         }
     }
 
     /// Stops the measurements, and frees the reserves of full disks, so that the shutdown can write.
-    pub(super) async fn free_reserves(&mut self) {
-        self.space_watchers.clear();
-        let dirs = self.setup.dirs.iter().zip(&self.free_space);
-        let full =
-            dirs.filter(|(_, space)| !space.admits_clients()).map(|(dir, _)| reserve::free(dir.disk()));
-        let _ = clock::timeout_at(clock::now() + FREE_RESERVES_TIMEOUT, join_all(full)).await;
+    pub async fn free_reserves(&mut self, setup: &ManagerSetup) {
+        self.watchers.clear();
+        let full = setup.dirs.iter().zip(&self.free).filter(|(_, space)| !space.admits_clients());
+        let freed = full.map(|(dir, _)| reserve::free(dir.disk()));
+        let _ = clock::timeout_at(clock::now() + FREE_RESERVES_TIMEOUT, join_all(freed)).await;
     }
 }

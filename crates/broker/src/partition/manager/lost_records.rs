@@ -9,7 +9,7 @@ use std::sync::Arc;
 use norn_log::{dir::LogDir, LogError, LogId};
 use tracing::{error, warn};
 
-use super::{assigned, Id, PartitionManager};
+use super::{assigned, ManagerSetup};
 use crate::{controller::Controller, metrics::Metrics};
 
 /// What the broker knew of a log before it was opened.
@@ -32,10 +32,15 @@ pub(super) struct ReplicaToOpen {
 }
 
 impl ReplicaToOpen {
+    pub fn new(setup: &ManagerSetup, origin: Origin, is_replicated: bool) -> Self {
+        let (controller, metrics) = (setup.controller.clone(), setup.metrics.clone());
+        ReplicaToOpen { origin, is_replicated, controller, metrics }
+    }
+
     /// Must be called before a log is created, which would hide that it was missing.
     pub async fn report_missing(&self, log: &LogId) {
         if self.origin == Origin::Missing && self.is_replicated {
-            self.give_up_eligibility(log).await;
+            self.resign_eligibility(log).await;
         }
     }
 
@@ -44,7 +49,7 @@ impl ReplicaToOpen {
         norn_env::sometimes!("incomplete log reported");
         self.metrics.log_lost_records();
         warn!(%log, "the log has lost records while the broker was stopped: they are copied from the other replicas");
-        self.give_up_eligibility(log).await;
+        self.resign_eligibility(log).await;
     }
 
     /// Makes way for an empty log. Returns the error `lost` if the cluster still counts on this one.
@@ -53,7 +58,7 @@ impl ReplicaToOpen {
         if self.origin == Origin::New {
             return dir.discard_lost(log).await.map(drop);
         }
-        if self.is_replicated && !self.give_up_eligibility(log).await {
+        if self.is_replicated && !self.resign_eligibility(log).await {
             return Err(lost);
         }
         norn_env::sometimes!("log with lost records is replaced");
@@ -70,7 +75,7 @@ impl ReplicaToOpen {
     }
 
     /// Leaves ISR and ELR. Returns false if no other replica has every committed record.
-    async fn give_up_eligibility(&self, log: &LogId) -> bool {
+    async fn resign_eligibility(&self, log: &LogId) -> bool {
         let is_electable = || {
             let image = self.controller.image();
             assigned(&image, (log.topic_id, log.partition))
@@ -80,44 +85,5 @@ impl ReplicaToOpen {
             self.controller.replica_lost(log.topic_id, log.partition).await;
         }
         !is_electable()
-    }
-}
-
-impl PartitionManager {
-    pub(super) fn replica_to_open(&self, log: &LogId) -> ReplicaToOpen {
-        let origin = match () {
-            () if self.logs_on_disk.contains_key(log) => Origin::Found,
-            () if self.missing_logs.contains(log) => Origin::Missing,
-            () => Origin::New,
-        };
-        let partition = assigned(&self.image, (log.topic_id, log.partition));
-        ReplicaToOpen {
-            origin,
-            is_replicated: partition.is_some_and(|partition| partition.replicas.len() > 1),
-            controller: self.setup.controller.clone(),
-            metrics: self.setup.metrics.clone(),
-        }
-    }
-
-    /// Keeps a replica offline that has lost records, and was the last to have all of them.
-    pub(super) fn await_other_leader(&mut self, log: LogId, dir: usize, cause: &LogError) {
-        error!(
-            %log,
-            "{cause}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
-             restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
-        );
-        let id = (log.topic_id, log.partition);
-        self.take_offline(log.clone(), Some(dir), false);
-        self.offline.entry(id).and_modify(|offline| offline.has_lost_records = true);
-        self.release_name(&log);
-        self.reconcile(id);
-    }
-
-    /// Lets such a replica be opened again once another one was elected.
-    pub(super) fn reopen_lost(&mut self, id: Id) {
-        let has_lost = self.offline.get(&id).is_some_and(|offline| offline.has_lost_records);
-        if has_lost && assigned(&self.image, id).is_some_and(|it| !it.is_electable(self.setup.node)) {
-            self.reopening.extend(self.offline.remove_entry(&id));
-        }
     }
 }

@@ -28,7 +28,8 @@ use std::{
 };
 
 pub(crate) use close::CloseReport;
-use deletion::{LogDeleter, RenamedLog};
+use deletion::Deletions;
+use disk_space::DiskSpace;
 use futures::{
     future::BoxFuture,
     stream::{self, FuturesUnordered},
@@ -38,14 +39,14 @@ use log_opening::{LogOpening, OpenOutcome};
 use name_reservations::NameReservations;
 use norn_core::metadata::{self, Image, TopicConfig};
 use norn_env::{
-    clock::{self, Duration, Instant},
+    clock::{self, Duration},
     disk::Disk,
     select,
-    task::{self, Handle, Shutdown, Tasks},
+    task::{self, Shutdown, Tasks},
 };
 use norn_log::{dir::LogDir, LogId};
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
-use offline::OfflinePartition;
+use offline::{OfflineCause, OfflinePartitions};
 use open_queue::OpenQueue;
 pub(crate) use strays::identify_logs;
 use table_publisher::TablePublisher;
@@ -56,12 +57,8 @@ use super::{
     actor::PartitionExit, ready_set::ReadySet, view::PublishedView, CleanerInbox, Partition, PartitionTable,
 };
 use crate::{
-    config::Storage,
-    controller::Controller,
-    data_dirs::{DirStalls, FreeSpace},
-    effective_config::EffectiveConfig,
-    metrics::Metrics,
-    replication::Links,
+    config::Storage, controller::Controller, data_dirs::DirStalls, effective_config::EffectiveConfig,
+    metrics::Metrics, replication::Links,
 };
 
 /// What the manager is started with.
@@ -132,20 +129,9 @@ pub(crate) struct PartitionManager {
     next_slot: u32,
     started: Arc<ReadySet>,
 
-    offline: BTreeMap<Id, OfflinePartition>,
-    /// Offline partitions whose logs are in `to_open` or `opening`.
-    reopening: BTreeMap<Id, OfflinePartition>,
-    reopen_at: Option<Instant>,
-
-    /// Deleted logs that are being renamed. A shutdown waits for them, since the next start could not distinguish
-    /// them from strays.
-    renaming: FuturesUnordered<BoxFuture<'static, RenamedLog>>,
-    /// One for each data directory.
-    deleters: Vec<LogDeleter>,
-
-    /// One for each data directory.
-    free_space: Vec<FreeSpace>,
-    space_watchers: Vec<Handle<()>>,
+    offline: OfflinePartitions,
+    deletions: Deletions,
+    disk_space: DiskSpace,
 
     /// Futures without a result, such as removals of files. A shutdown drops them.
     background: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -160,12 +146,12 @@ impl PartitionManager {
         logs_on_disk: BTreeMap<LogId, usize>,
     ) -> (Self, watch::Receiver<Arc<PartitionTable>>) {
         let (table, receiver) = TablePublisher::new();
-        let deleters = setup.dirs.iter().cloned().map(LogDeleter::new).collect();
-        let free_space = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
         let producer_ttl = setup.effective_config.producer_id_expiration(&setup.controller.image());
         let manager = PartitionManager {
             names: NameReservations::new(setup.dirs.len()),
             to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
+            deletions: Deletions::new(&setup.dirs),
+            disk_space: DiskSpace::new(&setup),
             setup,
             image: Arc::default(),
             table,
@@ -178,13 +164,7 @@ impl PartitionManager {
             starting: BTreeMap::new(),
             next_slot: 0,
             started: Arc::default(),
-            offline: BTreeMap::new(),
-            reopening: BTreeMap::new(),
-            reopen_at: None,
-            renaming: FuturesUnordered::new(),
-            deleters,
-            free_space,
-            space_watchers: vec![],
+            offline: OfflinePartitions::default(),
             background: FuturesUnordered::new(),
             retention: watch::Sender::new(producer_ttl),
         };
@@ -206,16 +186,14 @@ impl PartitionManager {
             strays::quarantine(&self.setup.dirs[dir], &log).await;
         }
         self.missing_logs.extend(strays::missing_logs(image, self.setup.node, &self.logs_on_disk));
-        for deleter in self.deleters.clone() {
-            self.background.push(async move { deleter.remove_leftovers().await }.boxed());
-        }
+        self.background.extend(self.deletions.leftovers());
     }
 
     /// Runs until shutdown, then closes all partitions.
     pub async fn run(mut self) -> CloseReport {
         let mut images = self.setup.controller.images();
         let mut retention = clock::now() + self.setup.storage.retention_check_interval;
-        self.measure_free_space();
+        self.disk_space.measure(&self.setup);
         let mut shutdown = self.setup.shutdown.clone();
         let shown = norn_env::pending::PendingWork::of("the partition manager");
         let failures_of = |dir: &LogDir| {
@@ -232,7 +210,7 @@ impl PartitionManager {
             self.open_next();
             self.table.publish();
             shown.show(|| self.pending_work());
-            let reopen_at = self.reopen_at;
+            let reopen_at = self.offline.reopen_at();
             select! {
                 _ = shutdown.signaled() => break,
                 Some(opened) = self.opening.next(), if !self.opening.is_empty() => {
@@ -243,7 +221,7 @@ impl PartitionManager {
                     }
                 }
                 Some(()) = self.background.next(), if !self.background.is_empty() => {}
-                Some(renamed) = self.renaming.next(), if !self.renaming.is_empty() => self.log_renamed(renamed),
+                Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
                 Some((name, exit)) = self.tasks.join_next(), if !self.tasks.is_empty() => match exit {
                     Ok((id, exit)) => self.task_ended(id, exit),
                     Err(_) => error!("{name} was stopped"),
@@ -255,7 +233,7 @@ impl PartitionManager {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.trigger_retention();
                 }
-                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.reopen(),
+                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_full(&mut self.to_open),
                 changed = task::idle(|| "a new metadata image".into(), images.changed()) => {
                     if changed.is_err() {
                         break;
@@ -271,9 +249,9 @@ impl PartitionManager {
             ("logs to open", self.to_open.waiting()),
             ("logs that wait for their names", self.names.waiting()),
             ("logs that are being opened", self.opening.len()),
-            ("logs that are being opened again", self.reopening.len()),
+            ("logs that are being opened again", self.offline.reopening_count()),
             ("starting partitions", self.starting.len()),
-            ("logs that are being renamed", self.renaming.len()),
+            ("logs that are being renamed", self.deletions.renaming_count()),
             ("removals and reports", self.background.len()),
         ]
     }
@@ -282,22 +260,21 @@ impl PartitionManager {
     fn task_ended(&mut self, id: Id, exit: PartitionExit) {
         let Some(open) = self.open.remove(&id) else { return };
         self.table.edit().remove(&open.log);
-        match exit {
+        let cause = match exit {
             PartitionExit::Deleted => {
                 self.begin_deletion(open.log, open.dir);
                 // The replica may have been added again.
-                self.reconcile(id);
+                return self.reconcile(id);
             }
-            PartitionExit::DiskFull | PartitionExit::Closed(_) => {
-                let disk_was_full = matches!(exit, PartitionExit::DiskFull);
-                if !disk_was_full {
-                    error!(log = %open.log, ?exit, "the partition is offline: its task ended unexpectedly");
-                }
-                self.take_offline(open.log.clone(), Some(open.dir), disk_was_full);
-                self.release_name(&open.log);
-                self.reconcile(id);
+            PartitionExit::DiskFull => OfflineCause::DiskFull,
+            PartitionExit::Closed(_) => {
+                error!(log = %open.log, ?exit, "the partition is offline: its task ended unexpectedly");
+                OfflineCause::Failed
             }
-        }
+        };
+        self.take_offline(open.log.clone(), Some(open.dir), cause);
+        self.release_name(&open.log);
+        self.reconcile(id);
     }
 
     /// Has all partitions enforce their retention now, and updates the metric of compacted topics.

@@ -23,7 +23,7 @@ impl PartitionManager {
         if assigned_dir.is_some() && available.is_none() && (is_in_sync || self.setup.has_unopened_dirs) {
             return vec![];
         }
-        // An unclean election names no directory. It gives up a log that is lost, not one whose disk fails for now.
+        // An unclean election names no directory. It abandons a log that is lost, not one whose disk fails for now.
         let is_unclean = partition.is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE);
         if assigned_dir.is_none() && is_unclean && self.setup.has_unopened_dirs {
             return vec![];

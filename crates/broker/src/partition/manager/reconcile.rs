@@ -2,14 +2,15 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use futures::FutureExt;
 use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
 use norn_env::task;
 use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 use tracing::info;
 
-use super::{assigned_to, Id, PartitionManager};
-use crate::partition::control_mailbox::StopReason;
+use super::{assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, Id, PartitionManager};
+use crate::{metrics::PartitionCount, partition::control_mailbox::StopReason};
 
 impl PartitionManager {
     /// Reconciles all partitions that changed between the last image and this one.
@@ -73,7 +74,7 @@ impl PartitionManager {
         let log = log_id(topic, PartitionIndex(id.1));
         let is_on_disk = self.logs_on_disk.contains_key(&log);
         let is_known =
-            self.offline.contains_key(&id) || self.to_open.contains(id) || self.names.is_reserved(&log);
+            self.offline.get(id).is_some() || self.to_open.contains(id) || self.names.is_reserved(&log);
         if !is_on_disk && !is_known {
             return;
         }
@@ -83,7 +84,7 @@ impl PartitionManager {
         }
         let has_failed =
             self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
-        if has_failed || self.offline.contains_key(&id) {
+        if has_failed || self.offline.get(id).is_some() {
             // The controller would not elect a later replica of the partition here either.
             self.report_online(id);
         }
@@ -98,8 +99,8 @@ impl PartitionManager {
 
     /// Stops a partition whose replica here is gone. Its log is deleted after its task has ended.
     fn stop_deleted(&mut self, id: Id) {
-        let to_reopen = self.to_open.remove(id).then(|| self.reopening.remove(&id)).flatten();
-        if let Some(offline) = self.offline.remove(&id).or(to_reopen) {
+        let to_reopen = self.to_open.remove(id).then(|| self.offline.end_reopening(id)).flatten();
+        if let Some(offline) = self.offline.remove(id).or(to_reopen) {
             self.table.edit().remove(&offline.log);
             if let Some(dir) = offline.dir {
                 self.begin_deletion(offline.log, dir);
@@ -116,9 +117,17 @@ impl PartitionManager {
         let Some(assignment) = assigned_to(&self.image, id, node).cloned() else {
             return self.stop_departed(id, topic);
         };
-        self.reopen_lost(id);
-        if self.offline.contains_key(&id) && !self.can_begin_anew(id) {
-            return self.resign_offline(id);
+        if let Some(offline) = self.offline.get(id) {
+            let may_reopen = match offline.cause {
+                // Another replica was elected.
+                OfflineCause::LostRecords => !assignment.is_electable(node),
+                // A replica whose data directory is missing may begin with an empty log, as after an unclean election.
+                _ => offline.dir.is_none() && !self.dirs_for_new_log(&offline.log).is_empty(),
+            };
+            if !may_reopen {
+                return self.resign_offline(id);
+            }
+            self.offline.begin_reopening(id);
         }
         let config = self.config_of(topic);
         let Some(open) = self.open.get_mut(&id) else {
@@ -146,15 +155,46 @@ impl PartitionManager {
         }
     }
 
-    /// Whether a replica that is offline because its data directory is missing may now begin with an empty log, as after an
-    /// unclean election. If so, it no longer counts as offline.
-    fn can_begin_anew(&mut self, id: Id) -> bool {
-        let missing = self.offline.get(&id).filter(|offline| offline.dir.is_none());
-        let can = missing.is_some_and(|offline| !self.dirs_for_new_log(&offline.log).is_empty());
-        if can {
-            self.reopening.extend(self.offline.remove_entry(&id));
+    /// Registers a partition as offline, and resigns its leadership.
+    pub(super) fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
+        let id = (log.topic_id, log.partition);
+        // If the topic was deleted, its name may belong to a new one.
+        if self.image.topic(log.topic_id).is_some() {
+            self.table.edit().insert_offline(&log);
         }
-        can
+        self.offline.insert(log, dir, cause, PartitionCount::new(self.setup.metrics.clone()));
+        self.resign_offline(id);
+    }
+
+    /// Resigns if an offline replica is the leader, so that the controller informs clients and elects another one. The
+    /// controller may also elect it later: it knows which brokers are alive, but not which logs are open.
+    fn resign_offline(&mut self, id: Id) {
+        let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
+        let Some(epoch) = led.map(|assigned| assigned.leader_epoch) else { return };
+        if self.offline.resign(id, epoch) {
+            let controller = self.setup.controller.clone();
+            let resigned = async move { controller.resign_leadership(id.0, id.1, epoch, true).await };
+            self.background.push(resigned.map(|_| ()).boxed());
+        }
+    }
+
+    /// Requests that the controller elects a leader for a partition that was offline.
+    pub(super) fn report_online(&mut self, (topic, partition): Id) {
+        let controller = self.setup.controller.clone();
+        self.background.push(async move { controller.replica_online(topic, partition).await }.boxed());
+    }
+
+    /// Starts the deletion of a closed log.
+    pub(super) fn begin_deletion(&mut self, log: LogId, dir: usize) {
+        self.names.reserve(&log, dir);
+        let was_created = self.logs_on_disk.remove(&log).is_some();
+        self.deletions.begin(log, dir, was_created);
+    }
+
+    /// Removes the files of a renamed log in the background.
+    pub(super) fn log_renamed(&mut self, (log, dir, renamed): RenamedLog) {
+        self.release_name(&log);
+        self.background.extend(renamed.map(|name| self.deletions.removal(dir, name)));
     }
 
     /// The effective settings of a topic on this broker.

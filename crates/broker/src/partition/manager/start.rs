@@ -12,8 +12,10 @@ use tokio::sync::mpsc;
 use tracing::error;
 
 use super::{
-    assigned_to,
+    assigned, assigned_to,
     log_opening::{LogOpening, OpenOutcome, OpenedLog},
+    lost_records::{Origin, ReplicaToOpen},
+    offline::OfflineCause,
     reconcile::log_id,
     Id, OpenPartition, PartitionManager,
 };
@@ -53,14 +55,21 @@ impl PartitionManager {
                 %log,
                 "the partition is offline: the data directory of its log is missing. Mount its disk and restart the broker"
             );
-            return self.take_offline(log, None, false);
+            return self.take_offline(log, None, OfflineCause::Failed);
         };
-        if !self.to_open.begin((log.topic_id, log.partition), *first) {
+        let id = (log.topic_id, log.partition);
+        if !self.to_open.begin(id, *first) {
             return;
         }
         self.names.reserve(&log, *first);
         let dirs = dirs.into_iter().map(|dir| (dir, self.setup.dirs[dir].clone())).collect();
-        let replica = self.replica_to_open(&log);
+        let origin = match existing {
+            Some(_) => Origin::Found,
+            None if self.missing_logs.contains(&log) => Origin::Missing,
+            None => Origin::New,
+        };
+        let is_replicated = assigned(&self.image, id).is_some_and(|it| it.replicas.len() > 1);
+        let replica = ReplicaToOpen::new(&self.setup, origin, is_replicated);
         self.opening.push(LogOpening::new(dirs, replica, log, config));
     }
 
@@ -68,19 +77,10 @@ impl PartitionManager {
     pub(super) fn log_opened(&mut self, OpenOutcome { log, first_dir, dir, opened }: OpenOutcome) {
         self.to_open.end(first_dir);
         let id = (log.topic_id, log.partition);
-        let was_offline = self.reopening.remove(&id).is_some();
+        let was_offline = self.offline.end_reopening(id).is_some();
         let opened = match opened {
             Ok(opened) => opened,
-            Err(cause @ LogError::RecordsLost { .. }) => return self.await_other_leader(log, dir, &cause),
-            Err(cause) => {
-                norn_env::sometimes!("log cannot be opened");
-                error!(%log, "the log cannot be opened, its partition is offline: {cause}");
-                self.take_offline(log.clone(), Some(dir), cause.is_full());
-                self.release_name(&log);
-                // The topic may have been deleted in the meantime.
-                self.reconcile(id);
-                return;
-            }
+            Err(error) => return self.open_failed(log, dir, &error),
         };
         self.logs_on_disk.insert(log.clone(), dir);
         self.report_directory(&log, dir);
@@ -100,6 +100,28 @@ impl PartitionManager {
             norn_env::sometimes!("partition back after its disk was full");
             self.report_online(id);
         }
+    }
+
+    fn open_failed(&mut self, log: LogId, dir: usize, error: &LogError) {
+        let cause = match error {
+            LogError::RecordsLost { .. } => OfflineCause::LostRecords,
+            _ if error.is_full() => OfflineCause::DiskFull,
+            _ => OfflineCause::Failed,
+        };
+        if cause == OfflineCause::LostRecords {
+            error!(
+                %log,
+                "{error}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
+                 restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
+            );
+        } else {
+            norn_env::sometimes!("log cannot be opened");
+            error!(%log, "the log cannot be opened, its partition is offline: {error}");
+        }
+        self.take_offline(log.clone(), Some(dir), cause);
+        self.release_name(&log);
+        // The topic may have been deleted in the meantime.
+        self.reconcile((log.topic_id, log.partition));
     }
 
     fn start_task(
@@ -123,7 +145,7 @@ impl PartitionManager {
             config: config.clone(),
             controller: self.setup.controller.clone(),
             metrics: self.setup.metrics.clone(),
-            free_space: self.free_space[dir].clone(),
+            free_space: self.disk_space.of(dir),
             limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
                 lag: self.setup.lag_time_max,
