@@ -11,7 +11,7 @@ use norn_protocol::types::NodeId;
 use super::planner::{Plan, PlannedMove};
 use super::PartitionId;
 use crate::controller::NodeRequest;
-use crate::metadata::{Balance, Image, MoveWait};
+use crate::metadata::{Balance, Broker, Image, MoveWait};
 
 /// The moves for which one broker sends or copies records at a time.
 pub const MOVES_PER_BROKER: usize = 4;
@@ -28,17 +28,32 @@ const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
 /// What makes a plan void when it changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Basis {
-    /// For each broker, whether it is active, and whether it leaves.
-    brokers: Vec<(NodeId, bool, bool)>,
+    brokers: Vec<(NodeId, BrokerState)>,
     /// The number of the balance that runs.
     balance: Option<u64>,
+}
+
+/// What a plan assumes of a broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum BrokerState {
+    Active,
+    /// It is fenced or shuts down.
+    Inactive,
+    Leaving {
+        is_active: bool,
+    },
 }
 
 impl Basis {
     fn of(image: &Image) -> Basis {
         let changes = image.node_changes();
+        let state = |broker: &Broker| match broker.is_active() {
+            is_active if image.is_leaving(broker.node) => BrokerState::Leaving { is_active },
+            true => BrokerState::Active,
+            false => BrokerState::Inactive,
+        };
         Basis {
-            brokers: image.brokers().map(|it| (it.node, it.is_active(), image.is_leaving(it.node))).collect(),
+            brokers: image.brokers().map(|broker| (broker.node, state(broker))).collect(),
             balance: (changes.balance == Balance::Running).then_some(changes.balances),
         }
     }

@@ -20,6 +20,7 @@ mod log_commit;
 mod model;
 mod planner;
 pub(super) mod queue;
+mod ring_growth;
 mod sync_times;
 mod task;
 #[cfg(test)]

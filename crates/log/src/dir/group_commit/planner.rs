@@ -7,6 +7,7 @@
 use super::journal_writes::JournalWrite;
 use super::log_commit::{truncated_to, LogCommit};
 use super::queue::Submission;
+use super::ring_growth::RingGrowth;
 use super::unrecorded::Unrecorded;
 use crate::dir::clean_shutdown::CleanShutdown;
 use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
@@ -106,10 +107,7 @@ pub(super) struct Planner {
     pub(super) background_log: Option<Arc<str>>,
     /// A group commit needs the next file of the journal.
     pub(super) needs_next_file: bool,
-    /// Preparing a file of the journal has failed: the ring does not grow until it must.
-    cannot_prepare: bool,
-    /// Another attempt is under way, since the journal must record something and has no space.
-    must_prepare: bool,
+    growth: RingGrowth,
     /// When the next group commit stops waiting for the current one.
     timeout: Option<Instant>,
     /// While a write to the journal is in flight: how long a group commit that wants to copy waits for it.
@@ -147,8 +145,7 @@ impl Planner {
             is_background_busy: false,
             background_log: None,
             needs_next_file: false,
-            cannot_prepare: false,
-            must_prepare: false,
+            growth: RingGrowth::Allowed,
             timeout: None,
             copies_wait_until: None,
             is_full: false,
@@ -304,7 +301,7 @@ impl Planner {
     /// Declines changes of epochs that the journal has no space for. It repeats all that it has accepted at the beginning
     /// of each of its files, until the log has saved them.
     fn decline_epochs(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
-        let has_no_journal = !self.has_journal() && self.cannot_prepare;
+        let has_no_journal = !self.has_journal() && self.growth.has_failed();
         let mut bytes = self.epochs_bytes;
         for commit in ready.values_mut().filter(|commit| commit.has_epochs()) {
             // A start would apply earlier changes in the journal to a file with later ones.
@@ -362,14 +359,14 @@ impl Planner {
         if self.journal.is_some() || self.is_background_busy || self.next_background_task().is_some() {
             return Ok(());
         }
-        if self.cannot_prepare && !self.must_prepare {
+        if self.growth == RingGrowth::Failed {
             // The disk may have space again.
-            (self.cannot_prepare, self.must_prepare) = (false, true);
+            self.growth = RingGrowth::Retrying;
             return Ok(());
         }
         let why = match self.failed.values().next() {
             Some(error) => error.to_string(),
-            None if self.cannot_prepare => "another file cannot be created".to_owned(),
+            None if self.growth.has_failed() => "another file cannot be created".to_owned(),
             None => "its files are too small".to_owned(),
         };
         Err(SyncError::new(format!("the journal is full and cannot be emptied: {why}")))
@@ -386,7 +383,7 @@ impl Planner {
     fn next_background_task(&self) -> Option<BackgroundTask> {
         self.ring
             .background_task(self.needs_next_file)
-            .filter(|task| !(self.cannot_prepare && matches!(task, BackgroundTask::Prepare(..))))
+            .filter(|task| !(self.growth.has_failed() && matches!(task, BackgroundTask::Prepare(..))))
     }
 
     fn begin_background(&mut self, actions: &mut Vec<Action>) {
@@ -417,13 +414,14 @@ impl Planner {
         self.is_full = false;
         match done {
             BackgroundDone::Prepared(index, len, Ok(file)) => {
-                (self.needs_next_file, self.must_prepare) = (false, false);
+                self.needs_next_file = false;
+                self.growth = RingGrowth::Allowed;
                 self.ring.prepared(index, file, len);
             }
             BackgroundDone::Prepared(_, _, Err(error)) => {
                 // Without more journal files, group commits sync in place, which is slower and as safe.
                 tracing::warn!(dir = self.dir, %error, "cannot prepare a journal file; small writes to many partitions get slower");
-                self.cannot_prepare = true;
+                self.growth = self.growth.after_failure();
             }
             BackgroundDone::Synced { first_sequence, key, result: Ok(()) } => {
                 // Ranges that were copied since the sync began are in newer files of the ring.

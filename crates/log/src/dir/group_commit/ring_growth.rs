@@ -1,0 +1,27 @@
+//! Whether the planner may prepare more files of the journal. Pure.
+
+/// After a failure the ring does not grow until it must, and then there is one more attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RingGrowth {
+    Allowed,
+    /// Preparing a file has failed.
+    Failed,
+    /// Another attempt is due or under way, since the journal must record something and has no space.
+    Retrying,
+    /// That attempt has failed too.
+    RetryFailed,
+}
+
+impl RingGrowth {
+    pub fn has_failed(self) -> bool {
+        matches!(self, RingGrowth::Failed | RingGrowth::RetryFailed)
+    }
+
+    /// The state after an attempt has failed.
+    pub fn after_failure(self) -> RingGrowth {
+        match self {
+            RingGrowth::Allowed | RingGrowth::Failed => RingGrowth::Failed,
+            RingGrowth::Retrying | RingGrowth::RetryFailed => RingGrowth::RetryFailed,
+        }
+    }
+}
