@@ -13,7 +13,7 @@ use super::error::ControllerError;
 use super::message::{Action, Failure, Response};
 use super::replication::{change, min_insync_replicas, partition, record_of_change};
 use super::sessions::{ticks, Sessions};
-use super::{ControllerConfig, Lead};
+use super::{ControllerConfig, Leadership};
 use crate::metadata::{ConfigLayers, Image, Partition, Record, TopicConfig};
 
 /// How often the controller searches for leaderless partitions while the set of live brokers is unchanged, since their settings
@@ -159,7 +159,7 @@ fn last_in_sync_without_directory(image: &Image, partition: &Partition) -> Optio
     (can_begin_anew && !image.has_directory(partition, node)).then_some(node)
 }
 
-impl Lead {
+impl Leadership {
     /// Elects replicas that may lack committed records, where nobody else can lead and `unclean.leader.election.enable` is set.
     pub(super) fn elect_uncleanly(&mut self, config: &ControllerConfig, actions: &mut Vec<Action>) {
         if !self.unclean.is_due(self.state.image()) {

@@ -67,10 +67,10 @@ pub enum Action {
     Answer {
         ticket: Ticket,
         response: Response,
-        /// The request wrote nothing: first a ReadIndex that begins now has to confirm the lead.
+        /// The request wrote nothing: first a ReadIndex that begins now has to confirm the leadership.
         confirm: bool,
     },
-    /// Answer that this node is not the controller. If the request was proposed, whether it is carried out is unknown; its
+    /// Answer that this node is not the controller. If the request was proposed, whether it is executed is unknown; its
     /// sender may send it again under the same id.
     NotController { ticket: Ticket },
     /// Connect to a broker after a pause, and report the result: a refused connection, or a Hello.
@@ -268,7 +268,7 @@ pub enum Request {
         node: NodeId,
         broker_epoch: BrokerEpoch,
         leader_epoch: LeaderEpoch,
-        /// Whether its log can be written no more. If it only hangs, its lead is better than none.
+        /// Whether its log can be written no more. If it only hangs, its leadership is better than none.
         is_offline: bool,
     },
     /// A replica's log that was offline is open again: it leads in a new epoch if the partition has no leader.
@@ -366,7 +366,7 @@ impl Registration {
 /// The answer to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// The request was carried out, or had been before.
+    /// The request was executed, or had been before.
     Done,
     /// The cluster has this id, by this request or by an earlier one.
     ClusterFormed { cluster_id: String },

@@ -104,12 +104,12 @@ impl ControllerConfig {
 #[derive(Debug)]
 pub struct Controller {
     config: ControllerConfig,
-    lead: Option<Lead>,
+    leadership: Option<Leadership>,
 }
 
 /// A term in which this node is the controller.
 #[derive(Debug)]
-struct Lead {
+struct Leadership {
     term: u64,
     /// The speculative state: the committed one with all batches in flight applied.
     state: State,
@@ -138,17 +138,17 @@ struct Answer {
 impl Controller {
     /// A controller on a node that does not lead the quorum yet.
     pub fn new(config: ControllerConfig) -> Controller {
-        Controller { config, lead: None }
+        Controller { config, leadership: None }
     }
 
     /// Whether this node is the active controller.
     pub fn is_leading(&self) -> bool {
-        self.lead.is_some()
+        self.leadership.is_some()
     }
 
     /// The number of batches that are proposed and not yet committed.
     pub fn in_flight(&self) -> usize {
-        self.lead.as_ref().map_or(0, |lead| lead.in_flight.len())
+        self.leadership.as_ref().map_or(0, |leadership| leadership.in_flight.len())
     }
 
     /// Handles an event; appends the resulting orders to `actions`.
@@ -162,15 +162,15 @@ impl Controller {
             Event::Requested(asked) => self.request(asked, actions),
             Event::Committed { batch } => self.committed(batch, actions),
             Event::Tick => {
-                if let Some(lead) = &mut self.lead {
-                    lead.tick(&self.config, actions);
-                    lead.mutations.tick();
-                    lead.elect_uncleanly(&self.config, actions);
+                if let Some(leadership) = &mut self.leadership {
+                    leadership.tick(&self.config, actions);
+                    leadership.mutations.tick();
+                    leadership.elect_uncleanly(&self.config, actions);
                 }
             }
             Event::Session { node, broker_epoch, event } => {
-                if let Some(lead) = &mut self.lead {
-                    lead.session_event(&self.config, (node, broker_epoch), event, actions);
+                if let Some(leadership) = &mut self.leadership {
+                    leadership.session_event(&self.config, (node, broker_epoch), event, actions);
                 }
             }
         }
@@ -180,16 +180,23 @@ impl Controller {
     fn elected(&mut self, term: u64, state: State, actions: &mut Vec<Action>) {
         let sessions = Sessions::new(state.image(), &self.config);
         let (unclean, mutations) = (Default::default(), Mutations::new(&self.config.static_configs));
-        let mut lead =
-            Lead { term, state, next_batch: 0, in_flight: VecDeque::new(), sessions, unclean, mutations };
-        lead.write(cluster::remove_ineligible, actions);
-        lead.write(reassignment::complete_ready, actions);
-        lead.dial_all(actions);
-        self.lead = Some(lead);
+        let mut leadership = Leadership {
+            term,
+            state,
+            next_batch: 0,
+            in_flight: VecDeque::new(),
+            sessions,
+            unclean,
+            mutations,
+        };
+        leadership.write(cluster::remove_ineligible, actions);
+        leadership.write(reassignment::complete_ready, actions);
+        leadership.dial_all(actions);
+        self.leadership = Some(leadership);
     }
 
     fn depose(&mut self, actions: &mut Vec<Action>) {
-        let Some(Lead { in_flight, sessions, .. }) = self.lead.take() else { return };
+        let Some(Leadership { in_flight, sessions, .. }) = self.leadership.take() else { return };
         let answers = in_flight.into_iter().flat_map(|in_flight| in_flight.answers);
         let tickets = answers.map(|answer| answer.ticket);
         let tickets = tickets.chain(sessions.into_successors().map(|asked| asked.ticket));
@@ -197,8 +204,8 @@ impl Controller {
     }
 
     fn committed(&mut self, batch: u64, actions: &mut Vec<Action>) {
-        let Some(lead) = &mut self.lead else { return };
-        let Some(oldest) = lead.in_flight.pop_front() else {
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(oldest) = leadership.in_flight.pop_front() else {
             panic!("batch {batch} is committed, and none is in flight")
         };
         assert_eq!(oldest.batch, batch, "batches are committed in their order");
@@ -206,22 +213,22 @@ impl Controller {
     }
 
     fn request(&mut self, asked: Asked, actions: &mut Vec<Action>) {
-        let Some(lead) = &mut self.lead else {
+        let Some(leadership) = &mut self.leadership else {
             actions.push(Action::NotController { ticket: asked.ticket });
             return;
         };
         if let Some(RequestHeader { id, .. }) = asked.header {
-            lead.sessions.heard(lead.state.image(), id.node, id.broker_epoch);
+            leadership.sessions.heard(leadership.state.image(), id.node, id.broker_epoch);
         }
-        if !lead.waits_for_predecessor(&asked, actions) {
-            lead.carry_out(&self.config, asked, actions);
+        if !leadership.waits_for_predecessor(&asked, actions) {
+            leadership.execute(&self.config, asked, actions);
         }
     }
 }
 
-impl Lead {
+impl Leadership {
     /// Decides a request and proposes its records. The answer is sent once they are committed.
-    fn carry_out(&mut self, config: &ControllerConfig, asked: Asked, actions: &mut Vec<Action>) {
+    fn execute(&mut self, config: &ControllerConfig, asked: Asked, actions: &mut Vec<Action>) {
         let Asked { ticket, header, capacity, request } = asked;
         let registers = match &request {
             Request::RegisterBroker(registration) => Some(registration.node),
@@ -269,7 +276,7 @@ impl Lead {
         self.answer(Answer { ticket, response, confirm: false }, actions);
     }
 
-    /// The answer to a request that must not be carried out: it was before, or its sender's incarnation has ended.
+    /// The answer to a request that must not be executed: it was before, or its sender's incarnation has ended.
     fn known(&self, header: &RequestHeader) -> Option<Response> {
         let id = header.id;
         let known = match self.state.image().broker_in(id.node, id.broker_epoch) {

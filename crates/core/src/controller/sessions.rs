@@ -15,7 +15,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use super::cluster;
 use super::error::ControllerError;
 use super::message::{Action, Asked, Registration, Request, Response, SessionEvent};
-use super::{Answer, ControllerConfig, Lead};
+use super::{Answer, ControllerConfig, Leadership};
 use crate::metadata::Image;
 
 /// Time between two of [`Event::Tick`](super::Event::Tick): a session ends at most this much after its time-out.
@@ -157,7 +157,7 @@ impl Sessions {
     }
 }
 
-impl Lead {
+impl Leadership {
     /// Dials every broker, so that one that died together with the previous controller is noticed at once.
     pub(super) fn dial_all(&self, actions: &mut Vec<Action>) {
         let dials = self.sessions.sessions.iter().map(|(node, session)| Action::Dial {
@@ -217,7 +217,7 @@ impl Lead {
             SessionEvent::Probed { answered: false } => {
                 let successor = self.sessions.of(node, epoch).and_then(|session| session.successor.take());
                 if let Some(successor) = successor {
-                    self.carry_out(config, successor, actions);
+                    self.execute(config, successor, actions);
                 }
             }
         }
@@ -264,7 +264,7 @@ impl Lead {
     ) {
         let session = self.sessions.sessions.remove(&node);
         if let Some(successor) = session.and_then(|session| session.successor) {
-            self.carry_out(config, successor, actions);
+            self.execute(config, successor, actions);
         }
         self.write(|draft| cluster::fence(draft, node, epoch), actions);
     }

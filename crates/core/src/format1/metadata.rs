@@ -31,7 +31,7 @@ pub(super) struct Registration {
     pub incarnation: Uuid,
     /// See [`registered_id`]. Includes directories that were missing while some logs were missing too.
     pub directories: Vec<Uuid>,
-    /// The counters of requests that were carried out. A repeated one has no effect.
+    /// The counters of requests that were executed. A repeated one has no effect.
     pub requests: BTreeSet<u64>,
     /// Requests with lower counters have no effect either.
     pub requests_from: u64,

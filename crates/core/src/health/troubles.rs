@@ -71,7 +71,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// What the operator is told when the trouble is over.
+    /// The message for the operator when the trouble is over.
     pub fn ended(self) -> String {
         match self {
             Subject::NoQuorum => "the metadata quorum is reachable again".to_owned(),

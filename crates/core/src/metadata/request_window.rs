@@ -1,4 +1,4 @@
-//! The outcomes of a broker's recent requests. A retry gets the first outcome instead of being carried out again.
+//! The outcomes of a broker's recent requests. A retry gets the first outcome instead of being executed again.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -13,14 +13,14 @@ pub(crate) struct RequestWindow {
     pub(super) lowest_unanswered: u64,
 }
 
-/// Whether a request was carried out before.
+/// Whether a request was executed before.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Known {
-    /// It was carried out, with this outcome.
+    /// It was executed, with this outcome.
     Outcome(Bytes),
     /// The outcome was dropped after the sender said that it had it. So this copy was delayed, and nobody waits for its answer.
     Dropped,
-    /// It was not carried out.
+    /// It was not executed.
     New,
 }
 

@@ -176,7 +176,7 @@ impl ProducerTable {
         self.transactions.commit(high_watermark);
     }
 
-    /// The aborted records below `offset` are deleted or cleaned. Consumers must not be told of their transactions any more: without
+    /// The aborted records below `offset` are deleted or cleaned. Consumers must not learn of their transactions any more: without
     /// the marker, they would skip the producer's later records too.
     pub fn forget_aborted(&mut self, offset: Offset) {
         self.transactions.forget_below(offset);

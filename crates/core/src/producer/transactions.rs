@@ -7,7 +7,7 @@ use norn_protocol::types::{Offset, ProducerId};
 
 use super::aborted::{Aborted, AbortedTransaction};
 
-/// The ended transactions that are told apart while their markers are not committed. A replay knows no high watermark,
+/// The ended transactions that are distinguished while their markers are not committed. A replay knows no high watermark,
 /// and would otherwise keep all of the log.
 const ENDED_MAX: usize = 4096;
 

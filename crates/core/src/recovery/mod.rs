@@ -1,7 +1,7 @@
 //! Plans the recovery of a cluster that has lost a majority of its voters for good.
 //!
 //! Each surviving node describes its disks in a [`Report`]. The [`Plan`] depends on these reports alone, so each survivor finds the
-//! same one, and carries out its own part. The node with the newest metadata log founds the quorum anew, as its only member. All
+//! same one, and executes its own part. The node with the newest metadata log founds the quorum anew, as its only member. All
 //! others give up their metadata logs, and join it.
 
 mod metadata;

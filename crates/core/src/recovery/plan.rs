@@ -73,7 +73,7 @@ impl Plan {
         if !is_forced && has_majority(copy, &survivors) {
             return Ok(Plan::joining(copy.recovery, &survivors, Some(copy.state.image())));
         }
-        // Some survivors may have carried out an earlier plan whose founder has not.
+        // Some survivors may have executed an earlier plan whose founder has not.
         let prepared_for = reports.iter().map(Report::recovery).max().unwrap_or(0);
         let recovery = copy.recovery.max(heard_of).saturating_add(1).max(prepared_for);
         let (state, partitions) = recovered(copy, recovery - copy.recovery, &survivors)

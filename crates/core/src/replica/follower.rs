@@ -140,7 +140,7 @@ impl Follower {
         }
     }
 
-    /// Whether the leader was told that the disk does not respond.
+    /// Whether the leader was informed that the disk does not respond.
     pub fn is_stalled(&self) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_stalled)
     }

@@ -135,7 +135,7 @@ pub enum Event {
     Tick,
 }
 
-/// Orders to the partition's task, to be carried out in this order.
+/// Orders to the partition's task, to be executed in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     /// Store that `epoch` starts at `start`, before anything is appended in it.

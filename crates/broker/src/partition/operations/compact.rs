@@ -12,7 +12,7 @@ use crate::partition::{
 };
 use crate::ReplicaObservation;
 
-/// Carries out a request. Its reply channel closes if the log cannot be cleaned now.
+/// Executes a request. Its reply channel closes if the log cannot be cleaned now.
 pub(in crate::partition) async fn serve_cleaner(
     log: &mut PartitionLog,
     state: &mut PartitionState,

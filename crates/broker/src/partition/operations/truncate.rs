@@ -36,7 +36,7 @@ pub(super) async fn truncate(
         return restart(log, state, end, lost).await;
     }
     if reached < end {
-        // `end` was within a batch, where no epoch of a sound log ends. The next start finds out what the log has.
+        // `end` was within a batch, where no epoch of a valid log ends. The next start finds out what the log has.
         return Err(LogError::OutOfRange { offset: end, start: log.start(), end: reached });
     }
     log.record_high_watermark(high_watermark);

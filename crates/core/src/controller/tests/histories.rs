@@ -86,7 +86,7 @@ impl World {
         let mut cluster = Cluster::of(3);
         cluster.ask(super::reassignment::form());
         let follower = State::restore(cluster.state.snapshot(64)).unwrap();
-        let committed = cluster.controller.lead.as_ref().unwrap().next_batch;
+        let committed = cluster.controller.leadership.as_ref().unwrap().next_batch;
         World {
             proposed: committed,
             committed,
@@ -106,7 +106,7 @@ impl World {
     }
 
     fn speculative(&self) -> &State {
-        &self.cluster.controller.lead.as_ref().unwrap().state
+        &self.cluster.controller.leadership.as_ref().unwrap().state
     }
 
     fn run(&mut self, op: Op) {
@@ -192,7 +192,7 @@ impl World {
         None
     }
 
-    /// Whether a request is not to be carried out: it was, or its sender is another incarnation.
+    /// Whether a request is not to be executed: it was, or its sender is another incarnation.
     fn is_known(&self, speculative: &State, header: &RequestHeader) -> bool {
         let RequestId { node, broker_epoch, counter } = header.id;
         let live = speculative.image().broker(node).is_some_and(|broker| broker.epoch == broker_epoch);

@@ -174,7 +174,7 @@ impl Cluster {
     /// A request as a broker sends it: one that registers names the previous epoch, which it reads before each try.
     fn as_sent(&self, mut request: Request) -> Request {
         if let Request::RegisterBroker(registration) = &mut request {
-            let image = self.controller.lead.as_ref().map(|lead| lead.state.image());
+            let image = self.controller.leadership.as_ref().map(|leadership| leadership.state.image());
             let known = image.and_then(|image| image.broker(registration.node));
             registration.previous_epoch = known.map(|known| known.epoch);
         }

@@ -187,7 +187,7 @@ fn any_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Carries out a request, and checks the image after each of its records.
+/// Executes a request, and checks the image after each of its records.
 fn checked(cluster: &mut Cluster, request: Request) {
     let mut state = cluster.state.clone();
     for record in cluster.ask_for(None, request).batches.into_iter().flat_map(|batch| batch.records) {

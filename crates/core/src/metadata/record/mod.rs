@@ -77,7 +77,7 @@ pub enum Record {
     ClientQuota { entity: Entity, rates: Rates },
     /// Producer ids below `next` belong to brokers; the newest block to this one.
     ProducerIds { node: NodeId, broker_epoch: BrokerEpoch, next: ProducerId },
-    /// A request was carried out by the batch that ends with this record, and has this encoded
+    /// A request was executed by the batch that ends with this record, and has this encoded
     /// [`Response`](crate::controller::Response). Outcomes of the sender's requests below `lowest_unanswered` are dropped.
     RequestOutcome { request: RequestId, lowest_unanswered: u64, response: Bytes },
     /// Nothing changed: a batch of its own tells a new controller that all earlier batches are applied.
