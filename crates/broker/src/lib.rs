@@ -49,12 +49,11 @@ mod share_state;
 mod transactions;
 
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
-pub use error::BrokerError;
+pub use error::{BrokerError, MigrationError};
 pub use health::{Monitor, StartStep, CONTROLLERS_TAG, TROUBLES_TAG};
 pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
-pub use migration::MigrationError;
 pub use observation::{
     CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ReplicaObservation,
     ShareObservation,

@@ -3,7 +3,6 @@
 //! All directories are read before the first is changed, and all are staged before the first is committed; [`OlderDir`] has these
 //! steps. Only the metadata need to know of several directories. So one whose disk is away now is migrated when it returns.
 
-mod error;
 mod metadata_log;
 mod old_files;
 
@@ -23,9 +22,10 @@ use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 use tracing::info;
 use uuid::Uuid;
 
-pub use error::MigrationError;
-
-use crate::{config::Config, error::BrokerError};
+use crate::{
+    config::Config,
+    error::{BrokerError, MigrationError},
+};
 
 /// One of `log.dirs` that has been used before.
 pub(crate) struct UsedDir {

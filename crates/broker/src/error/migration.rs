@@ -29,12 +29,12 @@ pub enum MigrationError {
 
 impl MigrationError {
     /// For an error of this disk.
-    pub(super) fn stopped(disk: &Disk, cause: impl ToString) -> MigrationError {
+    pub(crate) fn stopped(disk: &Disk, cause: impl ToString) -> MigrationError {
         MigrationError::Stopped { dir: disk.root().display().to_string(), cause: cause.to_string() }
     }
 
     /// For a file or directory on this disk.
-    pub(super) fn corrupt(disk: &Disk, name: &str, what: impl ToString) -> MigrationError {
+    pub(crate) fn corrupt(disk: &Disk, name: &str, what: impl ToString) -> MigrationError {
         MigrationError::Corrupt { path: format!("{}/{name}", disk.root().display()), what: what.to_string() }
     }
 }

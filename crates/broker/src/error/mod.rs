@@ -1,7 +1,10 @@
 //! The errors with which a broker's process ends.
 
+mod migration;
+
 use std::io;
 
+pub use migration::MigrationError;
 use norn_log::dir::DirError;
 use norn_quorum::QuorumError;
 
@@ -33,7 +36,7 @@ pub enum BrokerError {
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error(transparent)]
-    Migration(#[from] crate::MigrationError),
+    Migration(#[from] MigrationError),
     #[error(transparent)]
     Quorum(#[from] QuorumError),
     #[error(
