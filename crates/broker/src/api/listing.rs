@@ -8,8 +8,8 @@ use tracing::info;
 
 use super::{strings::str_bytes, Responder, Yielder};
 use crate::{
-    budgets::Budgets,
-    server::{Reservation, Response},
+    budgets::{Budgets, Reservation},
+    server::Response,
 };
 
 /// The error of an entry that the response has no space for.

@@ -8,12 +8,10 @@ mod connection_limits;
 mod credential;
 pub(crate) mod listeners;
 mod login;
-mod long_responses;
 mod probe;
 mod replies;
 mod requests;
 
 pub(crate) use acceptor::{run_all, Acceptor};
 pub(crate) use connection_limits::ConnectionLimits;
-pub(crate) use long_responses::{LongResponses, Reservation};
 pub(crate) use replies::{Reply, Response};

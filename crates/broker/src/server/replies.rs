@@ -16,8 +16,11 @@ use norn_protocol::fetch::Part;
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
-use super::{admission::ResponsePermits, Reservation};
-use crate::{budgets::charged, metrics::RequestTimer};
+use super::admission::ResponsePermits;
+use crate::{
+    budgets::{charged, Reservation},
+    metrics::RequestTimer,
+};
 
 /// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.

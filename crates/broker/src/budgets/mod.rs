@@ -1,9 +1,12 @@
 //! The memory budgets for requests and responses. Each class of requests and each log directory has its own, so a hanging
 //! disk or a class with large requests does not delay others. `queued.max.request.bytes` is the sum for all requests.
 
+mod long_responses;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub(crate) use long_responses::{LongResponses, Reservation};
 use norn_env::budget::{Budget, Permit};
 use norn_log::Decoding;
 use prometheus_client::{
@@ -12,7 +15,7 @@ use prometheus_client::{
     metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
 };
 
-use crate::{config::Threads, server::LongResponses};
+use crate::config::Threads;
 
 /// Memory for requests if `queued.max.request.bytes` is not set: enough for several of the largest requests that clients
 /// send by default. A large machine has a multiple.

@@ -76,12 +76,12 @@ impl Reservation {
     }
 
     /// Lets the next response grow. `None` if this one holds no memory.
-    pub(super) fn complete(self) -> Option<Reservation> {
+    pub fn complete(self) -> Option<Reservation> {
         (!self.permits.is_empty()).then_some(Reservation { turn: None, ..self })
     }
 
     /// Ends when a write that begins now has taken too long, and another response waits for memory.
-    pub(super) async fn stalled(&self) {
+    pub async fn stalled(&self) {
         clock::sleep(STALL_MAX).await;
         self.shared.memory.contended().await;
     }
