@@ -15,7 +15,7 @@ use tracing::{error, warn};
 
 use crate::{
     config::{setting, Config},
-    server::ConnectionLimits,
+    ports::ConnectionLimits,
 };
 
 /// Resolves settings by their layers: topic, broker, cluster, and the settings of the start.

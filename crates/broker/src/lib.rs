@@ -38,6 +38,7 @@ mod nodes;
 mod observation;
 mod partition;
 mod peers;
+mod ports;
 mod producer_ids;
 mod queue;
 mod replication;

@@ -36,9 +36,9 @@ use crate::{
     health::{Progress, StartStep},
     levels,
     peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
+    ports,
     rpc::Clients,
     security::tls::PeerTransport,
-    server::listeners,
 };
 
 /// How many times more entries are between two snapshots than are kept before one, for followers that lag a little.
@@ -139,7 +139,7 @@ impl QuorumStart<'_> {
             (started, _) => return started,
         };
         // A loss that only the leader could tell has closed the port.
-        let port = port.map_or_else(|| listeners::bind_port(&mut settings.listener.clone()), Ok)?;
+        let port = port.map_or_else(|| ports::bind_port(&mut settings.listener.clone()), Ok)?;
         let own = Identity::of_this_build(
             config.node_id as u64,
             dirs[0].meta().quorum_id(),

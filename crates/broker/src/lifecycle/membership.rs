@@ -26,8 +26,8 @@ use crate::{
     health::{Progress, StartStep},
     levels,
     peers::PeerTasks,
+    ports,
     security::tls::PeerTransport,
-    server::listeners,
 };
 
 /// The membership of a registered broker.
@@ -136,7 +136,7 @@ fn registration(
         incarnation,
         previous_epoch: None,
         directories: data_dirs::ids(dirs),
-        endpoints: listeners::endpoints(&config.listeners),
+        endpoints: ports::endpoints(&config.listeners),
         replication: endpoint.clone().filter(|_| config.is_broker()),
         rpc: endpoint,
         rack: config.rack.clone(),

@@ -44,6 +44,7 @@ use crate::{
         PartitionTable,
     },
     peers::PeerContext,
+    ports,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     security::{
         audit::Audit,
@@ -52,7 +53,7 @@ use crate::{
         sasl::Logins,
         tls::{NodeTls, TlsMetrics},
     },
-    server::{self, listeners},
+    server,
     share::Shares,
     transactions::HangingTransactions,
 };
@@ -99,9 +100,9 @@ async fn start_in_order(
 ) -> Result<(Broker, Result<(), BrokerError>), BrokerError> {
     let began = clock::now();
     let (tls, key_reloads) = NodeTls::load(&mut config).await?;
-    let ports = listeners::bind(&mut config.listeners)?;
+    let bound = ports::bind(&mut config.listeners)?;
     let peer_port =
-        config.quorum.as_mut().map(|quorum| listeners::bind_port(&mut quorum.listener)).transpose()?;
+        config.quorum.as_mut().map(|quorum| ports::bind_port(&mut quorum.listener)).transpose()?;
     let logins = Logins::load(&config).await?;
     let mut dirs = open_dirs(&config, &progress).await?;
     let (membership, logs) =
@@ -125,7 +126,7 @@ async fn start_in_order(
         coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
     let security = (tls.clone(), logins);
     let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, security, stopping));
-    let (servers, listening) = match listeners::listen(&ctx.config.listeners, ports) {
+    let (servers, listening) = match server::listen(&ctx.config.listeners, bound) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
     };

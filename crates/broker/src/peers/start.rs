@@ -23,9 +23,7 @@ use super::{
     joining::{Joined, Joining},
     members::follow_members,
 };
-use crate::{
-    component::Component, config, error::BrokerError, security::tls::PeerTransport, server::listeners,
-};
+use crate::{component::Component, config, error::BrokerError, ports, security::tls::PeerTransport};
 
 /// What this node needs to connect to the other nodes and to identify itself to them.
 pub(crate) struct PeerSetup<'a> {
@@ -87,7 +85,7 @@ pub(crate) async fn join<S: StateMachine>(
     );
     let context = Arc::new(context);
     let acceptor = PeerAcceptor::listen(port, context.clone());
-    let acceptor = acceptor.map_err(|source| listeners::cannot_listen(&listener, source))?;
+    let acceptor = acceptor.map_err(|source| ports::cannot_listen(&listener, source))?;
     let acceptor = Component::spawn("listener for other nodes", |shutdown| acceptor.run(shutdown));
     let Received { greetings, incoming } = received;
     let servers = settings.bootstrap_servers.iter().map(Endpoint::from).collect();
@@ -110,7 +108,7 @@ fn former_port(settings: &config::Quorum, own: &Hello) -> Option<(Port, config::
     let former = members.address(members.raft_id(own.from.node, own.from.directory)?)?.port;
     let mut listener = settings.listener.clone();
     (listener.bind.port, listener.advertised.port) = (former, former);
-    Some((listeners::bind_port(&mut listener).ok()?, listener))
+    Some((ports::bind_port(&mut listener).ok()?, listener))
 }
 
 impl JoinedPeers {

@@ -12,8 +12,14 @@ use norn_env::{
 use norn_quorum::Status;
 use tracing::{debug, info, warn};
 
-use super::{connection, connection_limits::OpenConnections};
-use crate::{api::Context, security::pending::LoginSlot};
+use super::connection;
+use crate::{
+    api::Context,
+    config,
+    error::BrokerError,
+    ports::{cannot_listen, OpenConnections},
+    security::pending::LoginSlot,
+};
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -29,6 +35,19 @@ pub(crate) struct Acceptor {
     listener: Listener,
     /// The listener's name. Its clients get the endpoints that the brokers have registered for this name.
     name: Arc<str>,
+}
+
+/// Opens the ports of the listeners. Connections wait until the acceptors run.
+pub(crate) fn listen(listeners: &[config::Listener], ports: Vec<Port>) -> Result<Vec<Acceptor>, BrokerError> {
+    let mut acceptors = vec![];
+    for (listener, port) in listeners.iter().zip(ports) {
+        let acceptor =
+            Acceptor::listen(port, &listener.name).map_err(|source| cannot_listen(listener, source))?;
+        let (name, advertised) = (&listener.name, &listener.advertised);
+        info!("listening on {name}://{}, advertised as {advertised}", acceptor.local_addr());
+        acceptors.push(acceptor);
+    }
+    Ok(acceptors)
 }
 
 /// Runs the acceptors until shutdown, or until one of them ends.

@@ -4,14 +4,11 @@
 mod acceptor;
 mod admission;
 mod connection;
-mod connection_limits;
 mod credential;
-pub(crate) mod listeners;
 mod login;
 mod probe;
 mod replies;
 mod requests;
 
-pub(crate) use acceptor::{run_all, Acceptor};
-pub(crate) use connection_limits::ConnectionLimits;
+pub(crate) use acceptor::{listen, run_all};
 pub(crate) use replies::{Reply, Response};

@@ -11,7 +11,7 @@ use norn_env::pending::PendingWork;
 
 /// Counts the open connections of all listeners.
 #[derive(Clone)]
-pub(super) struct OpenConnections {
+pub(crate) struct OpenConnections {
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     shown: Arc<PendingWork>,
 }
@@ -31,7 +31,7 @@ pub(crate) struct ConnectionLimits {
 
 /// Counts one connection as open until it is dropped.
 #[derive(Debug)]
-pub(super) struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     ip: IpAddr,
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     shown: Arc<PendingWork>,

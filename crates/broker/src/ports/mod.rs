@@ -1,18 +1,19 @@
 //! The ports of the listeners. They are bound at the beginning of a start, so that a port in use fails it at once, and
 //! opened at its end.
 
+mod connection_limits;
+
 use std::{collections::BTreeMap, io};
 
+pub(crate) use connection_limits::{ConnectionLimits, OpenConnections};
 use norn_core::metadata::Endpoint;
 use norn_env::net::Port;
-use tracing::info;
 
-use super::Acceptor;
 use crate::{config::Listener, error::BrokerError};
 
 /// Binds the ports of the listeners. An advertised port 0 is replaced by the port that the system has chosen.
 ///
-/// Until [`listen`], connections are refused, and clients soon retry. In the backlog of an open port, their requests would
+/// Until they are opened, connections are refused, and clients soon retry. In the backlog of an open port, their requests would
 /// time out instead. Kafka's acceptors open their ports late, too.
 pub(crate) fn bind(listeners: &mut [Listener]) -> Result<Vec<Port>, BrokerError> {
     listeners.iter_mut().map(bind_port).collect()
@@ -34,19 +35,6 @@ pub(crate) fn bind_port(listener: &mut Listener) -> Result<Port, BrokerError> {
 /// The advertised endpoints by listener name, for the registration of this broker.
 pub(crate) fn endpoints(listeners: &[Listener]) -> BTreeMap<String, Endpoint> {
     listeners.iter().map(|listener| (listener.name.clone(), Endpoint::from(&listener.advertised))).collect()
-}
-
-/// Opens the ports of the listeners. Connections wait until the acceptors run.
-pub(crate) fn listen(listeners: &[Listener], ports: Vec<Port>) -> Result<Vec<Acceptor>, BrokerError> {
-    let mut acceptors = vec![];
-    for (listener, port) in listeners.iter().zip(ports) {
-        let acceptor =
-            Acceptor::listen(port, &listener.name).map_err(|source| cannot_listen(listener, source))?;
-        let (name, advertised) = (&listener.name, &listener.advertised);
-        info!("listening on {name}://{}, advertised as {advertised}", acceptor.local_addr());
-        acceptors.push(acceptor);
-    }
-    Ok(acceptors)
 }
 
 pub(crate) fn cannot_listen(listener: &Listener, source: io::Error) -> BrokerError {
