@@ -47,6 +47,7 @@ pub mod security;
 mod server;
 mod share;
 mod share_state;
+mod status;
 mod transactions;
 
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};

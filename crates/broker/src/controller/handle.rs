@@ -34,12 +34,11 @@ use super::{
     share_calls::ShareCalls,
     unanswered::Unanswered,
 };
-use crate::rpc::ReadRecordsResponse;
 use crate::{
     handover::Led,
-    health::Board,
     peers::{MetadataRepairs, PeerReport, Strangers},
-    rpc::{LocalService, Question, TxnAnswer, TxnService},
+    rpc::{LocalService, Question, ReadRecordsResponse, TxnAnswer, TxnService},
+    status::Board,
 };
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.

@@ -7,8 +7,7 @@ use norn_env::descriptors;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
-use super::Board;
-use crate::metrics::encode_gauges;
+use crate::{metrics::encode_gauges, status::Board};
 
 #[derive(Debug)]
 pub(super) struct Gauges {

@@ -1,6 +1,6 @@
 //! The health of this node as a member of its cluster.
 //!
-//! - Connections note in `reachability` whether they are open, and partitions on the `board` which followers are stuck.
+//! - Connections note in `status` whether they are open, and partitions on its board which followers are stuck.
 //! - The `watcher` adds whether the quorum answers, and which topics are `frozen`. It logs the troubles, and publishes them on the
 //!   board for `/healthz`, the `gauges` and `norn cluster health`. Without a quorum it tells the partitions, which may stop to serve
 //!   (`isolation`).
@@ -8,7 +8,6 @@
 //! - `load` measures topics, consumer groups and disks for the metrics.
 //! - The HTTP server reads the `progress` of a start, and then health and metrics through the `monitor`.
 
-mod board;
 mod cluster_metrics;
 mod frozen;
 mod gauges;
@@ -16,17 +15,14 @@ mod isolation;
 mod load;
 mod monitor;
 mod progress;
-mod reachability;
 mod stopping;
 mod watcher;
 
-pub(crate) use board::Board;
 pub(crate) use cluster_metrics::ClusterMetrics;
 pub(crate) use load::Load;
 pub use monitor::Monitor;
 pub(crate) use progress::Progress;
 pub use progress::StartStep;
-pub(crate) use reachability::Reachability;
 pub(crate) use stopping::Questions;
 pub(crate) use watcher::{start, Watched};
 

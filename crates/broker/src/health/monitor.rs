@@ -9,11 +9,12 @@ use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
-use super::{Board, Load, Questions};
+use super::{Load, Questions};
 use crate::{
     data_dirs::UnavailableDirs,
     metrics::Metrics,
     security::tls::{NodeTls, ReloadingTls},
+    status::Board,
 };
 
 /// Reads the metrics and the health of a running broker.

@@ -20,12 +20,13 @@ use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{
-    board::Report, frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, stopping, Questions,
-    Reachability,
-};
+use super::{frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, stopping, Questions};
 use crate::{
-    controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
+    controller::Controller,
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    partition::PartitionTable,
+    status::{Reachability, Report},
 };
 
 const TICK: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use tokio::sync::oneshot;
 
-use crate::health::Board;
+use crate::status::Board;
 
 /// Handovers that wait for one partition at most. Further ones fail.
 const DRAINS_MAX: usize = 16;

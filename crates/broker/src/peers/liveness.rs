@@ -9,7 +9,7 @@ use norn_env::{
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::health::Reachability;
+use crate::status::Reachability;
 
 /// How long a process may take to answer that it runs. One that hangs is not waited for any longer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);

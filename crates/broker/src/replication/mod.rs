@@ -47,8 +47,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::{
-    config::Threads, effective_config::EffectiveConfig, health::Reachability, metrics::Metrics,
-    partition::PartitionTable, peers::NamedBrokers, security::tls::PeerTransport,
+    config::Threads, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
+    peers::NamedBrokers, security::tls::PeerTransport, status::Reachability,
 };
 
 /// A leader's idle connection sends an empty frame after this time, and a follower's a receipt.

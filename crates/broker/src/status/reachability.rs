@@ -45,7 +45,7 @@ impl Reachability {
     }
 
     /// The nodes without any open connection of a kind, with the last error.
-    pub(super) fn unreachable(&self) -> BTreeMap<(NodeId, Link), String> {
+    pub fn unreachable(&self) -> BTreeMap<(NodeId, Link), String> {
         let connections = self.connections();
         let failed = connections
             .iter()
@@ -59,7 +59,7 @@ impl Reachability {
 
     /// The nodes whose addresses refuse connections, as they do after the end of a process. A firewall refuses them too, but leaves
     /// the open ones without an answer.
-    pub(super) fn refusing(&self) -> BTreeSet<NodeId> {
+    pub fn refusing(&self) -> BTreeSet<NodeId> {
         let connections = self.connections();
         let nodes_with = |has: fn(&Failure) -> bool| -> BTreeSet<NodeId> {
             let failed = connections.iter().filter(|(_, failure)| failure.as_ref().is_some_and(has));
@@ -69,7 +69,7 @@ impl Reachability {
     }
 
     /// Whether this node reaches any other broker.
-    pub(super) fn has_replication(&self) -> bool {
+    pub fn has_replication(&self) -> bool {
         self.connections()
             .iter()
             .any(|((_, link, _), failure)| *link == Link::Replication && failure.is_none())

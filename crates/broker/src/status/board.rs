@@ -40,7 +40,7 @@ impl Board {
         self.report.borrow().clone()
     }
 
-    pub(super) fn publish(&self, report: Report) {
+    pub fn publish(&self, report: Report) {
         self.report.send_replace(Arc::new(report));
     }
 
@@ -68,7 +68,7 @@ impl Board {
         self.blocked_removals.send_replace(blocked);
     }
 
-    pub(super) fn blocked_removals(&self) -> BTreeMap<NodeId, String> {
+    pub fn blocked_removals(&self) -> BTreeMap<NodeId, String> {
         self.blocked_removals.borrow().clone()
     }
 
@@ -78,18 +78,18 @@ impl Board {
             .send_if_modified(|all| if is_stalled { all.insert(name) } else { all.remove(&name) });
     }
 
-    pub(super) fn stalled_shares(&self) -> Partitions {
+    pub fn stalled_shares(&self) -> Partitions {
         let mut stalled = Partitions::default();
         self.stalled_shares.borrow().iter().for_each(|name| stalled.add(name));
         stalled
     }
 
     /// Changes with [`Self::stalled_shares`].
-    pub(super) fn watch_stalled_shares(&self) -> watch::Receiver<BTreeSet<String>> {
+    pub fn watch_stalled_shares(&self) -> watch::Receiver<BTreeSet<String>> {
         self.stalled_shares.subscribe()
     }
 
-    pub(super) fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {
+    pub fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {
         let mut by_node: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         for (log, followers) in self.stuck().iter() {
             followers.iter().for_each(|node| by_node.entry(*node).or_default().add(log));

@@ -1,0 +1,7 @@
+//! What components note about this node for `health`, and what they read of its findings.
+
+mod board;
+mod reachability;
+
+pub(crate) use board::{Board, Report};
+pub(crate) use reachability::Reachability;
