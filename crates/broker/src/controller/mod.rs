@@ -11,16 +11,13 @@ mod handle;
 mod isr_batches;
 mod members;
 mod metadata_machine;
-mod recovery;
 mod request;
 mod share_calls;
 mod stored;
 mod unanswered;
 
-#[cfg(test)]
 pub(crate) use actor::{start, ControllerSetup};
 pub(crate) use handle::Controller;
 pub(crate) use metadata_machine::{MetadataMachine, PublishedMetadata};
-pub(crate) use recovery::{quorum_ended, recover, StartedController};
-pub(crate) use request::{Decided, RequestError, RequestSender};
+pub(crate) use request::{Decided, Remote, RequestError, RequestSender, REPLICA_READS_MAX};
 pub use stored::{StoredBatch, StoredMetadata, StoredMetadataError};

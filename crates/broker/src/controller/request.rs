@@ -118,7 +118,7 @@ const ELECTIONS_TIMEOUT: Duration = Duration::from_millis(500);
 /// and then may miss for a second that its partitions are led elsewhere.
 const LISTED_AFTER_END: Duration = Duration::from_secs(5);
 /// Partitions that copy records of other replicas at the same time. Bounds the memory after a disk has corrupted many logs.
-pub(super) const REPLICA_READS_MAX: u64 = 8;
+pub(crate) const REPLICA_READS_MAX: u64 = 8;
 /// How long another replica may take to read them.
 const READ_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of each attempt, for requests that are repeated until they have an answer.

@@ -15,10 +15,9 @@ use norn_log::dir::Health;
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::membership::Membership;
+use super::{membership::Membership, recovery::quorum_ended};
 use crate::{
     component::Component,
-    controller::quorum_ended,
     data_dirs::{OpenDirs, UnavailableDirs},
     error::BrokerError,
     health::{Load, Monitor, Questions},

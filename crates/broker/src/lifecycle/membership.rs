@@ -17,10 +17,13 @@ use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{controller_session, peer_protocol};
+use super::{
+    controller_session, peer_protocol,
+    recovery::{quorum_ended, recover, StartedController},
+};
 use crate::{
     config::Config,
-    controller::{quorum_ended, recover, Controller, RequestError, StartedController},
+    controller::{Controller, RequestError},
     data_dirs::{self, LogsOnDisk, OpenDirs},
     error::BrokerError,
     health::{Progress, StartStep},

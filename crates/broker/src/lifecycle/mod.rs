@@ -7,6 +7,7 @@ mod controller_session;
 mod coordination;
 mod membership;
 mod peer_protocol;
+mod recovery;
 mod shutdown;
 mod startup;
 

@@ -24,13 +24,12 @@ use norn_quorum::{
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
-use super::{
-    actor::{self, ControllerSetup},
-    request::{Remote, REPLICA_READS_MAX},
-    MetadataMachine, PublishedMetadata, RequestError, RequestSender,
-};
 use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
+    controller::{
+        self, ControllerSetup, MetadataMachine, PublishedMetadata, Remote, RequestError, RequestSender,
+        REPLICA_READS_MAX,
+    },
     data_dirs::{find_logs, had_metadata, LogsOnDisk},
     error::BrokerError,
     health::{Progress, StartStep},
@@ -48,7 +47,7 @@ const SNAPSHOT_TO_TAIL: u64 = 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The quorum and the controller of this node, before the broker is registered.
-pub(crate) struct StartedController {
+pub(super) struct StartedController {
     pub quorum: Quorum,
     pub quorum_task: Handle<QuorumExit>,
     pub sender: RequestSender,
@@ -63,7 +62,7 @@ pub(crate) struct StartedController {
 ///
 /// # Errors
 /// Also if the data directories do not belong to this cluster.
-pub(crate) async fn recover(
+pub(super) async fn recover(
     config: &mut Config,
     incarnation: Uuid,
     peer_port: Option<Port>,
@@ -88,7 +87,7 @@ pub(crate) async fn recover(
         image: image.clone(),
         replica_reads: Budget::of_pending_work("records of other replicas", REPLICA_READS_MAX),
     });
-    let (sender, controller_task) = actor::start(ControllerSetup {
+    let (sender, controller_task) = controller::start(ControllerSetup {
         config: controller_config(config),
         incarnation,
         quorum: quorum.clone(),
@@ -290,7 +289,7 @@ async fn wait_until_current(quorum: &Quorum, task: &mut Handle<QuorumExit>) -> R
 }
 
 /// The broker's error after the quorum's task has ended.
-pub(crate) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
+pub(super) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
     match exit {
         Ok(Err(error)) => error.into(),
         _ => BrokerError::TaskEnded("the metadata quorum"),
