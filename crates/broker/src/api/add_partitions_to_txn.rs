@@ -1,7 +1,7 @@
 //! AddPartitionsToTxn (key 24): adds partitions to a transaction of the first protocol version.
 //!
 //! From version 4 on a request has several transactions, and may only verify their partitions. Kafka's brokers send those to each
-//! other; Norn's have their own call (`transactions::verify`).
+//! other; Norn's have their own call (`partition::verify`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

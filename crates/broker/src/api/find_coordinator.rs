@@ -20,7 +20,9 @@ use super::{
     access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, coordinator::OFFSETS_TOPIC, server::Reply, transactions::require_level};
+use crate::{
+    controller::Controller, coordinator::OFFSETS_TOPIC, partition::require_transactions, server::Reply,
+};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
@@ -102,7 +104,7 @@ async fn prepare_topic(
             Ok(OFFSETS_TOPIC)
         }
         KEY_TRANSACTION => {
-            require_level(controller, deadline)
+            require_transactions(controller, deadline)
                 .await
                 .map_err(failure)?
                 .map_err(|low| unsupported(low.to_string()))?;

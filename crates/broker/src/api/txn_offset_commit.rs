@@ -26,8 +26,8 @@ use super::{access::Need, group, offset_commit, strings, Call, Replicas, Respond
 use crate::{
     controller::Controller,
     coordinator::{CoordinatorHandle, Coordinators, OFFSETS_TOPIC},
+    partition,
     server::{self, Reply},
-    transactions,
 };
 
 /// From these versions on, clients know COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296) and TRANSACTION_ABORTABLE.
@@ -124,8 +124,7 @@ async fn verify(
         partition,
         adds,
     };
-    let coordinator_epoch =
-        transactions::verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
+    let coordinator_epoch = verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
     let verified = Verified { since, coordinator_epoch, bumps_epoch: adds };
     Ok((coordinator, Transaction { producer_id, producer_epoch, verified }))
 }

@@ -25,9 +25,8 @@ use super::{
 };
 use crate::{
     controller::Controller,
-    partition::{LeaderQuestion, Partition, PartitionTable},
+    partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
     rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},
-    transactions::require_level,
 };
 
 /// Owned by the components that serve clients, so the broker answers no calls before or after them.
@@ -58,7 +57,7 @@ impl Submitted {
 impl TxnCoordinators {
     /// The coordinator of a transactional id. Waits a moment for one that starts, which spares the client a backoff.
     pub async fn of(&self, id: &str, deadline: Instant) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
-        require_level(&self.controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
+        require_transactions(&self.controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
         self.coordinators.await_loaded(id).await;
         self.coordinators.of(id)
     }

@@ -50,6 +50,7 @@ mod tests;
 mod throttling;
 mod traffic;
 mod verifications;
+mod verify;
 mod view;
 
 pub(crate) use cleaner_inbox::CleanerInbox;
@@ -66,4 +67,5 @@ pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topic
 pub(crate) use ready_set::ReadySet;
 pub(crate) use table::PartitionTable;
 pub(crate) use traffic::Traffic;
+pub(crate) use verify::{require_transactions, verify};
 pub(crate) use view::View;

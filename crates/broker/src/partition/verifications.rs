@@ -15,8 +15,8 @@ use norn_protocol::{
 use super::{
     context::PartitionContext,
     message::{Origin, Produce},
+    verify,
 };
-use crate::transactions;
 
 /// How long a coordinator may be unavailable before producers are told to send their batches again.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,7 +140,7 @@ fn ask(
             clock::sleep(REPEAT_PAUSE).await;
         }
         let answer = match clock::now() < deadline {
-            true => transactions::verify(&controller, question, deadline).await,
+            true => verify(&controller, question, deadline).await,
             false => Err(ErrorCode::CoordinatorNotAvailable),
         };
         let result = answer.map(|coordinator_epoch| Verified { since, coordinator_epoch, bumps_epoch });

@@ -4,8 +4,6 @@
 mod hanging;
 mod markers;
 mod search;
-mod verification;
 
 pub(crate) use hanging::{end_locally, HangingTransactions};
 pub(crate) use markers::write_markers;
-pub(crate) use verification::{require_level, verify};

@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Checks the cluster's feature level. Clients do not retry after that error, so a lagging image must not cause it. The outer
 /// error says that the level is not known by the deadline.
-pub(crate) async fn require_level(
+pub(crate) async fn require_transactions(
     controller: &Controller,
     deadline: Instant,
 ) -> Result<Result<(), LevelTooLow>, ErrorCode> {
@@ -40,7 +40,7 @@ pub(crate) async fn verify(
     verification: Verification,
     deadline: Instant,
 ) -> Result<LeaderEpoch, ErrorCode> {
-    require_level(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
+    require_transactions(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
     let mut pause = PAUSE_MIN;
     loop {
         let answer = ask(controller, &verification, deadline).await;
