@@ -27,6 +27,7 @@ mod coordinator;
 mod data_dirs;
 mod effective_config;
 mod error;
+mod groups;
 mod handover;
 mod health;
 mod levels;

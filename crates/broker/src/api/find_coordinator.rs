@@ -20,9 +20,7 @@ use super::{
     access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
-use crate::{
-    controller::Controller, coordinator::OFFSETS_TOPIC, partition::require_transactions, server::Reply,
-};
+use crate::{controller::Controller, groups::OFFSETS_TOPIC, partition::require_transactions, server::Reply};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;

@@ -14,7 +14,7 @@ use norn_protocol::{private, ErrorCode};
 use super::{access::failure, recheck, Access, Client, Context};
 use crate::{
     config::Config,
-    coordinator::OFFSETS_TOPIC,
+    groups::OFFSETS_TOPIC,
     nodes,
     server::{Reply, Response},
 };

@@ -23,7 +23,7 @@ use uuid::Uuid;
 use crate::{
     config::{Config, Offsets, ShareStateTopic, Transactions},
     controller::{Controller, RequestError},
-    coordinator::OFFSETS_TOPIC,
+    groups::OFFSETS_TOPIC,
     partition::PartitionTable,
     security::quotas::{mutate, Account},
 };

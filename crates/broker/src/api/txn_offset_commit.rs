@@ -25,7 +25,8 @@ use norn_protocol::{
 use super::{access::Need, group, offset_commit, strings, Call, Replicas, Responder, Yielder};
 use crate::{
     controller::Controller,
-    coordinator::{CoordinatorHandle, Coordinators, OFFSETS_TOPIC},
+    coordinator::{CoordinatorHandle, Coordinators},
+    groups::OFFSETS_TOPIC,
     partition,
     server::{self, Reply},
 };
@@ -124,7 +125,8 @@ async fn verify(
         partition,
         adds,
     };
-    let coordinator_epoch = verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
+    let coordinator_epoch =
+        partition::verify(controller, verification, clock::now() + VERIFY_TIMEOUT).await?;
     let verified = Verified { since, coordinator_epoch, bumps_epoch: adds };
     Ok((coordinator, Transaction { producer_id, producer_epoch, verified }))
 }

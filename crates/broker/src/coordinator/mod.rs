@@ -3,22 +3,17 @@
 
 mod actor;
 mod deadline_order;
-mod group_context;
-mod group_markers;
-mod groups;
 mod handle;
 mod load;
 mod machine;
 mod manager;
-mod share_groups;
 mod share_service;
 mod share_states;
 mod transactions;
 mod txn_service;
 
-pub(crate) use group_context::GroupContext;
-pub(crate) use groups::OFFSETS_TOPIC;
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
+pub(crate) use machine::{batch_of, Effect, Machine, Milestone, Seat};
 pub(crate) use manager::CoordinatorManager;
 pub(crate) use share_service::ShareCoordinators;
 pub(crate) use share_states::{ShareContext, ShareMachine};

@@ -19,12 +19,12 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
-    groups::OFFSETS_TOPIC,
     handle::{await_response, CoordinatorHandle, Coordinators},
     transactions::TxnMachine,
 };
 use crate::{
     controller::Controller,
+    groups::OFFSETS_TOPIC,
     partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
     rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},
 };

@@ -16,9 +16,10 @@ use crate::{
     config::Config,
     controller::Controller,
     coordinator::{
-        CoordinatorManager, Coordinators, GroupContext, ShareContext, ShareCoordinators, ShareMachine,
-        TxnContext, TxnCoordinators, TxnMachine,
+        CoordinatorManager, Coordinators, ShareContext, ShareCoordinators, ShareMachine, TxnContext,
+        TxnCoordinators, TxnMachine,
     },
+    groups::GroupContext,
     metrics::Metrics,
     partition::PartitionTable,
     producer_ids::ProducerIds,

@@ -22,7 +22,8 @@ use tracing::{debug, error, warn};
 use super::search;
 use crate::{
     controller::Controller,
-    coordinator::{Coordinators, OFFSETS_TOPIC},
+    coordinator::Coordinators,
+    groups::OFFSETS_TOPIC,
     metrics::Metrics,
     partition::{LeaderQuestion, Partition, PartitionTable},
 };

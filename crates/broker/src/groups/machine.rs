@@ -22,11 +22,11 @@ use norn_protocol::{
 };
 use tracing::{debug, error, info, warn};
 
-use super::{
-    group_context::GroupContext,
-    machine::{batch_of, Effect, Machine, Milestone, Seat},
+use super::context::GroupContext;
+use crate::{
+    coordinator::{batch_of, Effect, Machine, Milestone, Seat},
+    GroupObservation, Observation,
 };
-use crate::{GroupObservation, Observation};
 
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -200,7 +200,7 @@ impl Machine for Coordinator {
                 report(context, seat, group, note);
                 Effect::Done
             }
-            Action::Share(action) => super::share_groups::effect(action, context, seat),
+            Action::Share(action) => super::share::effect(action, context, seat),
         }
     }
 

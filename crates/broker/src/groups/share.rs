@@ -14,11 +14,11 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 use tracing::warn;
 
-use super::{
-    group_context::GroupContext,
-    machine::{Effect, Seat},
+use super::context::GroupContext;
+use crate::{
+    coordinator::{Effect, Seat},
+    share_state::ShareStates,
 };
-use crate::share_state::ShareStates;
 
 pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Seat) -> Effect<Coordinator> {
     match action {

@@ -12,7 +12,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::handle::{await_response, Coordinators};
+use crate::coordinator::{await_response, Coordinators};
 
 impl Coordinators<Coordinator> {
     /// Writes the marker of a transaction coordinator, if this broker leads the partition in `leader_epoch`.
