@@ -40,7 +40,6 @@ mod observation;
 mod partition;
 mod peers;
 mod ports;
-mod producer_ids;
 mod queue;
 mod replication;
 mod rpc;

@@ -12,7 +12,7 @@ use super::{
     txn::{ask_coordinator, code_of, producer},
     Call, TopicCreator,
 };
-use crate::{controller::Controller, coordinator::TxnCoordinators, groups::OFFSETS_TOPIC, server::Reply};
+use crate::{controller::Controller, groups::OFFSETS_TOPIC, server::Reply, transactions::TxnCoordinators};
 
 const FENCED_SINCE: i16 = 2;
 /// How long the creation of the offsets topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.

@@ -31,7 +31,7 @@ use super::{
     txn::{ask_coordinator, code_of, producer},
     Call, Yielder,
 };
-use crate::{coordinator::TxnCoordinators, server::Reply};
+use crate::{server::Reply, transactions::TxnCoordinators};
 
 const FENCED_SINCE: i16 = 2;
 const BATCHED_SINCE: i16 = 4;

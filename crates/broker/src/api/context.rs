@@ -9,14 +9,14 @@ use crate::{
     budgets::Budgets,
     config::Config,
     controller::Controller,
-    coordinator::{Coordinators, TxnCoordinators},
+    coordinator::Coordinators,
     data_dirs::{DataDirs, DirStalls},
     effective_config::EffectiveConfig,
     metrics::Metrics,
     nodes::Meter,
-    producer_ids::ProducerIds,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
     share::Shares,
+    transactions::{ProducerIds, TxnCoordinators},
 };
 
 /// All connections share one. A handler clones the `Arc` of a component that its pending response needs.

@@ -21,8 +21,9 @@ use super::{
 };
 use crate::{
     budgets::Budgets,
-    coordinator::{await_response, TxnCoordinators, TxnMachine},
+    coordinator::await_response,
     server::Reply,
+    transactions::{TxnCoordinators, TxnMachine},
 };
 
 pub(super) async fn handle(

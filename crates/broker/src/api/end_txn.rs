@@ -7,7 +7,7 @@ use super::{
     txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
 };
-use crate::{coordinator::TxnCoordinators, server::Reply};
+use crate::{server::Reply, transactions::TxnCoordinators};
 
 const FENCED_SINCE: i16 = 2;
 /// From this version on the epoch rises with each transaction, and the response has the next one (KIP-890).

@@ -14,7 +14,10 @@ use super::{
     txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
 };
-use crate::{coordinator::TxnCoordinators, producer_ids::ProducerIds, server::Reply};
+use crate::{
+    server::Reply,
+    transactions::{ProducerIds, TxnCoordinators},
+};
 
 /// How long the allocation of a new block may take. Then the client gets an error, and retries.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);

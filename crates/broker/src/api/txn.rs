@@ -9,8 +9,8 @@ use norn_protocol::{
 
 use super::{group::COORDINATOR_TIMEOUT, strings::shared_str, Call};
 use crate::{
-    coordinator::TxnCoordinators,
     server::{Reply, Response},
+    transactions::TxnCoordinators,
 };
 
 /// Sends one request to the coordinator of its id. `encode` makes the client's response from the id's owner, or from the error.

@@ -9,13 +9,9 @@ mod machine;
 mod manager;
 mod share_service;
 mod share_states;
-mod transactions;
-mod txn_service;
 
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use machine::{batch_of, Effect, Machine, Milestone, Seat};
 pub(crate) use manager::CoordinatorManager;
 pub(crate) use share_service::ShareCoordinators;
 pub(crate) use share_states::{ShareContext, ShareMachine};
-pub(crate) use transactions::{TxnContext, TxnMachine};
-pub(crate) use txn_service::TxnCoordinators;

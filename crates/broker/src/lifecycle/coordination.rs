@@ -15,14 +15,11 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{
-        CoordinatorManager, Coordinators, ShareContext, ShareCoordinators, ShareMachine, TxnContext,
-        TxnCoordinators, TxnMachine,
-    },
+    coordinator::{CoordinatorManager, Coordinators, ShareContext, ShareCoordinators, ShareMachine},
     groups::GroupContext,
     metrics::Metrics,
     partition::PartitionTable,
-    producer_ids::ProducerIds,
+    transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 
 /// What request handlers need of the coordinators.

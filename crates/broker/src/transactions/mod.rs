@@ -1,9 +1,14 @@
-//! The calls between transaction coordinators and the leaders of partitions, as their senders make them: each finds its addressees
-//! in the metadata image. `coordinator::TxnCoordinators` answers them, on this broker or on another.
+//! The transaction coordinator (`machine`), and its calls: `markers` and `search` find their addressees in the metadata image, and
+//! `service` answers them, on this broker or on another.
 
 mod hanging;
+mod machine;
 mod markers;
+mod producer_ids;
 mod search;
+mod service;
 
 pub(crate) use hanging::{end_locally, HangingTransactions};
-pub(crate) use markers::write_markers;
+pub(crate) use machine::{TxnContext, TxnMachine};
+pub(crate) use producer_ids::ProducerIds;
+pub(crate) use service::TxnCoordinators;

@@ -28,8 +28,9 @@ use super::{
 };
 use crate::{
     budgets::Budgets,
-    coordinator::{await_response, CoordinatorHandle, TxnCoordinators, TxnMachine},
+    coordinator::{await_response, CoordinatorHandle},
     server::Reply,
+    transactions::{TxnCoordinators, TxnMachine},
 };
 
 /// Ids that a coordinator lists in one query.

@@ -18,12 +18,10 @@ use tokio::sync::{oneshot, watch};
 use tracing::warn;
 use uuid::Uuid;
 
-use super::{
-    handle::{await_response, CoordinatorHandle, Coordinators},
-    transactions::TxnMachine,
-};
+use super::machine::TxnMachine;
 use crate::{
     controller::Controller,
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
     groups::OFFSETS_TOPIC,
     partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
     rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},

@@ -20,12 +20,11 @@ use norn_protocol::{
 };
 use tracing::{debug, error, info};
 
-use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
+use super::{markers::write_markers, producer_ids::ProducerIds};
 use crate::{
     controller::Controller,
+    coordinator::{batch_of, Effect, Machine, Milestone, Seat},
     metrics::{GaugeShare, Metrics},
-    producer_ids::ProducerIds,
-    transactions::write_markers,
 };
 
 /// How long a coordinator waits for a producer id. It asks again if it still needs one.
