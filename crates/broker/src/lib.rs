@@ -46,7 +46,6 @@ mod rpc;
 pub mod security;
 mod server;
 mod share;
-mod share_state;
 mod status;
 mod transactions;
 

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply,
-    share_state::ShareStates,
+    share::state::ShareStates,
 };
 
 /// How long the share coordinators may take for one group. A partition without an answer then has an error.

@@ -7,11 +7,7 @@ mod handle;
 mod load;
 mod machine;
 mod manager;
-mod share_service;
-mod share_states;
 
 pub(crate) use handle::{await_response, CoordinatorHandle, Coordinators};
 pub(crate) use machine::{batch_of, Effect, Machine, Milestone, Seat};
 pub(crate) use manager::CoordinatorManager;
-pub(crate) use share_service::ShareCoordinators;
-pub(crate) use share_states::{ShareContext, ShareMachine};

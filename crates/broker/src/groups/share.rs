@@ -17,7 +17,7 @@ use tracing::warn;
 use super::context::GroupContext;
 use crate::{
     coordinator::{Effect, Seat},
-    share_state::ShareStates,
+    share::state::ShareStates,
 };
 
 pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Seat) -> Effect<Coordinator> {

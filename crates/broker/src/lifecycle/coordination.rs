@@ -15,10 +15,11 @@ use crate::{
     component::Component,
     config::Config,
     controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators, ShareContext, ShareCoordinators, ShareMachine},
+    coordinator::{CoordinatorManager, Coordinators},
     groups::GroupContext,
     metrics::Metrics,
     partition::PartitionTable,
+    share::state::{ShareContext, ShareCoordinators, ShareMachine},
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 

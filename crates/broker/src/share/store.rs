@@ -18,8 +18,8 @@ use norn_protocol::{
 };
 use tracing::{error, info, warn};
 
-use super::context::Led;
-use crate::{partition::View, share_state::ShareStates};
+use super::{context::Led, state::ShareStates};
+use crate::partition::View;
 
 /// A call that takes longer is repeated, and health reports the share-partition until it succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     rpc::ShareRequests,
-    share_state::ShareStates,
+    share::state::ShareStates,
 };
 
 /// The groups that a coordinator lists at once, in less than a millisecond.

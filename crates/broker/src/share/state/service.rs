@@ -10,12 +10,10 @@ use norn_core::{
 use norn_env::clock::Instant;
 use norn_protocol::types::PartitionIndex;
 
-use super::{
-    handle::{await_response, Coordinators},
-    share_states::ShareMachine,
-};
+use super::machine::ShareMachine;
 use crate::{
     controller::Controller,
+    coordinator::{await_response, Coordinators},
     rpc::{ShareRequests, ShareService},
 };
 

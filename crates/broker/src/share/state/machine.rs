@@ -17,9 +17,9 @@ use norn_protocol::{
 };
 use tracing::error;
 
-use super::machine::{batch_of, Effect, Machine, Milestone, Seat};
 use crate::{
     controller::Controller,
+    coordinator::{batch_of, Effect, Machine, Milestone, Seat},
     metrics::{GaugeShare, Metrics},
 };
 
