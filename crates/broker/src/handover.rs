@@ -21,11 +21,19 @@ use norn_protocol::{
     ErrorCode,
 };
 use tokio::sync::oneshot::error::TryRecvError;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use crate::{
     controller::{Controller, RequestError},
-    partition::PartitionTable,
+    partition::{PartitionService, PartitionTable},
+    rpc::{
+        methods::{
+            drain_leaders::{DrainRequest, DrainResponse},
+            PartitionValue,
+        },
+        Answer, Calls, Handler,
+    },
 };
 
 /// How long a leader waits for its followers before a preferred election. Its producers with `acks=1` wait meanwhile.
@@ -46,7 +54,7 @@ const MOVES_MAX: usize = 1_000;
 type Id = (TopicId, PartitionIndex);
 
 /// A partition, and the epoch of the leader that hands it over.
-pub(crate) type Led = (Id, LeaderEpoch);
+type Led = (Id, LeaderEpoch);
 
 /// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
 pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &PartitionTable) {
@@ -90,8 +98,29 @@ pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &Partitio
     }
 }
 
+impl Handler<DrainRequest> for PartitionService {
+    async fn handle(&self, asked: DrainRequest, deadline: Instant) -> Answer<DrainRequest> {
+        let leaders =
+            asked.leaders.iter().map(|leader| Some((leader.id()?, LeaderEpoch(leader.value as i32))));
+        let leaders: Vec<Led> =
+            Option::from_iter(leaders).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+        Ok(DrainResponse { drained: drain_here(&self.table(), &leaders, deadline).await })
+    }
+}
+
+/// Drains these leaders on a broker, which may be this one. Says of each whether it is drained; empty without an answer.
+async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
+    let asked = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
+    match calls.call(node, DrainRequest { leaders: asked.collect() }, deadline).await {
+        Ok(answer) => answer.drained,
+        // An older build cannot hand over, and must not keep its leaders for that.
+        Err(status) if status.code() == Code::Unimplemented => vec![true; leaders.len()],
+        Err(_) => vec![],
+    }
+}
+
 /// Drains leaders on this broker for their preferred replicas. Says of each whether it is drained by the deadline.
-pub(crate) async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) -> Vec<bool> {
+async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) -> Vec<bool> {
     let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT);
     let mut drained = vec![true; leaders.len()];
     // Only a leader that was drained once goes on to wait for its followers until the election.
@@ -189,7 +218,8 @@ async fn drain_leaders(
             Err(error) => _ = rejected.insert(id, error.into()),
         }
     }
-    let calls = by_leader.iter().map(|(node, leaders)| controller.drain_leaders(*node, leaders, deadline));
+    let calls =
+        by_leader.iter().map(|(node, leaders)| drain_on(controller.calls(), *node, leaders, deadline));
     for ((node, leaders), drained) in by_leader.iter().zip(join_all(calls).await) {
         let message = format!(
             "The preferred leader was not elected: broker {node} did not confirm in time that its followers have all acknowledged records."

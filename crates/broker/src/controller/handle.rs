@@ -10,36 +10,29 @@ use norn_core::{
         Failure, IsrChange, NodeError, Registration, Request, RequestHeader, Response, Upgrade, OUTCOMES_MAX,
     },
     metadata::{Broker, FeatureLevel, Image, RequestId},
-    nodes::{PartitionId, UsageReport},
     replica::AlterOutcome,
 };
 use norn_env::{
-    budget::{Budget, Permit},
+    budget::Budget,
     clock::{self, Duration, Instant},
     task::wait,
 };
 use norn_protocol::{
-    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId},
+    types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId},
     ErrorCode,
 };
 use norn_quorum::{Members, Quorum, ReadError, Status};
 use tokio::sync::watch;
-use tracing::{debug, warn};
+use tracing::warn;
 use uuid::Uuid;
 
 use super::{
     catch_up::SharedRead,
     isr_batches::IsrBatches,
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
-    share_calls::ShareCalls,
     unanswered::Unanswered,
 };
-use crate::{
-    handover::Led,
-    peers::{MetadataRepairs, PeerReport, Strangers},
-    rpc::{LocalService, Question, ReadRecordsResponse, TxnAnswer, TxnService},
-    status::Board,
-};
+use crate::{peers::PeerReport, rpc::Calls, status::Board};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,8 +44,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between these attempts.
 const DECISION_PAUSE: Duration = Duration::from_millis(500);
-/// Verifications that other nodes work on: half of the calls of one connection. They may wait for markers, which need calls too.
-const VERIFICATIONS_MAX: u64 = 512;
 
 /// Clones are cheap, and share the broker's registration.
 #[derive(Clone)]
@@ -71,9 +62,7 @@ struct Inner {
     /// Bounds the requests that are under way.
     in_flight: Budget,
     health: Arc<Board>,
-    transactions: LocalService,
-    verifications: Budget,
-    share_calls: ShareCalls,
+    calls: Calls,
     shared_read: SharedRead,
     isr_batches: IsrBatches,
 }
@@ -85,6 +74,7 @@ impl Controller {
     pub async fn register(
         quorum: Quorum,
         sender: RequestSender,
+        calls: Calls,
         mut image: watch::Receiver<Arc<Image>>,
         mut registration: Registration,
     ) -> Result<Controller, RequestError> {
@@ -125,7 +115,6 @@ impl Controller {
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
         let inner = Inner {
-            share_calls: ShareCalls::new(node, sender.remote.as_ref()),
             quorum,
             sender,
             image,
@@ -135,8 +124,7 @@ impl Controller {
             unanswered: Unanswered::new(OUTCOMES_MAX as u64),
             in_flight,
             health: Arc::default(),
-            transactions: LocalService::default(),
-            verifications: Budget::of_pending_work("verifications at other nodes", VERIFICATIONS_MAX),
+            calls,
             shared_read: SharedRead::default(),
             isr_batches: IsrBatches::default(),
         };
@@ -186,13 +174,13 @@ impl Controller {
     /// Whether responses to clients list the broker: it is not fenced, or its process has just ended without a shutdown.
     /// Admin clients ask each broker that is listed.
     pub fn is_listed(&self, broker: &Broker) -> bool {
-        let remote = self.inner.sender.remote.as_ref();
+        let remote = self.remote();
         !broker.fenced || !broker.shutting_down && remote.is_some_and(|remote| remote.has_just_ended(broker))
     }
 
     /// The index of the last entry in the metadata log of each other member that answers in time, by node and data directory.
     pub async fn metadata_log_ends(&self) -> BTreeMap<(u64, Uuid), u64> {
-        let Some(remote) = &self.inner.sender.remote else { return BTreeMap::new() };
+        let Some(remote) = self.remote() else { return BTreeMap::new() };
         let members = self.members();
         let mut nodes: BTreeSet<u64> =
             members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).collect();
@@ -202,14 +190,9 @@ impl Controller {
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
     }
 
-    /// The repairs of this node's metadata files.
-    pub fn metadata_repairs(&self) -> MetadataRepairs {
-        self.inner.sender.remote.as_ref().map(|remote| remote.peers.repairs.clone()).unwrap_or_default()
-    }
-
-    /// The refusals of processes that only claim to be nodes of this cluster.
-    pub fn strangers(&self) -> Strangers {
-        self.inner.sender.remote.as_ref().map(|remote| remote.peers.strangers.clone()).unwrap_or_default()
+    /// The way to call any node. The modules that own the calls find their addressees in the image, and so have this handle.
+    pub fn calls(&self) -> &Calls {
+        &self.inner.calls
     }
 
     /// The id of this process, which each start draws anew.
@@ -263,7 +246,7 @@ impl Controller {
     /// Raises the feature level. Returns when the other brokers know it, or a second after it has risen.
     pub async fn upgrade(&self, upgrade: Upgrade, deadline: Instant) -> Result<(), RequestError> {
         self.request(Request::Upgrade(upgrade), deadline).await?;
-        if let Some(remote) = &self.inner.sender.remote {
+        if let Some(remote) = self.remote() {
             remote.await_handover(deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
         Ok(())
@@ -272,7 +255,7 @@ impl Controller {
     /// Waits a moment for new leaders if a broker has just ended. A client that has lost its connection asks at once, and would
     /// ask again much later if it got the former leaders.
     pub async fn await_elections(&self) {
-        if let Some(remote) = &self.inner.sender.remote {
+        if let Some(remote) = self.remote() {
             remote.await_elections().await;
         }
     }
@@ -280,7 +263,7 @@ impl Controller {
     /// An image with every change that any node has acknowledged before this call. Requests for changes look up their topics in
     /// it, since an older image might lack a topic that exists.
     pub async fn current_image(&self, deadline: Instant) -> Result<Arc<Image>, RequestError> {
-        while self.inner.sender.remote.is_some() && self.inner.quorum.read(deadline).await.is_err() {
+        while self.remote().is_some() && self.inner.quorum.read(deadline).await.is_err() {
             if clock::now() >= deadline {
                 return Err(RequestError::DeadlineExceeded);
             }
@@ -299,7 +282,7 @@ impl Controller {
     /// Like [`refresh`](Self::refresh), for waits that any client can cause: they share their reads. Without a known leader of the
     /// quorum it returns the latest image at once.
     pub async fn catch_up(&self) -> Arc<Image> {
-        if self.inner.sender.remote.is_some() && self.quorum().leader.is_some() {
+        if self.remote().is_some() && self.quorum().leader.is_some() {
             let deadline = clock::now() + REFRESH_TIMEOUT;
             self.inner.shared_read.join(deadline, async { self.current_image(deadline).await.is_ok() }).await;
         }
@@ -308,79 +291,9 @@ impl Controller {
 
     /// Waits until other brokers lead their partitions of new topics, but no longer than a second.
     pub async fn await_leaders(&self, topics: &[TopicId], deadline: Instant) {
-        if let Some(remote) = &self.inner.sender.remote {
+        if let Some(remote) = self.remote() {
             remote.await_leaders(topics, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
-    }
-
-    /// The batches from `offset` on that the partition's replica on another broker has; see [`Remote::read_replica`].
-    pub async fn read_replica(
-        &self,
-        node: NodeId,
-        topic: TopicId,
-        partition: i32,
-        offset: Offset,
-        cleaned: Offset,
-    ) -> Option<(ReadRecordsResponse, Permit)> {
-        self.inner.sender.remote.as_ref()?.read_replica(node, topic, partition, offset, cleaned).await
-    }
-
-    /// Drains these leaders on a broker. Says of each whether it is drained; empty if the broker does not answer.
-    pub async fn drain_leaders(&self, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
-        let Some(remote) = &self.inner.sender.remote else { return vec![] };
-        remote.drain_leaders(node, leaders, deadline).await.unwrap_or_default()
-    }
-
-    /// The report of another node, if it answers by the deadline.
-    pub async fn usage_of(&self, node: NodeId, deadline: Instant) -> Option<UsageReport> {
-        let endpoint = self.image().broker(node)?.rpc.clone()?;
-        self.remote()?.clients.usage(node, &endpoint, deadline).await.ok()
-    }
-
-    /// The high watermarks of those partitions that another broker leads, if it answers by the deadline.
-    pub async fn high_watermarks_of(
-        &self,
-        node: NodeId,
-        partitions: &[PartitionId],
-        deadline: Instant,
-    ) -> Option<Vec<(PartitionId, Offset)>> {
-        let endpoint = self.image().broker(node)?.rpc.clone()?;
-        self.remote()?.clients.high_watermarks((node, &endpoint), partitions, deadline).await.ok()
-    }
-
-    /// Lets this service answer the questions of all brokers about transactions, for as long as another owner keeps it.
-    pub fn serve_transactions(&self, service: Arc<dyn TxnService>) {
-        self.inner.transactions.set(&service);
-        if let Some(remote) = self.remote() {
-            remote.peers.transactions.set(&service);
-        }
-    }
-
-    /// Asks this broker or another. The error is NETWORK_EXCEPTION if there is no answer by the deadline.
-    pub async fn ask_about_transactions(
-        &self,
-        node: NodeId,
-        question: Question,
-        deadline: Instant,
-    ) -> Result<TxnAnswer, ErrorCode> {
-        let asked = async {
-            if node == self.inner.node {
-                return self.inner.transactions.answer(question, deadline).await;
-            }
-            let remote = self.remote()?;
-            let endpoint = remote.peers.endpoint_of(node.0 as u64)?;
-            let _permit = match question {
-                Question::Verify(_) => Some(self.inner.verifications.acquire(1).await),
-                Question::WriteMarkers(_) | Question::FindOpen(_) | Question::ActiveFrom(_) => None,
-            };
-            let answer = remote.clients.transactions(node, &endpoint, question, deadline).await;
-            answer.inspect_err(|status| debug!(%node, "no answer about transactions: {status}")).ok()
-        };
-        clock::timeout_at(deadline, asked).await.ok().flatten().ok_or(ErrorCode::NetworkException)
-    }
-
-    pub fn share_calls(&self) -> &ShareCalls {
-        &self.inner.share_calls
     }
 
     /// Repeats a request until the controller has answered, without a deadline.
@@ -410,7 +323,7 @@ impl Controller {
     pub async fn begin_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
         let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
         self.request(Request::BeginShutdown { node, broker_epoch, fence: false }, deadline).await?;
-        if let Some(remote) = &self.inner.sender.remote {
+        if let Some(remote) = self.remote() {
             remote.await_handover(deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
         Ok(())

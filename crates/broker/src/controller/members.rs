@@ -6,17 +6,21 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
-    select,
     task::wait,
 };
 use norn_protocol::{types::NodeId, ErrorCode};
-use norn_quorum::{Change, Members};
+use norn_quorum::{Change, Members, ProposeError, Refusal};
+use tonic::Status;
+use tracing::info;
 
 use super::{
     request::{Remote, RETRY_PAUSE},
     Controller, RequestError,
 };
-use crate::rpc::{self, ChangeRequest};
+use crate::rpc::{
+    methods::change_members::{ChangeRequest, ChangeResponse},
+    Answer, Handler,
+};
 
 impl Controller {
     /// Makes a node a voter, takes its vote, or ends its membership. Returns when no restart can undo that, and this node has
@@ -27,7 +31,7 @@ impl Controller {
     /// REQUEST_TIMED_OUT.
     pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<(), RequestError> {
         let members = self.members_to_change(deadline).await?;
-        let is_made = members.fulfil(change).map_err(rpc::failure_of)?;
+        let is_made = members.fulfil(change).map_err(failure_of)?;
         let Some(remote) = self.remote() else {
             let message =
                 "This node has no port for other nodes: restart it with controller.quorum.voters.".to_owned();
@@ -73,21 +77,44 @@ impl Controller {
 impl Remote {
     /// `None` if the outcome is unknown, and the change has to be repeated.
     async fn ask_leader(&self, change: Change, deadline: Instant) -> Option<Result<(), Failure>> {
-        let mut status = self.status.clone();
-        let leader = status.borrow().leader?;
-        let (node, request) = (NodeId(leader as i32), ChangeRequest::from(change));
-        let endpoint = self.peers.endpoint_of(leader)?;
-        let call = async {
-            match node == self.node {
-                true => rpc::change_members(request, self.peers.clone(), deadline).await,
-                false => self.clients.change_members(node, &endpoint, request, deadline).await,
-            }
-        };
-        let answer = select! {
-            answer = call => answer.ok()?,
-            // The former leader may never answer.
-            _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader)) => return None,
-        };
-        Some(answer.into_outcome())
+        let leader = NodeId(self.status.borrow().leader? as i32);
+        Some(self.call_leader(leader, ChangeRequest::from(change), deadline).await?.ok()?.into_outcome())
     }
+}
+
+/// Makes the change, if this node leads.
+impl Handler<ChangeRequest> for Remote {
+    async fn handle(&self, asked: ChangeRequest, deadline: Instant) -> Answer<ChangeRequest> {
+        let unknown =
+            || Status::invalid_argument(format!("no change of kind {}: upgrade this node", asked.kind));
+        let change = asked.change().ok_or_else(unknown)?;
+        let (node, made) = match change {
+            Change::Promote(node) => (node, "votes in"),
+            Change::Demote(node) => (node, "has no vote in"),
+            Change::End(node) => (node, "has left"),
+        };
+        match self.peers.change_members(change, deadline).await {
+            Ok(()) => {
+                info!("node {node} {made} the metadata quorum, as an operator has asked");
+                Ok(ChangeResponse::default())
+            }
+            Err(ProposeError::Refused(refusal)) => {
+                let Failure { code, message } = failure_of(refusal);
+                Ok(ChangeResponse { error_code: code.code().into(), reason: message })
+            }
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}
+
+/// A refusal as clients see it.
+fn failure_of(refusal: Refusal) -> Failure {
+    let code = match refusal {
+        Refusal::Level => ErrorCode::UnsupportedVersion,
+        Refusal::NotAMember { .. } => ErrorCode::BrokerIdNotRegistered,
+        // Kafka's code for a new voter that lags.
+        Refusal::Behind { .. } => ErrorCode::RequestTimedOut,
+        Refusal::LastVoter { .. } | Refusal::NoMajority { .. } => ErrorCode::PolicyViolation,
+    };
+    Failure { code, message: refusal.to_string() }
 }

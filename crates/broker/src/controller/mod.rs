@@ -12,12 +12,11 @@ mod isr_batches;
 mod members;
 mod metadata_machine;
 mod request;
-mod share_calls;
 mod stored;
 mod unanswered;
 
 pub(crate) use actor::{start, ControllerSetup};
 pub(crate) use handle::Controller;
 pub(crate) use metadata_machine::{MetadataMachine, PublishedMetadata};
-pub(crate) use request::{Decided, Remote, RequestError, RequestSender, REPLICA_READS_MAX};
+pub(crate) use request::{Remote, RequestError, RequestSender};
 pub use stored::{StoredBatch, StoredMetadata, StoredMetadataError};

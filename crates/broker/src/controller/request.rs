@@ -11,13 +11,12 @@ use norn_core::{
     metadata::{Broker, Image},
 };
 use norn_env::{
-    budget::{Budget, Permit},
     clock::{self, Duration, Instant},
     select,
     task::wait,
 };
 use norn_protocol::{
-    types::{NodeId, Offset, TopicId},
+    types::{NodeId, TopicId},
     ErrorCode,
 };
 use norn_quorum::Status;
@@ -27,10 +26,17 @@ use uuid::Uuid;
 
 use super::forwarded::Forwarded;
 use crate::{
-    handover::Led,
     peers::{PeerContext, PeerReport},
     queue::{self, SendError},
-    rpc::{self, AwaitLeadersRequest, Clients, DrainRequest, ForwardRequest, ReadRecordsRequest},
+    rpc::{
+        methods::{
+            await_leaders::AwaitLeadersRequest,
+            change_members::ChangeRequest,
+            forward::{ForwardRequest, ForwardResponse},
+            log_end::{LogEndRequest, LogEndResponse},
+        },
+        Answer, Calls, Handler, Method, Service,
+    },
 };
 
 /// Why a request has no response.
@@ -83,7 +89,7 @@ pub(super) struct NotController;
 
 /// The controller's response, and the index of the metadata log up to which it takes effect.
 #[derive(Clone, Debug)]
-pub(crate) struct Decided {
+pub(super) struct Decided {
     pub response: Response,
     pub applied: u64,
 }
@@ -94,12 +100,10 @@ pub(super) type Reply = Result<Decided, NotController>;
 #[derive(Clone)]
 pub(crate) struct Remote {
     pub node: NodeId,
-    pub clients: Clients,
+    pub calls: Calls,
     pub peers: Arc<PeerContext>,
     pub status: watch::Receiver<Status>,
     pub image: watch::Receiver<Arc<Image>>,
-    /// For the records of other replicas that are in memory.
-    pub replica_reads: Budget,
 }
 
 /// A request in the queue of the controller's task.
@@ -117,10 +121,6 @@ const ELECTIONS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long clients still see a broker whose process has ended. librdkafka drops the connection to a broker that is not listed,
 /// and then may miss for a second that its partitions are led elsewhere.
 const LISTED_AFTER_END: Duration = Duration::from_secs(5);
-/// Partitions that copy records of other replicas at the same time. Bounds the memory after a disk has corrupted many logs.
-pub(crate) const REPLICA_READS_MAX: u64 = 8;
-/// How long another replica may take to read them.
-const READ_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of each attempt, for requests that are repeated until they have an answer.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -177,34 +177,14 @@ impl RequestSender {
         }
     }
 
-    /// Answers a request that another node has forwarded. `None` if this node is not the controller.
-    pub async fn answer_forwarded(
-        &self,
-        request: &[u8],
-        deadline: Instant,
-    ) -> Result<Option<Decided>, RequestError> {
-        let forwarded = match Forwarded::decode(request) {
-            Ok(forwarded) => forwarded,
-            Err(_) if self.remote.as_ref().is_some_and(|remote| remote.leader().is_some()) => {
-                return Ok(None)
-            }
-            Err(error) => {
-                let message =
-                    format!("The controller does not understand the request ({error}): upgrade its node.");
-                warn!("rejected the request of another node: {}", message.escape_debug());
-                let response = Response::Failed(Failure { code: ErrorCode::UnsupportedVersion, message });
-                return Ok(Some(Decided { response, applied: 0 }));
-            }
-        };
-        if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
-            clock::sleep(delay).await;
-        }
-        Ok(self.submit(forwarded, deadline).await?.ok())
-    }
-
-    /// The index of the last entry in the metadata log of this node. 0 if there is no other node to ask for it.
-    pub fn metadata_log_end(&self) -> u64 {
-        self.remote.as_ref().map_or(0, |remote| remote.status.borrow().last)
+    /// Answers the calls of other nodes to the controller and to the quorum.
+    pub fn serve(&self) -> Option<[Service; 3]> {
+        let remote = Arc::new(self.remote.clone()?);
+        Some([
+            remote.calls.serve::<ForwardRequest>(Arc::new(self.clone())),
+            remote.calls.serve::<ChangeRequest>(remote.clone()),
+            remote.calls.serve::<LogEndRequest>(remote.clone()),
+        ])
     }
 
     /// Passes a request to the controller's task of this node.
@@ -219,6 +199,43 @@ impl RequestSender {
         })?;
         let reply = wait(|| "the controller's answer".into(), clock::timeout_at(deadline, receiver)).await;
         reply.map_err(|_| RequestError::DeadlineExceeded)?.map_err(|_| RequestError::Stopped)
+    }
+}
+
+impl Handler<ForwardRequest> for RequestSender {
+    async fn handle(&self, asked: ForwardRequest, deadline: Instant) -> Answer<ForwardRequest> {
+        let reply = match Forwarded::decode(&asked.request) {
+            Ok(forwarded) => {
+                if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
+                    clock::sleep(delay).await;
+                }
+                let reply = self.submit(forwarded, deadline).await;
+                reply.map_err(|error| tonic::Status::unavailable(error.to_string()))?
+            }
+            Err(_) if self.remote.as_ref().is_some_and(|remote| remote.leader().is_some()) => {
+                Err(NotController)
+            }
+            Err(error) => {
+                let message =
+                    format!("The controller does not understand the request ({error}): upgrade its node.");
+                warn!("rejected the request of another node: {}", message.escape_debug());
+                let response = Response::Failed(Failure { code: ErrorCode::UnsupportedVersion, message });
+                Ok(Decided { response, applied: 0 })
+            }
+        };
+        Ok(match reply {
+            Ok(Decided { response, applied }) => {
+                ForwardResponse { response: Some(response.encode()), applied }
+            }
+            Err(NotController) => ForwardResponse { response: None, applied: 0 },
+        })
+    }
+}
+
+impl Handler<LogEndRequest> for Remote {
+    async fn handle(&self, _: LogEndRequest, _: Instant) -> Answer<LogEndRequest> {
+        let directory = self.peers.directory().as_bytes().to_vec();
+        Ok(LogEndResponse { directory, last: self.status.borrow().last })
     }
 }
 
@@ -297,50 +314,10 @@ impl Remote {
         brokers: impl IntoIterator<Item = (NodeId, Vec<Vec<u8>>)>,
         deadline: Instant,
     ) {
-        let calls = brokers.into_iter().filter_map(|(node, topics)| {
-            let endpoint = image.broker(node)?.rpc.clone()?;
-            let request = AwaitLeadersRequest { topics, applied: image.applied() };
-            Some(async move { self.clients.await_leaders(node, &endpoint, request, deadline).await })
+        let calls = brokers.into_iter().map(|(node, topics)| {
+            self.calls.call(node, AwaitLeadersRequest { topics, applied: image.applied() }, deadline)
         });
         join_all(calls).await;
-    }
-
-    /// The batches from `offset` on that another replica of the partition has. Empty if that replica lacks them, and `None` if
-    /// it cannot answer now. The permit covers the memory of the batches.
-    pub async fn read_replica(
-        &self,
-        node: NodeId,
-        topic: TopicId,
-        index: i32,
-        offset: Offset,
-        cleaned: Offset,
-    ) -> Option<(rpc::ReadRecordsResponse, Permit)> {
-        let endpoint = self.image.borrow().broker(node)?.rpc.clone()?;
-        let request = ReadRecordsRequest {
-            topic: topic.0.as_bytes().to_vec(),
-            partition: index,
-            offset: offset.0,
-            cleaned: cleaned.0,
-        };
-        let deadline = clock::now() + READ_REPLICA_TIMEOUT;
-        let permit = clock::timeout_at(deadline, self.replica_reads.acquire(1)).await.ok()?;
-        let read = self.clients.read_records(node, &endpoint, request, deadline).await;
-        read.ok().map(|response| (response, permit))
-    }
-
-    /// Drains these leaders on a broker, which may be this one. Says of each whether it is drained.
-    pub async fn drain_leaders(&self, node: NodeId, leaders: &[Led], deadline: Instant) -> Option<Vec<bool>> {
-        let (endpoint, request) =
-            (self.image.borrow().broker(node)?.rpc.clone()?, DrainRequest::new(leaders));
-        let answer = match node == self.node {
-            true => rpc::drain_leaders(request, self.peers.clone(), deadline).await,
-            false => self.clients.drain_leaders(node, &endpoint, request, deadline).await,
-        };
-        match answer {
-            Ok(answer) => Some(answer.drained),
-            // An older build cannot hand over, and must not keep its leaders for that.
-            Err(status) => (status.code() == tonic::Code::Unimplemented).then(|| vec![true; leaders.len()]),
-        }
     }
 
     /// Where the metadata logs of these nodes end, by node and data directory, as far as they answer by the deadline.
@@ -349,30 +326,32 @@ impl Remote {
         nodes: impl Iterator<Item = u64>,
         deadline: Instant,
     ) -> BTreeMap<(u64, Uuid), u64> {
-        let asked = nodes.filter(|node| *node != self.node.0 as u64).filter_map(|node| {
-            let endpoint = self.peers.endpoint_of(node)?;
-            Some(async move {
-                let end = self.clients.log_end(NodeId(node as i32), &endpoint, deadline).await.ok()?;
-                Some(((node, Uuid::from_slice(&end.directory).ok()?), end.last))
-            })
+        let asked = nodes.filter(|node| *node != self.node.0 as u64).map(|node| async move {
+            let end = self.calls.call(NodeId(node as i32), LogEndRequest {}, deadline).await.ok()?;
+            Some(((node, Uuid::from_slice(&end.directory).ok()?), end.last))
         });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Calls the leader of the quorum. `None` once another node leads, since the former leader may never answer.
+    pub(super) async fn call_leader<M: Method>(
+        &self,
+        leader: NodeId,
+        request: M,
+        deadline: Instant,
+    ) -> Option<Answer<M>> {
+        let mut status = self.status.clone();
+        select! {
+            answer = self.calls.call(leader, request, deadline) => Some(answer),
+            _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader.0 as u64)) => None,
+        }
     }
 
     /// Forwards the request to another node, and returns once this node has applied the resulting changes. After any error the
     /// caller repeats the request under the same id.
     async fn forward(&self, leader: NodeId, request: &Forwarded, deadline: Instant) -> Reply {
-        let endpoint = self.peers.endpoint_of(leader.0 as u64).ok_or(NotController)?;
-        let request = request.encode();
-        let call = self.clients.forward(leader, &endpoint, ForwardRequest { request }, deadline);
-        let mut status = self.status.clone();
-        let answer = select! {
-            answer = call => answer,
-            // The former leader may never answer.
-            _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader.0 as u64)) => {
-                return Err(NotController);
-            }
-        };
+        let request = ForwardRequest { request: request.encode() };
+        let answer = self.call_leader(leader, request, deadline).await.ok_or(NotController)?;
         let answer = answer.map_err(|status| {
             norn_env::sometimes!("forwarded request lost");
             debug!(%leader, "the controller did not answer: {status}");

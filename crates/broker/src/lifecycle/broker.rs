@@ -24,6 +24,7 @@ use crate::{
     metrics::Metrics,
     nodes,
     partition::{CloseReport, PartitionTable},
+    rpc::Service,
     security::tls::NodeTls,
 };
 
@@ -34,7 +35,7 @@ pub struct Broker {
     pub(crate) dirs: OpenDirs,
     pub(crate) membership: Membership,
     /// Connections to the other replicas; `None` if this node is its whole cluster.
-    pub(crate) _replication: Option<Handle<()>>,
+    pub(crate) _replication: Option<(Handle<()>, [Service; 4])>,
     pub(crate) partitions: Component<CloseReport>,
     pub(crate) coordinators: Component<()>,
     pub(crate) servers: Component<()>,
@@ -49,6 +50,7 @@ pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub questions: Questions,
     pub load: Arc<Load>,
+    pub _services: [Service; 2],
     pub _health: Handle<()>,
     /// `None` if preferred leaders are elected on request only.
     pub _balancer: Option<Handle<()>>,

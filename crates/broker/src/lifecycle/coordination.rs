@@ -19,6 +19,7 @@ use crate::{
     groups::GroupContext,
     metrics::Metrics,
     partition::PartitionTable,
+    rpc::methods::share_state::ShareCall,
     share::state::{ShareContext, ShareCoordinators, ShareMachine},
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
@@ -62,17 +63,16 @@ pub(super) fn start(
         partitions: partitions.clone(),
         controller: controller.clone(),
     });
-    controller.serve_transactions(transactions.clone());
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
     let (share_manager, shares) =
         CoordinatorManager::<ShareMachine>::new(partitions.clone(), controller.clone(), context);
     let coordinators = Coordinators::new(shares, controller.clone(), stopping.clone());
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
-    controller.share_calls().serve(shares.clone());
+    let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {
         let (groups, transactions) = (group_manager.run(shutdown.clone()), txn_manager.run(shutdown.clone()));
         join3(groups, transactions, share_manager.run(shutdown)).await;
-        drop(shares);
+        drop(service);
     });
     (managers, Coordination { transactions, producer_ids })
 }

@@ -30,6 +30,7 @@ use crate::{
     levels,
     peers::PeerTasks,
     ports,
+    rpc::Service,
     security::tls::PeerTransport,
 };
 
@@ -39,6 +40,7 @@ pub(crate) struct Membership {
     pub quorum_task: Handle<QuorumExit>,
     pub controller_task: Handle<()>,
     pub controller: Controller,
+    pub _services: Option<[Service; 3]>,
     pub session: Handle<()>,
     /// `None` if this node is its whole cluster.
     pub peers: Option<PeerTasks>,
@@ -83,7 +85,8 @@ async fn register(
     let logs = std::mem::take(&mut open.logs);
     let (started, logs) =
         recover(config, incarnation, peer_port, transport, &mut open.dirs, logs, progress).await?;
-    let StartedController { quorum, quorum_task, sender, controller_task, image, peers } = started;
+    let StartedController { quorum, quorum_task, sender, controller_task, calls, services, image, peers } =
+        started;
     if !config.is_broker() {
         let allowed = image.borrow().require_level(FeatureLevel::NODE_CHANGES, "process.roles=controller");
         allowed.map_err(|error| BrokerError::Register(error.to_string()))?;
@@ -91,7 +94,7 @@ async fn register(
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
     let registration = registration(config, incarnation, &open.dirs, endpoint);
     let registering = async {
-        let controller = Controller::register(quorum.clone(), sender, image, registration).await?;
+        let controller = Controller::register(quorum.clone(), sender, calls, image, registration).await?;
         data_dirs::note_boot(&open.dirs).await;
         data_dirs::report_moved(&controller, &logs.identified, &open.dirs).await?;
         Ok::<Controller, RequestError>(controller)
@@ -116,6 +119,7 @@ async fn register(
         quorum_task,
         controller_task,
         controller,
+        _services: services,
         session,
         peers,
         can_serve,

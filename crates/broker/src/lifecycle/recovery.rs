@@ -8,7 +8,6 @@ use norn_core::{
     metadata::{FeatureLevel, Image},
 };
 use norn_env::{
-    budget::Budget,
     clock::{self, Duration},
     net::Port,
     rand, select,
@@ -28,7 +27,6 @@ use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
     controller::{
         self, ControllerSetup, MetadataMachine, PublishedMetadata, Remote, RequestError, RequestSender,
-        REPLICA_READS_MAX,
     },
     data_dirs::{find_logs, had_metadata, LogsOnDisk},
     error::BrokerError,
@@ -36,7 +34,7 @@ use crate::{
     levels,
     peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
     ports,
-    rpc::Clients,
+    rpc::{Calls, Service},
     security::tls::PeerTransport,
 };
 
@@ -52,6 +50,8 @@ pub(super) struct StartedController {
     pub quorum_task: Handle<QuorumExit>,
     pub sender: RequestSender,
     pub controller_task: Handle<()>,
+    pub calls: Calls,
+    pub services: Option<[Service; 3]>,
     pub image: watch::Receiver<Arc<Image>>,
     /// `None` if this node is its whole cluster.
     pub peers: Option<PeerTasks>,
@@ -78,15 +78,11 @@ pub(super) async fn recover(
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
     config.set_founders(quorum.members().borrow().first_founders());
-    let context = peers.as_ref().map(|peers| peers.context.clone());
-    let remote = context.clone().map(|peers| Remote {
-        node: NodeId(config.node_id),
-        clients: Clients::new((NodeId(config.node_id), incarnation), image.clone(), transport.clone()),
-        peers,
-        status: quorum.status(),
-        image: image.clone(),
-        replica_reads: Budget::of_pending_work("records of other replicas", REPLICA_READS_MAX),
-    });
+    let (node, context) = (NodeId(config.node_id), peers.as_ref().map(|peers| peers.context.clone()));
+    let calls = Calls::new(node, incarnation, context.clone());
+    let status = quorum.status();
+    let remote =
+        context.map(|peers| Remote { node, calls: calls.clone(), peers, status, image: image.clone() });
     let (sender, controller_task) = controller::start(ControllerSetup {
         config: controller_config(config),
         incarnation,
@@ -95,16 +91,19 @@ pub(super) async fn recover(
         reports,
         remote,
     });
-    context.into_iter().for_each(|context| context.set_controller(sender.clone()));
+    let services = sender.serve();
     let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
     // Below that level, a dedicated controller could not even stay up for the upgrade.
     let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
     let cluster_id = form_cluster(&sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
-    let found = join_dirs(dirs, &cluster_id, logs, &image, NodeId(config.node_id));
+    let found = join_dirs(dirs, &cluster_id, logs, &image, node);
     let logs = progress.step(StartStep::FindLogs, found).await?;
-    Ok((StartedController { quorum, quorum_task, sender, controller_task, image, peers }, logs))
+    Ok((
+        StartedController { quorum, quorum_task, sender, controller_task, calls, services, image, peers },
+        logs,
+    ))
 }
 
 /// What this node needs to take its place in the quorum.

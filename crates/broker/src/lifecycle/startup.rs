@@ -41,11 +41,18 @@ use crate::{
     nodes::{self, Meter},
     partition::{
         wait_until_all_open, wait_until_led, CleanerInbox, CloseReport, ManagerSetup, PartitionManager,
-        PartitionTable,
+        PartitionService, PartitionTable,
     },
     peers::PeerContext,
     ports,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
+    rpc::{
+        methods::{
+            await_leaders::AwaitLeadersRequest, drain_leaders::DrainRequest, high_watermarks::HighWatermarks,
+            read_records::ReadRecordsRequest, transactions::TxnCall, usage::UsageRequest,
+        },
+        Service,
+    },
     security::{
         audit::Audit,
         authorizer::Authorizer,
@@ -124,6 +131,10 @@ async fn start_in_order(
     let (stop_serving, stopping) = task::shutdown();
     let (coordinators, coordination) =
         coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
+    let service = controller.calls().serve::<TxnCall>(coordination.transactions.clone());
+    let peers = membership.peers.as_ref().map(|peers| &peers.context);
+    partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
+    partitions.metrics.register_collector(peers.map(|peers| peers.strangers.clone()).unwrap_or_default());
     let security = (tls.clone(), logins);
     let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, security, stopping));
     let (servers, listening) = match server::listen(&ctx.config.listeners, bound) {
@@ -135,7 +146,9 @@ async fn start_in_order(
         begin_serving(&ctx, &membership, &progress, began).await;
     }
     let oversight = start_oversight(&ctx, &membership, &partitions, &dirs);
-    let servers = Component::new("listeners", stop_serving, server::run_all(servers, ctx));
+    // Transactions are served to other brokers as long as to clients.
+    let servers = server::run_all(servers, ctx).map(|()| drop(service));
+    let servers = Component::new("listeners", stop_serving, servers);
     let Partitions { manager: partitions, metrics, .. } = partitions;
     let broker = Broker {
         listeners,
@@ -170,6 +183,7 @@ async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progre
 struct Partitions {
     manager: Component<CloseReport>,
     table: watch::Receiver<Arc<PartitionTable>>,
+    service: Arc<PartitionService>,
     effective_config: Arc<EffectiveConfig>,
     metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
@@ -226,16 +240,17 @@ async fn start_partitions(
         manager.run().await
     };
     let manager = Component::new("partition manager", stop, run);
-    Partitions { manager, table, effective_config, metrics, metadata_dir_stalls, suspected }
+    let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
+    Partitions { manager, table, service, effective_config, metrics, metadata_dir_stalls, suspected }
 }
 
-/// Connects the replicas of partitions with each other.
+/// Connects the replicas of partitions with each other, and answers the calls to them.
 fn start_replication(
     peers: &PeerContext,
     controller: &Controller,
     (links, dirs, threads): (Links, usize, Threads),
     partitions: &Partitions,
-) -> Handle<()> {
+) -> (Handle<()>, [Service; 4]) {
     let (table, metrics) = (partitions.table.clone(), partitions.metrics.clone());
     let cluster_id = controller.image().cluster_id().unwrap_or_default().to_owned();
     let identity = Identity {
@@ -259,8 +274,13 @@ fn start_replication(
         transport: peers.transport.clone(),
         named: peers.named.clone(),
     };
-    peers.set_replication(Receiver::new(connections.clone()));
-    task::spawn("replication", run_senders(connections))
+    let services = [
+        Receiver::new(connections.clone()).register(peers),
+        controller.calls().serve::<AwaitLeadersRequest>(partitions.service.clone()),
+        controller.calls().serve::<ReadRecordsRequest>(partitions.service.clone()),
+        controller.calls().serve::<DrainRequest>(partitions.service.clone()),
+    ];
+    (task::spawn("replication", run_senders(connections)), services)
 }
 
 fn start_oversight(
@@ -270,9 +290,6 @@ fn start_oversight(
     dirs: &OpenDirs,
 ) -> Oversight {
     let (config, controller, peers) = (&ctx.config, &membership.controller, membership.peers.as_ref());
-    if let Some(peers) = peers {
-        peers.context.meter.get_or_init(|| Arc::downgrade(&ctx.meter));
-    }
     let watched = Watched {
         controller: controller.clone(),
         partitions: partitions.table.clone(),
@@ -298,6 +315,10 @@ fn start_oversight(
         table: partitions.table.clone(),
         questions,
         load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
+        _services: [
+            controller.calls().serve::<UsageRequest>(ctx.meter.clone()),
+            controller.calls().serve::<HighWatermarks>(partitions.service.clone()),
+        ],
         _health: health,
         _balancer: interval.map(balance),
         _blocked_removals: task::spawn(
@@ -332,8 +353,6 @@ fn context(
 ) -> Context {
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
     let budgets = Budgets::new(config.network.queued_max_request_bytes, config.threads(), paths);
-    partitions.metrics.register_collector(controller.metadata_repairs());
-    partitions.metrics.register_collector(controller.strangers());
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());

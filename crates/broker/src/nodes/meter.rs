@@ -8,13 +8,22 @@ use norn_core::{
     nodes::{Space, Usage, UsageReport},
 };
 use norn_env::{
-    clock::{self, Duration},
+    clock::{self, Duration, Instant},
     task,
 };
 use norn_protocol::types::PartitionIndex;
 use tokio::sync::watch;
 
-use crate::{config::Config, controller::Controller, data_dirs::DataDirs, partition::PartitionTable};
+use crate::{
+    config::Config,
+    controller::Controller,
+    data_dirs::DataDirs,
+    partition::PartitionTable,
+    rpc::{
+        methods::usage::{UsageRequest, UsageResponse},
+        Answer, Handler,
+    },
+};
 
 /// How long the disks may take to measure their space.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,14 +46,9 @@ impl Meter {
         Meter { tables, dirs, min_free_bytes: config.storage.min_free_bytes, founds_alone }
     }
 
-    /// The partitions that are open now.
-    pub fn table(&self) -> Arc<PartitionTable> {
-        self.tables.borrow().clone()
-    }
-
-    pub async fn report(&self) -> UsageReport {
+    async fn report(&self) -> UsageReport {
         let space = self.space().await;
-        let table = self.table();
+        let table = self.tables.borrow().clone();
         let logs = task::compute(true, || {
             table
                 .iter()
@@ -69,11 +73,18 @@ impl Meter {
         let (image, own, deadline) = (controller.image(), controller.node(), clock::now() + REPORT_TIMEOUT);
         let may_ask = image.has_level(FeatureLevel::NODE_CHANGES);
         let others = image.registrations().filter(|it| may_ask && !it.fenced && it.node != own);
-        let others: Vec<_> = others.map(|other| other.node).collect();
-        let reports = join_all(others.iter().map(|node| controller.usage_of(*node, deadline))).await;
-        let answered = others.into_iter().zip(reports).filter_map(|(node, report)| Some((node, report?)));
-        let mut usage = Usage(answered.collect());
+        let reports = others.map(|other| async {
+            let report = controller.calls().call(other.node, UsageRequest {}, deadline).await.ok()?;
+            Some((other.node, report.into_report()))
+        });
+        let mut usage = Usage(join_all(Vec::from_iter(reports)).await.into_iter().flatten().collect());
         usage.0.insert(own, self.report().await);
         usage
+    }
+}
+
+impl Handler<UsageRequest> for Meter {
+    async fn handle(&self, _: UsageRequest, _: Instant) -> Answer<UsageRequest> {
+        Ok(UsageResponse::new(self.report().await))
     }
 }

@@ -40,6 +40,7 @@ mod refetch;
 mod repair;
 mod repair_search;
 mod replication;
+mod service;
 mod settings;
 mod stall;
 mod standing;
@@ -65,6 +66,7 @@ pub(crate) use message::{
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;
+pub(crate) use service::PartitionService;
 pub(crate) use table::PartitionTable;
 pub(crate) use traffic::Traffic;
 pub(crate) use verify::{require_transactions, verify};

@@ -7,7 +7,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::Offset;
 
 use super::context::PartitionContext;
-use crate::rpc::{Question, Target};
+use crate::rpc::methods::transactions::{Question, Target};
 
 /// The time for the leader's answer, and the least time between two questions.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,8 +51,7 @@ impl ProducerExpiry {
         });
         let controller = context.controller.clone();
         let call = async move {
-            let answer =
-                controller.ask_about_transactions(followed.leader, question, now + ASK_TIMEOUT).await;
+            let answer = question.ask(controller.calls(), followed.leader, now + ASK_TIMEOUT).await;
             answer.ok()?.active_from.map(Offset)
         };
         (self.call, self.asked_at) = (Some(call.boxed()), Some(now));

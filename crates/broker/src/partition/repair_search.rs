@@ -10,10 +10,15 @@ use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use tracing::debug;
 
-use crate::{controller::Controller, rpc::ReadRecordsResponse};
+use crate::{
+    controller::Controller,
+    rpc::methods::read_records::{ReadRecordsRequest, ReadRecordsResponse},
+};
 
 /// Pause before replicas that do not answer are asked again.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
+/// How long another replica may take to read them.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much longer a search waits for a replica that has the records, and first compacts them.
 const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
 /// Records that take longer to validate than other tasks should wait.
@@ -216,13 +221,17 @@ impl Searcher {
         Ok(Answer::End(SearchEnd::Rewritten(Box::new(rewrite))))
     }
 
+    /// `None` if the replica cannot answer now. The permit covers the memory of the batches.
     async fn read(
         &self,
         node: NodeId,
         from: Offset,
         range: &CorruptRange,
     ) -> Option<(ReadRecordsResponse, Permit)> {
-        let ((topic, index), cleaned) = (self.partition, self.log.cleaned_for_repair(range));
-        self.controller.read_replica(node, topic, index, from, cleaned).await
+        let ((topic, partition), cleaned) = (self.partition, self.log.cleaned_for_repair(range).0);
+        let request =
+            ReadRecordsRequest { topic: topic.0.as_bytes().to_vec(), partition, offset: from.0, cleaned };
+        let read = self.controller.calls().call_with_permit(node, request, clock::now() + READ_TIMEOUT).await;
+        read.ok().and_then(|(response, permit)| Some((response, permit?)))
     }
 }

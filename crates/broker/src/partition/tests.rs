@@ -48,6 +48,7 @@ use crate::{
     data_dirs::{DirStalls, FreeSpace},
     metrics::Metrics,
     replication::Links,
+    rpc::Calls,
 };
 
 const NODE: NodeId = NodeId(1);
@@ -91,7 +92,8 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
     sender.request(None, form, soon()).await.unwrap();
     let features = FeatureRange { min: 1, max: 1 };
     let registration = Registration { node: NODE, incarnation, features, ..Registration::default() };
-    let controller = Controller::register(quorum, sender, image, registration).await.unwrap();
+    let calls = Calls::new(NODE, incarnation, None);
+    let controller = Controller::register(quorum, sender, calls, image, registration).await.unwrap();
     let serve = Request::UnfenceBroker { node: NODE, broker_epoch: controller.broker_epoch() };
     controller.request(serve, soon()).await.unwrap();
     let topic = CreatableTopic {

@@ -13,7 +13,7 @@ use norn_protocol::{types::LeaderEpoch, ErrorCode};
 
 use crate::{
     controller::Controller,
-    rpc::{Question, Verify},
+    rpc::methods::transactions::{Question, Verify},
 };
 
 /// The pause before the second attempt. It doubles up to the second value.
@@ -73,9 +73,7 @@ async fn ask(
     let topic = image.topic_by_name(TRANSACTION_STATE_TOPIC).ok_or(ErrorCode::InvalidProducerIdMapping)?;
     let partition = topic.partition(partition_for(&verification.transactional_id, topic.partition_count()));
     let node = partition.and_then(|partition| partition.leader).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    let answer = controller
-        .ask_about_transactions(node, Question::Verify(Verify::new(verification)), deadline)
-        .await?;
+    let answer = Question::Verify(Verify::new(verification)).ask(controller.calls(), node, deadline).await?;
     answer.outcome(0).map(|()| LeaderEpoch(answer.coordinator_epoch))
 }
 

@@ -121,10 +121,9 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
         Purpose::Snapshot => snapshot::receive(source, sink, context).await,
         // A start may wait for other nodes for hours. Leaders dial again meanwhile, and their connections must not add up.
         Purpose::Replication => {
-            match clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, context.replication()).await? {
-                Some(receiver) => receiver.serve(source, sink, context).await,
-                None => Ok(()),
-            }
+            let started = context.replication.started("replication");
+            clock::timeout_at(clock::now() + PURPOSE_TIMEOUT, started).await?;
+            context.replication.call((source, sink, context.clone())).await.unwrap_or(Ok(()))
         }
         Purpose::Raft | Purpose::Rpc => raft_receiver::run(source, sink, context).await,
     }

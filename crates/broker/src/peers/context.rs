@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{atomic::AtomicU64, Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{atomic::AtomicU64, Arc, Mutex, PoisonError},
 };
 
 use norn_core::metadata::{Endpoint, Image};
@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::{
     addresses::Addresses,
-    connection::Purpose,
+    connection::{FrameSink, FrameSource, Purpose},
     greeting::{Answer, Greeting, Refusal},
     levels::Levels,
     liveness::Liveness,
@@ -28,10 +28,7 @@ use super::{
     strangers::Strangers,
 };
 use crate::{
-    controller::RequestSender,
-    nodes::Meter,
-    replication::Receiver,
-    rpc::{Local, LocalService, ShareService},
+    rpc::{Services, Slot},
     security::tls::PeerTransport,
 };
 
@@ -70,7 +67,7 @@ pub(crate) struct PeerContext {
     pub(super) addresses: watch::Sender<Addresses>,
     /// Whoever borrows both borrows `addresses` first.
     pub(super) processes: watch::Sender<Processes>,
-    pub(super) image: watch::Receiver<Arc<Image>>,
+    pub image: watch::Receiver<Arc<Image>>,
     /// What this node says of itself now.
     hello: Mutex<Hello>,
     greetings: mpsc::Sender<Greeted>,
@@ -86,16 +83,11 @@ pub(crate) struct PeerContext {
     pub repairs: MetadataRepairs,
     pub strangers: Strangers,
     pub named: NamedBrokers,
-    /// Set once the partitions are open. Weak, since the data directories must close with the broker.
-    pub meter: OnceLock<Weak<Meter>>,
-    pub transactions: LocalService,
-    pub share_states: Local<dyn ShareService>,
+    pub services: Arc<Services>,
+    /// The receiver of connections with records.
+    pub replication: Slot<(FrameSource, FrameSink, Arc<PeerContext>), io::Result<()>>,
     /// `controller.quorum.request.timeout.ms`.
     pub(super) request_timeout: Duration,
-    /// The way to the controller's task, once that runs.
-    controller: watch::Sender<Option<RequestSender>>,
-    /// The way to the followers among this broker's partitions, once they are open.
-    replication: watch::Sender<Option<Receiver>>,
 }
 
 /// What connections have received.
@@ -136,12 +128,9 @@ impl PeerContext {
             repairs: MetadataRepairs::default(),
             strangers: Strangers::default(),
             named: NamedBrokers::default(),
-            meter: OnceLock::new(),
-            transactions: LocalService::default(),
-            share_states: Local::default(),
+            services: Arc::default(),
+            replication: Slot::empty(),
             request_timeout,
-            controller: watch::Sender::default(),
-            replication: watch::Sender::default(),
         };
         (context, Received { greetings: greeted, incoming: received })
     }
@@ -150,26 +139,6 @@ impl PeerContext {
     pub(super) fn incarnation_of(&self, node: u64) -> Option<Uuid> {
         let image = self.image.borrow();
         image.broker(NodeId(node as i32)).filter(|broker| !broker.fenced).map(|broker| broker.incarnation)
-    }
-
-    /// Lets other nodes forward requests to this one.
-    pub fn set_controller(&self, sender: RequestSender) {
-        self.controller.send_replace(Some(sender));
-    }
-
-    /// Lets other brokers replicate their partitions to this one.
-    pub fn set_replication(&self, receiver: Receiver) {
-        self.replication.send_replace(Some(receiver));
-    }
-
-    /// The way to the controller's task of this node. Waits for its start; `None` if the broker ends before.
-    pub async fn controller(&self) -> Option<RequestSender> {
-        started(&self.controller, "the controller's start").await
-    }
-
-    /// The way to this broker's partitions. Waits for their start; `None` if the broker ends before.
-    pub async fn replication(&self) -> Option<Receiver> {
-        started(&self.replication, "the partitions' start").await
     }
 
     // Locked only to read or replace the value, never across an await.
@@ -210,7 +179,7 @@ impl PeerContext {
         known.or_else(|| self.registered_endpoint(member.node))
     }
 
-    fn registered_endpoint(&self, node: u64) -> Option<Endpoint> {
+    pub fn registered_endpoint(&self, node: u64) -> Option<Endpoint> {
         self.image.borrow().broker(NodeId(node as i32))?.rpc.clone()
     }
 
@@ -317,10 +286,4 @@ impl PeerContext {
             false => Err(io::Error::other(format!("the address of node {node} leads to another node"))),
         }
     }
-}
-
-async fn started<T: Clone>(part: &watch::Sender<Option<T>>, name: &'static str) -> Option<T> {
-    let mut part = part.subscribe();
-    let started = wait(|| name.into(), part.wait_for(Option::is_some)).await;
-    started.ok().and_then(|started| started.clone())
 }

@@ -38,6 +38,4 @@ pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
 pub(crate) use named::NamedBrokers;
 pub(crate) use recovered::greet_once;
 pub(crate) use renewal::renew_log;
-pub(crate) use repairs::MetadataRepairs;
 pub(crate) use start::{join, JoinedPeers, PeerSetup, PeerTasks};
-pub(crate) use strangers::Strangers;

@@ -8,26 +8,24 @@ use std::{
     },
 };
 
-use bytes::Bytes;
-use norn_core::replica::{Body, EpochEnd};
+use norn_core::replica::Body;
 use norn_env::{budget::Budget, clock, select, task};
-use norn_protocol::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use norn_protocol::types::NodeId;
 use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::{
     delivery::pass_all,
     lane::Lane,
-    links::{Records, ToReplica},
+    links::ToReplica,
     messages::{encode, Received},
-    records::read_batches,
     transit::receipt,
     Connections, CONNECT_TIMEOUT, IDLE_INTERVAL, SILENCE_MAX,
 };
-use crate::rpc::ReadRecordsResponse;
 use crate::{
-    partition::{wait_until_topics_led, PartitionTable, ReceivedAppend},
+    partition::{PartitionTable, ReceivedAppend},
     peers::{FrameSink, FrameSource, PeerContext},
+    rpc::Service,
 };
 
 /// Bytes of records that followers have not written yet, on a small machine. Beyond it, records are dropped, and their leader sends
@@ -54,13 +52,16 @@ impl Receiver {
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }
     }
 
-    /// The partitions that are open now.
-    pub fn table(&self) -> Arc<PartitionTable> {
-        self.connections.partitions.borrow().clone()
+    /// Takes the connections with records that this node accepts, until the result is dropped.
+    pub fn register(self, peers: &PeerContext) -> Service {
+        peers.replication.serve(move |(source, sink, peers)| {
+            let receiver = self.clone();
+            Box::pin(async move { receiver.serve(source, sink, &peers).await })
+        })
     }
 
     /// Serves one connection until it ends, or the registration of its process does.
-    pub async fn serve(
+    async fn serve(
         &self,
         mut source: FrameSource,
         mut sink: FrameSink,
@@ -100,55 +101,6 @@ impl Receiver {
         };
         link.accepted_changed(lane);
         ended
-    }
-
-    /// Waits until this broker leads those partitions of the topics that the metadata log gives it up to this index.
-    pub async fn wait_until_led(&self, topics: Vec<TopicId>, applied: u64) {
-        let mut images = self.connections.images.clone();
-        if images.wait_for(|image| image.applied() >= applied).await.is_err() {
-            return;
-        }
-        let Connections { identity, partitions, .. } = &self.connections;
-        wait_until_topics_led(images, identity.node, partitions.clone(), topics).await;
-    }
-
-    /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica
-    /// here lacks them too. `None` if it is not open, has not reached that offset, or cannot read them yet. A compacted
-    /// log is first `cleaned` as far as the other one.
-    pub async fn read_records(
-        &self,
-        topic: TopicId,
-        index: i32,
-        offset: Offset,
-        cleaned: Offset,
-    ) -> Option<ReadRecordsResponse> {
-        let partition = self.connections.partitions.borrow().resolve(None, topic, index).ok()?;
-        let view = partition.view();
-        if view.high_watermark <= offset {
-            return None;
-        }
-        let sparse_end = view.compaction.cleaned.sparse_end.0;
-        let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
-        let answer =
-            |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
-        if view.compaction.rules.is_some() && is_less_cleaned {
-            norn_env::sometimes!("repair waits until its source is compacted");
-            partition.want_cleaned(cleaned);
-            let is_cleaning = !view.compaction.is_paused && !view.is_offline();
-            return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
-        }
-        let records = Records { log: view.log.clone(), limit: view.high_watermark_at, chunks: vec![] };
-        let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
-        match read_batches(&records, prev).await {
-            Ok(Some((batches, _))) => Some(answer(batches)),
-            // The log has them. It was truncated meanwhile, or has just been opened and lacks the high watermark's position.
-            Ok(None) if offset >= view.log.start => None,
-            Ok(None) => Some(answer(Bytes::new())),
-            Err(cause) => {
-                partition.log_read_error(&cause);
-                Some(answer(Bytes::new()))
-            }
-        }
     }
 
     /// Passes a message to its partition. Returns an Open whose partition is not open.

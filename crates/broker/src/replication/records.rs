@@ -22,7 +22,7 @@ pub(super) fn from_tail(records: &Records, prev: EpochEnd, bytes_max: u64) -> Op
 }
 
 /// The next batches after `prev`, and the position after them. `None` if there are none now.
-pub(super) async fn read_batches(
+pub(crate) async fn read_batches(
     records: &Records,
     prev: EpochEnd,
 ) -> Result<Option<(Bytes, EpochEnd)>, ReadError> {

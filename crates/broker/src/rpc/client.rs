@@ -16,37 +16,24 @@ use futures::{
 };
 use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
-use norn_core::{
-    metadata::{Endpoint, Image},
-    nodes::{PartitionId, UsageReport},
-    share_state::Outcome,
-};
+use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
     task::{self, Handle},
 };
-use norn_protocol::types::{NodeId, Offset};
-use tokio::sync::watch;
+use norn_protocol::types::NodeId;
 use tonic::{body::Body, metadata::AsciiMetadataValue, Request, Status};
 use tonic_prost::ProstCodec;
 use tracing::debug;
 use uuid::Uuid;
 
 use super::{
-    drain::{DrainRequest, DrainResponse, DRAIN_LEADERS},
-    high_watermarks::{HighWatermarks, HIGH_WATERMARKS},
-    members::{ChangeRequest, ChangeResponse, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
-    share_state::{ShareAnswer, ShareCall, ShareRequests, SHARE_STATE},
-    transactions::{Question, TxnAnswer, TxnCall, TRANSACTIONS},
-    usage::{UsageRequest, UsageResponse, USAGE},
     watched::{self, PING_TIMEOUT},
-    AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
-    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, FROM, LOG_END,
-    MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
+    Address, Answer, Method, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
-use crate::{security::tls::PeerTransport, Observation};
+use crate::{peers::PeerContext, security::tls::PeerTransport, Observation};
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,160 +51,43 @@ type Opening = Arc<Shared<BoxFuture<'static, Result<Channel, Status>>>>;
 
 /// The connections to other nodes. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Clients {
+pub(super) struct Clients {
     // Locked only to copy or replace a channel, never across an await.
     channels: Arc<Mutex<BTreeMap<NodeId, Opening>>>,
     caller: AsciiMetadataValue,
-    image: watch::Receiver<Arc<Image>>,
-    transport: PeerTransport,
+    peers: Arc<PeerContext>,
 }
 
 impl Clients {
-    /// The connections of this process. `image` has the id of the cluster.
-    pub fn new(
-        (node, incarnation): (NodeId, Uuid),
-        image: watch::Receiver<Arc<Image>>,
-        transport: PeerTransport,
-    ) -> Self {
+    /// The connections of this process.
+    pub fn new(node: NodeId, incarnation: Uuid, peers: Arc<PeerContext>) -> Self {
         let caller = format!("{}/{incarnation}", node.0).parse().expect("a number and a UUID are ASCII");
-        Clients { channels: Arc::default(), caller, image, transport }
+        Clients { channels: Arc::default(), caller, peers }
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Opening>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forwards a request to a node. After an error it is unknown whether the request was carried out.
-    pub async fn forward(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        request: ForwardRequest,
-        deadline: Instant,
-    ) -> Result<ForwardResponse, Status> {
-        self.call((node, endpoint), FORWARD, request, deadline).await
+    pub fn endpoint<M: Method>(&self, node: NodeId) -> Option<Endpoint> {
+        match M::ADDRESS {
+            Address::Registered => self.peers.registered_endpoint(node.0 as u64),
+            Address::OfPeers => self.peers.endpoint_of(node.0 as u64),
+        }
     }
 
-    /// Waits until a broker leads the new partitions whose leader it is in the image.
-    pub async fn await_leaders(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        request: AwaitLeadersRequest,
-        deadline: Instant,
-    ) -> Result<AwaitLeadersResponse, Status> {
-        self.query((node, endpoint), AWAIT_LEADERS, request, deadline).await
-    }
-
-    /// Asks a replica of a partition for records. The deadline is for reading them: their transfer may take longer.
-    pub async fn read_records(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        request: ReadRecordsRequest,
-        deadline: Instant,
-    ) -> Result<ReadRecordsResponse, Status> {
-        self.query((node, endpoint), READ_RECORDS, request, deadline).await
-    }
-
-    /// Asks a broker to drain some of its leaders. Doing so twice does no harm.
-    pub async fn drain_leaders(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        request: DrainRequest,
-        deadline: Instant,
-    ) -> Result<DrainResponse, Status> {
-        self.query((node, endpoint), DRAIN_LEADERS, request, deadline).await
-    }
-
-    /// Asks the leader of the quorum for a change of the members. After an error it is unknown whether that was made.
-    pub async fn change_members(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        request: ChangeRequest,
-        deadline: Instant,
-    ) -> Result<ChangeResponse, Status> {
-        self.call((node, endpoint), CHANGE_MEMBERS, request, deadline).await
-    }
-
-    /// Asks a node for the sizes of its logs and the space on its disks.
-    pub async fn usage(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        deadline: Instant,
-    ) -> Result<UsageReport, Status> {
-        self.query((node, endpoint), USAGE, UsageRequest {}, deadline).await.map(UsageResponse::into_report)
-    }
-
-    /// Asks a broker for the high watermarks of partitions that it leads.
-    pub async fn high_watermarks(
-        &self,
-        to: (NodeId, &Endpoint),
-        partitions: &[PartitionId],
-        deadline: Instant,
-    ) -> Result<Vec<(PartitionId, Offset)>, Status> {
-        let asked = HighWatermarks::new(partitions.iter().map(|partition| (*partition, Offset::ZERO)));
-        self.query(to, HIGH_WATERMARKS, asked, deadline).await.map(HighWatermarks::into_offsets)
-    }
-
-    /// Asks a broker's transaction coordinators or partitions. Doing so twice does no harm.
-    pub async fn transactions(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        question: Question,
-        deadline: Instant,
-    ) -> Result<TxnAnswer, Status> {
-        self.query((node, endpoint), TRANSACTIONS, TxnCall { question: Some(question) }, deadline).await
-    }
-
-    /// Asks a broker's share coordinators. Doing so twice does no harm.
-    pub async fn share_state(
-        &self,
-        to: (NodeId, &Endpoint),
-        requests: ShareRequests,
-        deadline: Instant,
-    ) -> Result<Vec<Outcome>, Status> {
-        self.query(to, SHARE_STATE, ShareCall::new(requests), deadline).await.map(ShareAnswer::into_outcomes)
-    }
-
-    /// Asks a node where its metadata log ends.
-    pub async fn log_end(
-        &self,
-        node: NodeId,
-        endpoint: &Endpoint,
-        deadline: Instant,
-    ) -> Result<LogEndResponse, Status> {
-        self.query((node, endpoint), LOG_END, LogEndRequest {}, deadline).await
-    }
-
-    /// A call that changes nothing, and so may be repeated.
-    ///
     /// An idle connection outlives a node that has lost power, and breaks at the next call. That call says nothing about the node's
-    /// present process, so it is made once more, on a new connection.
-    async fn query<Asked, Answered>(
-        &self,
-        to: (NodeId, &Endpoint),
-        method: &'static str,
-        request: Asked,
-        deadline: Instant,
-    ) -> Result<Answered, Status>
-    where
-        Asked: prost::Message + Clone + 'static,
-        Answered: prost::Message + Default + 'static,
-    {
+    /// present process, so it is made once more on a new connection, if its method allows that.
+    pub async fn call<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
         let (node, _) = to;
-        let earlier = self.channels().get(&node).cloned();
+        let earlier = self.channels().get(&node).filter(|_| M::IS_REPEATABLE).cloned();
         let earlier = earlier.filter(|opening| is_open(opening) == Some(true));
-        match self.call(to, method, request.clone(), deadline).await {
+        match self.attempt(to, request.clone(), deadline).await {
             // An error that the other node has sent has no source.
             Err(status) if earlier.is_some() && status.source().is_some() => {
                 debug!(%node, "a call is repeated on a new connection: {status}");
                 earlier.iter().for_each(|broken| self.forget(node, broken));
-                self.call(to, method, request, deadline).await
+                self.attempt(to, request, deadline).await
             }
             answer => answer,
         }
@@ -231,7 +101,7 @@ impl Clients {
         }
         // In a task, since the call that has begun it may end before the others.
         let connect =
-            Channel::connect(self.transport.clone(), endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
+            Channel::connect(self.peers.transport.clone(), endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
         let connect = task::spawn(format!("connect for calls to node {node}"), connect);
         let connect =
             connect.map(|ended| ended.unwrap_or_else(|_| Err(Status::unavailable("the broker stops"))));
@@ -245,18 +115,8 @@ impl Clients {
         self.channels().retain(|other, opening| *other != node || !Arc::ptr_eq(opening, useless));
     }
 
-    async fn call<Asked, Answered>(
-        &self,
-        (node, endpoint): (NodeId, &Endpoint),
-        method: &'static str,
-        request: Asked,
-        deadline: Instant,
-    ) -> Result<Answered, Status>
-    where
-        Asked: prost::Message + 'static,
-        Answered: prost::Message + Default + 'static,
-    {
-        let began = clock::now();
+    async fn attempt<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
+        let ((node, endpoint), began) = (to, clock::now());
         if let Some(delay) = norn_env::fail_point!("call is late") {
             clock::sleep_until(deadline.min(began + delay)).await;
         }
@@ -266,9 +126,9 @@ impl Clients {
             task::wait(|| format!("a connection to node {node}"), opened).on_nodes(|| vec![node.0]).await;
         let channel = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))??;
         // Settings allow batches of any length. The other node keeps the deadline itself.
-        let (bytes_max, answered_by) = match method {
-            READ_RECORDS => (usize::MAX, deadline + TRANSFER_TIMEOUT),
-            _ => (MESSAGE_BYTES_MAX, deadline),
+        let (bytes_max, answered_by) = match M::HAS_RECORDS {
+            true => (usize::MAX, deadline + TRANSFER_TIMEOUT),
+            false => (MESSAGE_BYTES_MAX, deadline),
         };
         let origin = http::Uri::from_static("http://norn");
         let grpc = tonic::client::Grpc::with_origin(channel, origin);
@@ -277,13 +137,13 @@ impl Clients {
         request.set_timeout(deadline.saturating_duration_since(clock::now()));
         request.metadata_mut().insert(TO_NODE, node.0.into());
         request.metadata_mut().insert(FROM, self.caller.clone());
-        if let Some(cluster) = self.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
+        if let Some(cluster) = self.peers.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(TO_CLUSTER, cluster);
         }
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            let codec = ProstCodec::<Asked, Answered>::default();
-            grpc.unary(request, PathAndQuery::from_static(method), codec).await
+            let codec = ProstCodec::<M, M::Response>::default();
+            grpc.unary(request, PathAndQuery::from_static(M::PATH), codec).await
         };
         let answered =
             task::wait(|| format!("node {node} to answer a call"), clock::timeout_at(answered_by, call));
@@ -291,7 +151,7 @@ impl Clients {
         if clock::now() >= deadline {
             norn_env::observe!(Observation::CallExpired {
                 node,
-                method,
+                method: M::PATH,
                 timeout: deadline.saturating_duration_since(began)
             });
         }

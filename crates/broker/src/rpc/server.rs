@@ -1,38 +1,25 @@
 //! Answers the calls of one connection.
 
-use std::{convert::Infallible, future::Future, io, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, io, net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
-    select, task,
+    select,
 };
-use norn_protocol::types::{Offset, TopicId};
 use tokio::sync::Notify;
 use tonic::{body::Body, server::UnaryService, Request, Response, Status};
 use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
-    drain::{drain_leaders, DRAIN_LEADERS},
-    high_watermarks::{high_watermarks, HIGH_WATERMARKS},
-    members::{change_members, CHANGE_MEMBERS},
     runtime::{Clock, ConnectionTasks},
-    share_state::{share_state, SHARE_STATE},
-    transactions::{TxnAnswer, TxnCall, TRANSACTIONS},
-    usage::{usage, UsageRequest, USAGE},
     watched::{watch, PING_TIMEOUT},
-    AwaitLeadersRequest, AwaitLeadersResponse, ForwardRequest, ForwardResponse, LogEndRequest,
-    LogEndResponse, ReadRecordsRequest, ReadRecordsResponse, AWAIT_LEADERS, FORWARD, FROM, LOG_END,
-    MESSAGE_BYTES_MAX, MISDIRECTED, READ_RECORDS, TO_CLUSTER, TO_NODE,
+    Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
-use crate::{
-    controller::{Decided, RequestSender},
-    peers::PeerContext,
-    security::pending::LoginSlot,
-};
+use crate::{peers::PeerContext, security::pending::LoginSlot};
 
 /// The longest that a call may take, whatever its caller says.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,127 +75,43 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
     }
     let timeout = timeout_of(request.headers()).unwrap_or(CALL_TIMEOUT).min(CALL_TIMEOUT);
     let deadline = clock::now() + timeout;
-    let is_of_broker = [READ_RECORDS, TRANSACTIONS, SHARE_STATE].contains(&request.uri().path());
-    let caller = caller_of(request.headers());
-    let is_admitted = match caller {
+    let route = context.services.route(request.uri().path());
+    let is_admitted = match caller_of(request.headers()) {
         Some((node, incarnation)) => context.admits_caller(node, incarnation, deadline).await,
-        None => !is_of_broker || context.admits_unnamed_broker(),
+        None => !route.is_some_and(|route| route.is_of_brokers) || context.admits_unnamed_broker(),
     };
     if !is_admitted {
         return Status::permission_denied("the caller is not known as a node of this cluster").into_http();
     }
-    match request.uri().path() {
-        FORWARD => unary(request, move |asked| forward(asked, context.clone(), deadline)).await,
-        AWAIT_LEADERS => unary(request, move |asked| await_leaders(asked, context.clone(), deadline)).await,
-        READ_RECORDS => unary(request, move |asked| read_records(asked, context.clone(), deadline)).await,
-        DRAIN_LEADERS => unary(request, move |asked| drain_leaders(asked, context.clone(), deadline)).await,
-        CHANGE_MEMBERS => unary(request, move |asked| change_members(asked, context.clone(), deadline)).await,
-        TRANSACTIONS => unary(request, move |asked| transactions(asked, context.clone(), deadline)).await,
-        SHARE_STATE => {
-            unary(request, move |asked| share_state(asked, context.share_states.get(), deadline)).await
-        }
-        USAGE => unary(request, move |UsageRequest {}| usage(context.clone())).await,
-        HIGH_WATERMARKS => unary(request, move |asked| high_watermarks(asked, context.clone())).await,
-        LOG_END => unary(request, move |LogEndRequest {}| log_end(context.clone(), deadline)).await,
-        path => Status::unimplemented(format!("no method {path}")).into_http(),
+    match route {
+        Some(route) => (route.respond)(context.services.clone(), request, deadline).await,
+        None => Status::unimplemented(format!("no method {}", request.uri().path())).into_http(),
     }
-}
-
-async fn forward(
-    asked: ForwardRequest,
-    context: Arc<PeerContext>,
-    deadline: Instant,
-) -> Result<ForwardResponse, Status> {
-    match controller(&context, deadline).await?.answer_forwarded(&asked.request, deadline).await {
-        Ok(Some(Decided { response, applied })) => {
-            Ok(ForwardResponse { response: Some(response.encode()), applied })
-        }
-        Ok(None) => Ok(ForwardResponse { response: None, applied: 0 }),
-        Err(error) => Err(Status::unavailable(error.to_string())),
-    }
-}
-
-/// The way to the controller's task, once that runs.
-async fn controller(context: &PeerContext, deadline: Instant) -> Result<RequestSender, Status> {
-    let sender = clock::timeout_at(deadline, context.controller()).await.ok().flatten();
-    sender.ok_or_else(|| Status::unavailable("the broker stops"))
-}
-
-async fn log_end(context: Arc<PeerContext>, deadline: Instant) -> Result<LogEndResponse, Status> {
-    let last = controller(&context, deadline).await?.metadata_log_end();
-    Ok(LogEndResponse { directory: context.directory().as_bytes().to_vec(), last })
-}
-
-async fn await_leaders(
-    asked: AwaitLeadersRequest,
-    context: Arc<PeerContext>,
-    deadline: Instant,
-) -> Result<AwaitLeadersResponse, Status> {
-    let topics = asked.topics.iter().filter_map(|id| Some(TopicId(Uuid::from_slice(id).ok()?))).collect();
-    let led = async {
-        if let Some(partitions) = context.replication().await {
-            partitions.wait_until_led(topics, asked.applied).await;
-        }
-    };
-    let led = task::wait(|| "new partitions to lead".into(), clock::timeout_at(deadline, led)).await;
-    led.map(|()| AwaitLeadersResponse {}).map_err(|_| Status::deadline_exceeded("they do not lead yet"))
-}
-
-async fn read_records(
-    asked: ReadRecordsRequest,
-    context: Arc<PeerContext>,
-    deadline: Instant,
-) -> Result<ReadRecordsResponse, Status> {
-    let topic = Uuid::from_slice(&asked.topic).map_err(|_| Status::invalid_argument("no topic id"))?;
-    let read = async {
-        let partitions = context.replication().await?;
-        partitions
-            .read_records(TopicId(topic), asked.partition, Offset(asked.offset), Offset(asked.cleaned))
-            .await
-    };
-    match task::wait(|| "records for another replica".into(), clock::timeout_at(deadline, read)).await {
-        Ok(Some(response)) => Ok(response),
-        Ok(None) => Err(Status::unavailable("the replica is not there yet")),
-        Err(_) => Err(Status::deadline_exceeded("the records could not be read in time")),
-    }
-}
-
-async fn transactions(
-    asked: TxnCall,
-    context: Arc<PeerContext>,
-    deadline: Instant,
-) -> Result<TxnAnswer, Status> {
-    let question = asked.question.ok_or_else(|| Status::unimplemented("an unknown question"))?;
-    let answer = context.transactions.answer(question, deadline).await;
-    answer.ok_or_else(|| Status::unavailable("the broker starts or stops"))
 }
 
 /// Answers a call with one request and one response.
-async fn unary<Asked, Answered, F, Fut>(request: http::Request<Body>, method: F) -> http::Response<Body>
-where
-    Asked: prost::Message + Default + 'static,
-    Answered: prost::Message + 'static,
-    F: FnMut(Asked) -> Fut,
-    Fut: Future<Output = Result<Answered, Status>> + Send + 'static,
-{
-    let codec = ProstCodec::<Answered, Asked>::default();
+pub(super) fn respond<M: Method>(
+    services: Arc<Services>,
+    request: http::Request<Body>,
+    deadline: Instant,
+) -> BoxFuture<'static, http::Response<Body>> {
+    let codec = ProstCodec::<M::Response, M>::default();
     let mut grpc = tonic::server::Grpc::new(codec).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    grpc.unary(Method(method), request).await
+    Box::pin(async move { grpc.unary(Unary { services, deadline }, request).await })
 }
 
-struct Method<F>(F);
+struct Unary {
+    services: Arc<Services>,
+    deadline: Instant,
+}
 
-impl<Asked, Answered, F, Fut> UnaryService<Asked> for Method<F>
-where
-    F: FnMut(Asked) -> Fut,
-    Fut: Future<Output = Result<Answered, Status>> + Send + 'static,
-{
-    type Response = Answered;
-    type Future = BoxFuture<'static, Result<Response<Answered>, Status>>;
+impl<M: Method> UnaryService<M> for Unary {
+    type Response = M::Response;
+    type Future = BoxFuture<'static, Result<Response<M::Response>, Status>>;
 
-    fn call(&mut self, request: Request<Asked>) -> Self::Future {
-        let answer = (self.0)(request.into_inner());
-        Box::pin(async move { answer.await.map(Response::new) })
+    fn call(&mut self, request: Request<M>) -> Self::Future {
+        let (services, deadline) = (self.services.clone(), self.deadline);
+        Box::pin(async move { services.answer(request.into_inner(), deadline).await.map(Response::new) })
     }
 }
 

@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use crate::{
     controller::Controller,
     metrics::{GaugeShare, TxnCoordinatorMetrics},
-    rpc::{Question, Target, WriteMarkers},
+    rpc::methods::transactions::{Question, Target, WriteMarkers},
 };
 
 /// How long one call may take. The marker may still be committed later, and its repetition is answered then.
@@ -144,7 +144,7 @@ async fn call<'a>(
     }
     let markers = WriteMarkers::new(marker, targets.iter().map(|(_, target)| target.clone()).collect());
     let deadline = clock::now() + CALL_TIMEOUT;
-    let answer = controller.ask_about_transactions(node, Question::WriteMarkers(markers), deadline).await;
+    let answer = Question::WriteMarkers(markers).ask(controller.calls(), node, deadline).await;
     let outcome = |index| answer.as_ref().map_err(|error| *error).and_then(|answer| answer.outcome(index));
     targets.iter().enumerate().map(|(index, (partition, _))| (partition, outcome(index))).collect()
 }

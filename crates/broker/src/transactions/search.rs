@@ -12,7 +12,7 @@ use norn_protocol::{
 
 use crate::{
     controller::Controller,
-    rpc::{FindOpen, Question},
+    rpc::methods::transactions::{FindOpen, Question},
 };
 
 /// What the producer's coordinator knows of its transactions in the partition. That none has the producer is the answer only if
@@ -46,7 +46,7 @@ pub(super) async fn testimony(
             coordinators,
             abort_epoch: abort_epoch.map(|epoch| epoch.0.into()),
         };
-        calls.push(controller.ask_about_transactions(node, Question::FindOpen(question), deadline));
+        calls.push(Question::FindOpen(question).ask(controller.calls(), node, deadline));
     }
     while let Some(answer) = calls.next().await {
         match answer.and_then(|answer| answer.testimony()) {

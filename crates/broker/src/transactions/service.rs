@@ -3,20 +3,16 @@
 
 use std::sync::Arc;
 
-use futures::{
-    future::{join_all, BoxFuture},
-    stream::FuturesUnordered,
-    FutureExt, StreamExt,
-};
+use futures::{future::join_all, stream::FuturesUnordered, StreamExt};
 use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, Testimony, TopicPartition};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
 };
 use tokio::sync::{oneshot, watch};
+use tonic::Status;
 use tracing::warn;
-use uuid::Uuid;
 
 use super::machine::TxnMachine;
 use crate::{
@@ -24,10 +20,16 @@ use crate::{
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     groups::OFFSETS_TOPIC,
     partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
-    rpc::{FindOpen, Question, Target, TxnAnswer, TxnService, Verify, WriteMarkers},
+    rpc::{
+        self,
+        methods::{
+            topic_id,
+            transactions::{FindOpen, Question, Target, TxnAnswer, TxnCall, Verify, WriteMarkers},
+        },
+        Handler,
+    },
 };
 
-/// Owned by the components that serve clients, so the broker answers no calls before or after them.
 pub(crate) struct TxnCoordinators {
     pub coordinators: Coordinators<TxnMachine>,
     pub groups: Arc<Coordinators>,
@@ -143,7 +145,7 @@ impl TxnCoordinators {
     }
 
     fn resolve(&self, target: &Target) -> Result<Arc<Partition>, ErrorCode> {
-        let topic_id = TopicId(Uuid::from_slice(&target.topic_id).map_err(|_| ErrorCode::InvalidRequest)?);
+        let topic_id = topic_id(&target.topic_id).ok_or(ErrorCode::InvalidRequest)?;
         self.partitions.borrow().resolve(None, topic_id, target.partition)
     }
 
@@ -190,26 +192,23 @@ async fn abort_ongoing(
     await_response(coordinator.submit(deadline, abort).await?, deadline).await?.map(drop)
 }
 
-impl TxnService for TxnCoordinators {
-    fn answer(self: Arc<Self>, question: Question, deadline: Instant) -> BoxFuture<'static, TxnAnswer> {
-        async move {
-            match question {
-                Question::Verify(asked) => {
-                    let verified = self.verify(asked, deadline).await;
-                    let mut answer = TxnAnswer::of([verified.err()]);
-                    answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
-                    answer
-                }
-                Question::FindOpen(asked) => TxnAnswer::of_search(self.find_open(asked, deadline).await),
-                Question::ActiveFrom(target) => {
-                    let found = self.active_from(target, deadline).await;
-                    let mut answer = TxnAnswer::of([found.err()]);
-                    answer.active_from = found.ok().map(|offset| offset.0);
-                    answer
-                }
-                Question::WriteMarkers(asked) => self.write_markers(asked, deadline).await,
+impl Handler<TxnCall> for TxnCoordinators {
+    async fn handle(&self, call: TxnCall, deadline: Instant) -> rpc::Answer<TxnCall> {
+        Ok(match call.question.ok_or_else(|| Status::unimplemented("an unknown question"))? {
+            Question::Verify(asked) => {
+                let verified = self.verify(asked, deadline).await;
+                let mut answer = TxnAnswer::of([verified.err()]);
+                answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
+                answer
             }
-        }
-        .boxed()
+            Question::FindOpen(asked) => TxnAnswer::of_search(self.find_open(asked, deadline).await),
+            Question::ActiveFrom(target) => {
+                let found = self.active_from(target, deadline).await;
+                let mut answer = TxnAnswer::of([found.err()]);
+                answer.active_from = found.ok().map(|offset| offset.0);
+                answer
+            }
+            Question::WriteMarkers(asked) => self.write_markers(asked, deadline).await,
+        })
     }
 }

@@ -35,7 +35,11 @@ use super::{
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
-    partition::PartitionTable,
+    partition::{PartitionService, PartitionTable},
+    rpc::{
+        methods::{high_watermarks::HighWatermarks, PartitionValue},
+        Answer, Handler,
+    },
 };
 
 /// How long the coordinators may take, and then the leaders. Prometheus waits 10 s for the page by default.
@@ -73,6 +77,14 @@ struct Lags {
     rest: u64,
     /// Whether the offsets of a coordinator, or the high watermark of a partition, are missing.
     is_partial: bool,
+}
+
+impl Handler<HighWatermarks> for PartitionService {
+    async fn handle(&self, asked: HighWatermarks, _: Instant) -> Answer<HighWatermarks> {
+        let partitions = Vec::from_iter(asked.partitions.iter().filter_map(PartitionValue::id));
+        let ends = self.table().high_watermarks(&partitions).into_iter();
+        Ok(HighWatermarks { partitions: ends.map(|(id, end)| PartitionValue::new(id, end.0)).collect() })
+    }
 }
 
 impl ConsumerLag {
@@ -129,7 +141,11 @@ impl ConsumerLag {
                 let table = self.tables.borrow().clone();
                 table.high_watermarks(&partitions)
             } else if image.has_level(FeatureLevel::SECURITY) {
-                self.controller.high_watermarks_of(leader, &partitions, deadline).await.unwrap_or_default()
+                let partitions = partitions.into_iter().map(|id| PartitionValue::new(id, 0)).collect();
+                let ends =
+                    self.controller.calls().call(leader, HighWatermarks { partitions }, deadline).await;
+                let ends = ends.unwrap_or_default().partitions;
+                ends.iter().filter_map(|end| Some((end.id()?, Offset(end.value)))).collect()
             } else {
                 vec![]
             }

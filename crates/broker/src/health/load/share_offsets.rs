@@ -12,7 +12,7 @@ use norn_protocol::ErrorCode;
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
-    rpc::ShareRequests,
+    rpc::methods::share_state::ShareRequests,
     share::state::ShareStates,
 };
 

@@ -18,7 +18,10 @@ use norn_env::{
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
-use crate::{controller::Controller, rpc::ShareRequests};
+use crate::{
+    controller::Controller,
+    rpc::methods::share_state::{ShareAnswer, ShareCall, ShareRequests},
+};
 
 /// The pause before the second attempt. It doubles up to the second value.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -144,8 +147,9 @@ impl ShareStates {
             // An error means that the broker stops.
             let _ = images.wait_for(has_moved).await;
         };
+        let call = self.controller.calls().ask(node, ShareCall::new(requests), deadline);
         select! {
-            answer = self.controller.share_calls().ask(node, requests, deadline) => answer,
+            answer = call => answer.map(ShareAnswer::into_outcomes),
             _ = moved => None,
         }
     }

@@ -1,23 +1,25 @@
 //! The way to this broker's share coordinators, for the calls of all brokers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
-use futures::{future::BoxFuture, FutureExt};
 use norn_core::{
     group::partition_for,
-    share_state::{Event, Outcome, StateError, SHARE_STATE_TOPIC},
+    share_state::{Event, StateError, SHARE_STATE_TOPIC},
 };
 use norn_env::clock::Instant;
 use norn_protocol::types::PartitionIndex;
+use tonic::Status;
 
 use super::machine::ShareMachine;
 use crate::{
     controller::Controller,
     coordinator::{await_response, Coordinators},
-    rpc::{ShareRequests, ShareService},
+    rpc::{
+        methods::share_state::{ShareAnswer, ShareCall, ShareRequests},
+        Answer, Handler,
+    },
 };
 
-/// Owned by the task of the coordinators' managers, so the broker answers no calls before or after it.
 pub(crate) struct ShareCoordinators {
     pub coordinators: Coordinators<ShareMachine>,
     pub controller: Controller,
@@ -39,8 +41,11 @@ impl ShareCoordinators {
         }
         chunks
     }
+}
 
-    async fn ask(self: Arc<Self>, requests: ShareRequests, deadline: Instant) -> Vec<Outcome> {
+impl Handler<ShareCall> for ShareCoordinators {
+    async fn handle(&self, call: ShareCall, deadline: Instant) -> Answer<ShareCall> {
+        let requests = call.into_requests().ok_or_else(|| Status::invalid_argument("an unknown request"))?;
         let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
         let mut submitted = vec![];
         for (index, (positions, requests)) in self.chunks(requests) {
@@ -57,16 +62,6 @@ impl ShareCoordinators {
                 outcomes[position] = outcome;
             }
         }
-        outcomes
-    }
-}
-
-impl ShareService for ShareCoordinators {
-    fn answer(
-        self: Arc<Self>,
-        requests: ShareRequests,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Vec<Outcome>> {
-        self.ask(requests, deadline).boxed()
+        Ok(ShareAnswer::new(outcomes))
     }
 }

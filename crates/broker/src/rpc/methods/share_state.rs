@@ -1,44 +1,27 @@
-//! `norn.Broker/ShareState` carries requests to the share coordinators of one broker. It replaces Kafka's APIs 83 to 87. Each call
-//! may be repeated.
+//! Carries requests to the share coordinators of one broker. It replaces Kafka's APIs 83 to 87.
 
-use std::sync::Arc;
-
-use futures::future::BoxFuture;
 use norn_core::share_state::{
     DeliveryState, Fence, Outcome, Progress, Request, ShareKey, Snapshot, StateBatch, StateError, Version,
 };
-use norn_env::clock::Instant;
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
-use tonic::Status;
-use uuid::Uuid;
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
 
-pub(super) const SHARE_STATE: &str = "/norn.Broker/ShareState";
+use super::topic_id;
+use crate::rpc::{Address, Method};
+
+impl Method for ShareCall {
+    const PATH: &str = "/norn.Broker/ShareState";
+    const ADDRESS: Address = Address::OfPeers;
+    const IS_OF_BROKERS: bool = true;
+    /// They share each connection with the calls to the controller, and must leave streams for those.
+    const PERMITS: Option<(&str, u64)> = Some(("calls to the share coordinators of other nodes", 256));
+    type Response = ShareAnswer;
+}
 
 /// Requests for share-partitions.
 pub(crate) type ShareRequests = Vec<(ShareKey, Request)>;
 
-/// Answers these calls on one broker, with one outcome for each request.
-pub(crate) trait ShareService: Send + Sync {
-    fn answer(
-        self: Arc<Self>,
-        requests: ShareRequests,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Vec<Outcome>>;
-}
-
-/// Answers the call of another node.
-pub(super) async fn share_state(
-    asked: ShareCall,
-    service: Option<Arc<dyn ShareService>>,
-    deadline: Instant,
-) -> Result<ShareAnswer, Status> {
-    let requests = asked.into_requests().ok_or_else(|| Status::invalid_argument("an unknown request"))?;
-    let service = service.ok_or_else(|| Status::unavailable("the broker starts or stops"))?;
-    Ok(ShareAnswer::new(service.answer(requests, deadline).await))
-}
-
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct ShareCall {
+pub(crate) struct ShareCall {
     #[prost(message, repeated, tag = "1")]
     requests: Vec<KeyedRequest>,
 }
@@ -110,7 +93,7 @@ struct WireBatch {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct ShareAnswer {
+pub(crate) struct ShareAnswer {
     #[prost(message, repeated, tag = "1")]
     outcomes: Vec<WireOutcome>,
 }
@@ -135,7 +118,7 @@ impl ShareCall {
         ShareCall { requests: requests.into_iter().map(keyed).collect() }
     }
 
-    fn into_requests(self) -> Option<ShareRequests> {
+    pub fn into_requests(self) -> Option<ShareRequests> {
         let request = |asked: KeyedRequest| {
             let (topic_id, partition) = (topic_id(&asked.topic_id)?, PartitionIndex(asked.partition));
             Some((ShareKey { group: asked.group.into(), topic_id, partition }, asked.kind?.into_request()?))
@@ -224,7 +207,7 @@ impl WireSnapshot {
 }
 
 impl ShareAnswer {
-    fn new(outcomes: Vec<Outcome>) -> ShareAnswer {
+    pub fn new(outcomes: Vec<Outcome>) -> ShareAnswer {
         let outcome = |outcome: Outcome| match outcome {
             Ok(snapshot) => WireOutcome { error: 0, snapshot: snapshot.map(WireSnapshot::new) },
             Err(error) => WireOutcome { error: error.error_code().code().into(), snapshot: None },
@@ -245,13 +228,11 @@ impl ShareAnswer {
     }
 }
 
-fn topic_id(bytes: &[u8]) -> Option<TopicId> {
-    Uuid::from_slice(bytes).ok().map(TopicId)
-}
-
 #[cfg(test)]
 mod tests {
+    use norn_protocol::types::TopicId;
     use prost::Message;
+    use uuid::Uuid;
 
     use super::*;
 

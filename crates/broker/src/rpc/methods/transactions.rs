@@ -1,38 +1,39 @@
-//! `norn.Broker/Transactions` carries the calls between transaction coordinators and the leaders of partitions. Each may be
-//! repeated. A broker sends the same messages to itself, without the network.
+//! Carries the calls between transaction coordinators and the leaders of partitions.
 
-use std::sync::Arc;
-
-use futures::future::BoxFuture;
 use norn_core::txn::{Marker, Testimony, Verification};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
+    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
 };
-use uuid::Uuid;
 
-use super::local::Local;
+use super::topic_id;
+use crate::rpc::{Address, Calls, Method};
 
-pub(super) const TRANSACTIONS: &str = "/norn.Broker/Transactions";
+impl Method for TxnCall {
+    const PATH: &str = "/norn.Broker/Transactions";
+    const ADDRESS: Address = Address::OfPeers;
+    const IS_OF_BROKERS: bool = true;
+    /// Half of the calls of one connection.
+    const PERMITS: Option<(&str, u64)> = Some(("verifications at other nodes", 512));
+    type Response = TxnAnswer;
 
-/// Answers these calls on one broker.
-pub(crate) trait TxnService: Send + Sync {
-    fn answer(self: Arc<Self>, question: Question, deadline: Instant) -> BoxFuture<'static, TxnAnswer>;
+    /// Verifications may wait for markers, so those must not wait for verifications.
+    fn takes_permit(&self) -> bool {
+        matches!(self.question, Some(Question::Verify(_)))
+    }
 }
 
-pub(crate) type LocalService = Local<dyn TxnService>;
-
-impl LocalService {
-    /// `None` while the broker starts or stops.
-    pub async fn answer(&self, question: Question, deadline: Instant) -> Option<TxnAnswer> {
-        let service = self.get()?;
-        Some(service.answer(question, deadline).await)
+impl Question {
+    /// Asks this broker or another. The error is NETWORK_EXCEPTION if there is no answer by the deadline.
+    pub async fn ask(self, calls: &Calls, node: NodeId, deadline: Instant) -> Result<TxnAnswer, ErrorCode> {
+        let answer = calls.ask(node, TxnCall { question: Some(self) }, deadline).await;
+        answer.ok_or(ErrorCode::NetworkException)
     }
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct TxnCall {
+pub(crate) struct TxnCall {
     #[prost(oneof = "Question", tags = "1, 2, 3, 4")]
     pub question: Option<Question>,
 }
@@ -88,7 +89,7 @@ impl Verify {
             producer_id: ProducerId(self.producer_id),
             producer_epoch: ProducerEpoch(self.producer_epoch.try_into().ok()?),
             topic: self.topic.into(),
-            topic_id: TopicId(Uuid::from_slice(&self.topic_id).ok()?),
+            topic_id: topic_id(&self.topic_id)?,
             partition: PartitionIndex(self.partition),
             adds: self.adds,
         })

@@ -1,0 +1,96 @@
+//! Answers the calls of other nodes to the partitions of this broker.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use norn_core::replica::EpochEnd;
+use norn_env::{
+    clock::{self, Instant},
+    task,
+};
+use norn_protocol::types::{LeaderEpoch, Offset};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::{wait_until_topics_led, Partition, PartitionTable};
+use crate::{
+    controller::Controller,
+    replication::{read_batches, Records},
+    rpc::{
+        methods::{
+            await_leaders::AwaitLeadersRequest,
+            read_records::{ReadRecordsRequest, ReadRecordsResponse},
+            topic_id,
+        },
+        Answer, Handler,
+    },
+};
+
+/// Also handles the calls of the modules above that need nothing but the partitions.
+pub(crate) struct PartitionService {
+    pub controller: Controller,
+    pub tables: watch::Receiver<Arc<PartitionTable>>,
+}
+
+impl PartitionService {
+    /// The partitions that are open now.
+    pub fn table(&self) -> Arc<PartitionTable> {
+        self.tables.borrow().clone()
+    }
+}
+
+impl Handler<AwaitLeadersRequest> for PartitionService {
+    async fn handle(&self, asked: AwaitLeadersRequest, deadline: Instant) -> Answer<AwaitLeadersRequest> {
+        let topics = Vec::from_iter(asked.topics.iter().filter_map(|id| topic_id(id)));
+        let mut images = self.controller.images();
+        let led = async {
+            if images.wait_for(|image| image.applied() >= asked.applied).await.is_ok() {
+                wait_until_topics_led(images, self.controller.node(), self.tables.clone(), topics).await;
+            }
+        };
+        let led = task::wait(|| "new partitions to lead".into(), clock::timeout_at(deadline, led)).await;
+        led.map_err(|_| Status::deadline_exceeded("they do not lead yet"))
+    }
+}
+
+impl Handler<ReadRecordsRequest> for PartitionService {
+    async fn handle(&self, asked: ReadRecordsRequest, deadline: Instant) -> Answer<ReadRecordsRequest> {
+        let topic = topic_id(&asked.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+        let missing = || Status::unavailable("the replica is not there yet");
+        let partition = self.table().resolve(None, topic, asked.partition).map_err(|_| missing())?;
+        let read = clock::timeout_at(deadline, read(&partition, Offset(asked.offset), Offset(asked.cleaned)));
+        let read = task::wait(|| "records for another replica".into(), read).await;
+        read.map_err(|_| Status::deadline_exceeded("the records could not be read in time"))?
+            .ok_or_else(missing)
+    }
+}
+
+/// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica here lacks
+/// them too. `None` if it has not reached that offset, or cannot read them yet. A compacted log is first `cleaned` as far as the other.
+async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<ReadRecordsResponse> {
+    let view = partition.view();
+    if view.high_watermark <= offset {
+        return None;
+    }
+    let sparse_end = view.compaction.cleaned.sparse_end.0;
+    let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
+    let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
+    if view.compaction.rules.is_some() && is_less_cleaned {
+        norn_env::sometimes!("repair waits until its source is compacted");
+        partition.want_cleaned(cleaned);
+        let is_cleaning = !view.compaction.is_paused && !view.is_offline();
+        return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
+    }
+    let records = Records { log: view.log.clone(), limit: view.high_watermark_at, chunks: vec![] };
+    let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
+    match read_batches(&records, prev).await {
+        Ok(Some((batches, _))) => Some(answer(batches)),
+        // The log has them. It was truncated meanwhile, or has just been opened and lacks the high watermark's position.
+        Ok(None) if offset >= view.log.start => None,
+        Ok(None) => Some(answer(Bytes::new())),
+        Err(cause) => {
+            partition.log_read_error(&cause);
+            Some(answer(Bytes::new()))
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Gives a replica the records that its own disk has corrupted.
+
+use bytes::Bytes;
+
+use crate::rpc::Method;
+
+impl Method for ReadRecordsRequest {
+    const PATH: &str = "/norn.Broker/ReadRecords";
+    const AWAITS_SERVICE: bool = true;
+    const IS_OF_BROKERS: bool = true;
+    const HAS_RECORDS: bool = true;
+    /// Bounds the memory after a disk has corrupted many logs.
+    const PERMITS: Option<(&str, u64)> = Some(("records of other replicas", 8));
+    type Response = ReadRecordsResponse;
+}
+
+/// Asks a replica of a partition for the batches from an offset on.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ReadRecordsRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub topic: Vec<u8>,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(int64, tag = "3")]
+    pub offset: i64,
+    /// The replica must have cleaned its log this far, or deleted keys could return with its batches.
+    #[prost(int64, tag = "4")]
+    pub cleaned: i64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ReadRecordsResponse {
+    /// As they are in the log. Empty if the replica lacks them too.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub batches: Bytes,
+    /// There are no batches yet, since the replica first cleans its log as far as asked.
+    #[prost(bool, tag = "2")]
+    pub is_cleaning: bool,
+    /// See [`norn_core::replica::Cleaned::sparse_end`].
+    #[prost(int64, tag = "3")]
+    pub sparse_end: i64,
+    /// The batches are less cleaned than asked, since the topic is no longer compacted.
+    #[prost(bool, tag = "4")]
+    pub is_less_cleaned: bool,
+}
