@@ -18,6 +18,7 @@
 //! | `lifecycle` | starts, supervises and closes all of these in order |
 
 mod api;
+mod backoff;
 mod budgets;
 mod cleaner;
 mod component;

@@ -12,13 +12,13 @@ use norn_env::{
 use norn_protocol::{types::LeaderEpoch, ErrorCode};
 
 use crate::{
+    backoff::Backoff,
     controller::Controller,
     rpc::methods::transactions::{Question, Verify},
 };
 
-/// The pause before the second attempt. It doubles up to the second value.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// Checks the cluster's feature level. Clients do not retry after that error, so a lagging image must not cause it. The outer
 /// error says that the level is not known by the deadline.
@@ -41,7 +41,7 @@ pub(crate) async fn verify(
     deadline: Instant,
 ) -> Result<LeaderEpoch, ErrorCode> {
     require_transactions(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     loop {
         let answer = ask(controller, &verification, deadline).await;
         if let Some(delay) = norn_env::fail_point!("verification is late") {
@@ -52,12 +52,12 @@ pub(crate) async fn verify(
             Err(error) if is_transient(error) => {}
             decided => return decided,
         }
+        let pause = backoff.next_pause();
         if clock::now() + pause >= deadline {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         task::wait(|| "the next attempt to reach a transaction coordinator".into(), clock::sleep(pause))
             .await;
-        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 

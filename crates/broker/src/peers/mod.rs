@@ -12,7 +12,6 @@
 
 mod acceptor;
 mod addresses;
-mod backoff;
 mod connection;
 mod context;
 mod greeting;
@@ -32,7 +31,6 @@ mod start;
 mod strangers;
 mod vetting;
 
-pub(crate) use backoff::Backoff;
 pub(crate) use connection::{open, FrameSink, FrameSource, Piece, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
 pub(crate) use named::NamedBrokers;

@@ -16,12 +16,12 @@ use tracing::debug;
 use uuid::Uuid;
 
 use super::{
-    backoff::Backoff,
     connection::{FrameSink, FrameSource, Purpose},
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
     liveness::Question,
     snapshot,
 };
+use crate::backoff::Backoff;
 
 /// The least time that the peer may take to confirm, whatever the settings say. It confirms parts of a long frame more often.
 const CONFIRM_TIMEOUT_MIN: Duration = Duration::from_secs(1);

@@ -12,7 +12,10 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use tracing::debug;
 
 use super::{lane::Lane, sender, Connections, CONNECT_TIMEOUT};
-use crate::peers::{open, Backoff, FrameSink, FrameSource, Purpose};
+use crate::{
+    backoff::Backoff,
+    peers::{open, FrameSink, FrameSource, Purpose},
+};
 
 /// A connection to the broker with this epoch.
 struct Opened {

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::{
+    backoff::Backoff,
     controller::Controller,
     metrics::{GaugeShare, TxnCoordinatorMetrics},
     rpc::methods::transactions::{Question, Target, WriteMarkers},
@@ -27,9 +28,8 @@ use crate::{
 
 /// How long one call may take. The marker may still be committed later, and its repetition is answered then.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before the second attempt. It doubles up to the second value. A new leader ends it.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses between attempts. A new leader ends a pause.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 /// After this time, which is enough for several elections, the operator is told.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30);
 
@@ -46,7 +46,7 @@ pub(crate) async fn write_markers(
 ) {
     let mut delivery =
         Delivery { controller, marker, left: partitions, last_error: ErrorCode::LeaderNotAvailable };
-    let (overdue_at, mut pause) = (clock::now() + OVERDUE_AFTER, PAUSE_MIN);
+    let (overdue_at, mut backoff) = (clock::now() + OVERDUE_AFTER, BACKOFF);
     let mut overdue: Option<GaugeShare> = None;
     loop {
         let routes = routes_of(&controller.image(), &delivery.left);
@@ -59,11 +59,11 @@ pub(crate) async fn write_markers(
             overdue = Some(GaugeShare::of(&metrics.overdue, 1));
             delivery.log_overdue(id);
         }
+        let pause = backoff.next_pause();
         select! {
             () = rerouted(controller.images(), &routes) => {}
             () = task::wait(|| "the next attempt to write a transaction's markers".into(), clock::sleep(pause)) => {}
         }
-        pause = (pause * 2).min(PAUSE_MAX);
         norn_env::sometimes!("marker sent again");
         metrics.marker_retries.inc();
     }

@@ -19,13 +19,13 @@ use norn_env::{
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
 use crate::{
+    backoff::Backoff,
     controller::Controller,
     rpc::methods::share_state::{ShareAnswer, ShareCall, ShareRequests},
 };
 
-/// The pause before the second attempt. It doubles up to the second value.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The pauses between attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// The most requests of one call, and the most bytes of the group ids in them.
 const REQUESTS_MAX: usize = 2048;
@@ -77,7 +77,7 @@ impl ShareStates {
 
     async fn ask(&self, requests: &[(ShareKey, Request)], deadline: Instant) -> Vec<Outcome> {
         let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
-        let (mut open, mut pause) = (requests.len(), PAUSE_MIN);
+        let (mut open, mut backoff) = (requests.len(), BACKOFF);
         while clock::now() < deadline {
             self.attempt(requests, &mut outcomes, deadline).await;
             let before =
@@ -88,9 +88,8 @@ impl ShareStates {
                 // A coordinator takes only as many changes as one append holds.
                 continue;
             }
-            let paused = clock::sleep_until(deadline.min(clock::now() + pause));
+            let paused = clock::sleep_until(deadline.min(clock::now() + backoff.next_pause()));
             task::wait(|| "the next attempt to reach a share coordinator".into(), paused).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
         outcomes
     }
