@@ -34,6 +34,7 @@ use crate::{
         },
         Answer, Calls, Handler,
     },
+    status::Board,
 };
 
 /// How long a leader waits for its followers before a preferred election. Its producers with `acks=1` wait meanwhile.
@@ -57,10 +58,10 @@ type Id = (TopicId, PartitionIndex);
 type Led = (Id, LeaderEpoch);
 
 /// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
-pub(crate) async fn drain_for_shutdown(controller: &Controller, table: &PartitionTable) {
+pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
     let began = clock::now();
     let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
-    let handover = *controller.health().shutdown.get_or_init(|| handover);
+    let handover = *board.shutdown.get_or_init(|| handover);
     let leaders = table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE);
     let mut drains: Vec<_> = leaders
         .map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE), leader.view().high_watermark))

@@ -16,6 +16,7 @@ use crate::{
     nodes::Meter,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
     share::Shares,
+    status::Board,
     transactions::{ProducerIds, TxnCoordinators},
 };
 
@@ -29,6 +30,7 @@ pub(crate) struct Context {
 
     /// Publishes the metadata image, and takes requests to change it.
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub topic_creator: TopicCreator,
     pub replicas: Arc<Replicas>,
     pub coordinators: Arc<Coordinators>,

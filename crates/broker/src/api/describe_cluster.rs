@@ -14,7 +14,7 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{access::failure, strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
+use crate::{controller::Controller, server::Reply, status::Board, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -24,6 +24,7 @@ pub(super) async fn handle(
     call: Call,
     request: DescribeClusterRequest,
     controller: &Controller,
+    board: &Board,
     cluster_id: &str,
 ) -> Reply {
     if call.version >= 1 && request.endpoint_type != BROKERS {
@@ -66,7 +67,7 @@ pub(super) async fn handle(
             .with_cluster_id(str_bytes(cluster_id))
             .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
-            .with_unknown_tagged_fields(troubles(&request, controller))
+            .with_unknown_tagged_fields(troubles(&request, controller, board))
             .with_cluster_authorized_operations(
                 call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
             ),
@@ -74,11 +75,15 @@ pub(super) async fn handle(
 }
 
 /// The troubles of this node and the dedicated controllers, if the request asks for them. The response says who is fenced.
-fn troubles(request: &DescribeClusterRequest, controller: &Controller) -> BTreeMap<i32, Bytes> {
+fn troubles(
+    request: &DescribeClusterRequest,
+    controller: &Controller,
+    board: &Board,
+) -> BTreeMap<i32, Bytes> {
     if !request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         return BTreeMap::new();
     }
-    let report = controller.health().report();
+    let report = board.report();
     let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
     let lines: Vec<&str> = own.map(|trouble| trouble.text.as_str()).collect();
     let image = controller.image();

@@ -20,7 +20,10 @@ use super::{
     access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, groups::OFFSETS_TOPIC, partition::require_transactions, server::Reply};
+use crate::{
+    controller::Controller, groups::OFFSETS_TOPIC, partition::require_transactions, server::Reply,
+    status::Board,
+};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
@@ -36,6 +39,7 @@ pub(super) async fn handle(
     call: Call,
     request: FindCoordinatorRequest,
     controller: &Controller,
+    board: &Board,
     creator: &TopicCreator,
 ) -> Reply {
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
@@ -46,7 +50,7 @@ pub(super) async fn handle(
         false => prepare_topic(&call, request.key_type, controller, creator).await,
     };
     controller.await_elections().await;
-    let topic = topic.map(|name| (controller.image_for_clients(), name));
+    let topic = topic.map(|name| (board.for_clients(controller.image()), name));
     let mut coordinators = coordinators(keys, topic, &call.client.listener).await;
     let message = StrBytes::from_string(denial.message);
     for coordinator in coordinators.iter_mut().filter(|coordinator| denied.contains(&coordinator.key)) {

@@ -23,9 +23,9 @@ use super::{
     listener_view::ListenerView,
     listing::Listing,
     strings::str_bytes,
-    Call, TopicCreator, Yielder,
+    Call, Replicas, TopicCreator, Yielder,
 };
-use crate::{budgets::Budgets, config::Config, controller::Controller, server::Reply};
+use crate::{config::Config, controller::Controller, server::Reply};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,12 +46,12 @@ enum TopicKey {
 pub(super) async fn handle(
     call: Call,
     request: MetadataRequest,
-    controller: &Controller,
+    replicas: &Replicas,
     creator: &TopicCreator,
     config: &Config,
     cluster_id: &str,
-    budgets: &Budgets,
 ) -> Reply {
+    let Replicas { controller, board, budgets, .. } = replicas;
     let all = requests_all(&request, call.version);
     let requested = if all { vec![] } else { requested_topics(&request) };
     let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
@@ -62,7 +62,7 @@ pub(super) async fn handle(
         failed
             .extend(creator.auto_create(missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT).await);
     }
-    let image = controller.image_for_clients();
+    let image = board.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let with_operations = |topic: MetadataResponseTopic| {
         let Some(name) = topic.name.as_ref().filter(|_| topic.error_code != ErrorCode::UnknownTopicId.code())

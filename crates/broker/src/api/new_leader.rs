@@ -6,12 +6,13 @@ use norn_protocol::{
     ErrorCode,
 };
 
+use super::Replicas;
 use crate::controller::Controller;
 
 /// The leader that this broker knows of, if the error says that the partition is led elsewhere. `name` is missing in
 /// versions with topic ids.
 pub(super) fn new_leader(
-    controller: &Controller,
+    replicas: &Replicas,
     error: ErrorCode,
     (name, id): (Option<&str>, TopicId),
     index: PartitionIndex,
@@ -19,7 +20,7 @@ pub(super) fn new_leader(
     if !matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch) {
         return None;
     }
-    let image = controller.image_for_clients();
+    let image = replicas.board.for_clients(replicas.controller.image());
     let topic = match name {
         Some(name) => image.topic_by_name(name),
         None => image.topic(id),

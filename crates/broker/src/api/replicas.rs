@@ -10,7 +10,9 @@ use norn_env::{
 use norn_protocol::types::{PartitionIndex, TopicId};
 use tokio::sync::watch;
 
-use crate::{budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable};
+use crate::{
+    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable, status::Board,
+};
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.
 pub(crate) struct Replicas {
@@ -18,6 +20,7 @@ pub(crate) struct Replicas {
     pub tables: watch::Receiver<Arc<PartitionTable>>,
     /// Its image says where the other partitions are, and which broker leads them.
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,
     pub budgets: Budgets,
     /// Signaled when the broker stops serving clients. Long polls end then.

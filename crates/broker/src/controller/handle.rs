@@ -32,7 +32,7 @@ use super::{
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
     unanswered::Unanswered,
 };
-use crate::{peers::PeerReport, rpc::Calls, status::Board};
+use crate::{peers::PeerReport, rpc::Calls};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +61,6 @@ struct Inner {
     unanswered: Unanswered,
     /// Bounds the requests that are under way.
     in_flight: Budget,
-    health: Arc<Board>,
     calls: Calls,
     shared_read: SharedRead,
     isr_batches: IsrBatches,
@@ -123,7 +122,6 @@ impl Controller {
             broker_epoch,
             unanswered: Unanswered::new(OUTCOMES_MAX as u64),
             in_flight,
-            health: Arc::default(),
             calls,
             shared_read: SharedRead::default(),
             isr_batches: IsrBatches::default(),
@@ -134,16 +132,6 @@ impl Controller {
     /// The latest image.
     pub fn image(&self) -> Arc<Image> {
         self.inner.image.borrow().clone()
-    }
-
-    /// The latest image, with the likely successors as leaders while this node is isolated.
-    pub fn image_for_clients(&self) -> Arc<Image> {
-        self.inner.health.for_clients(self.image())
-    }
-
-    /// What this node knows of its own standing in the cluster.
-    pub fn health(&self) -> &Arc<Board> {
-        &self.inner.health
     }
 
     /// A receiver of the latest image and all later ones.

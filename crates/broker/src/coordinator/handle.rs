@@ -17,6 +17,7 @@ use super::machine::Machine;
 use crate::{
     controller::Controller,
     queue::{self, SendError},
+    status::Board,
 };
 
 /// How long a commit waits for a coordinator that starts, and how often it looks.
@@ -55,6 +56,7 @@ pub(crate) type CoordinatorTable<M> = BTreeMap<i32, CoordinatorHandle<M>>;
 pub(crate) struct Coordinators<M: Machine = group::Coordinator> {
     table: watch::Receiver<Arc<CoordinatorTable<M>>>,
     controller: Controller,
+    board: Arc<Board>,
     stopping: Shutdown,
 }
 
@@ -62,9 +64,10 @@ impl<M: Machine> Coordinators<M> {
     pub fn new(
         table: watch::Receiver<Arc<CoordinatorTable<M>>>,
         controller: Controller,
+        board: Arc<Board>,
         stopping: Shutdown,
     ) -> Self {
-        Coordinators { table, controller, stopping }
+        Coordinators { table, controller, board, stopping }
     }
 
     /// Signaled when the broker stops serving clients. Requests that wait for other members of their group end then.
@@ -86,7 +89,7 @@ impl<M: Machine> Coordinators<M> {
             return Ok(running.clone());
         }
         // An isolated broker must not seem to load its groups: their heartbeats would succeed for ever.
-        let image = self.controller.image_for_clients();
+        let image = self.board.for_clients(self.controller.image());
         let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let led_here = topic.partition(index).map(|p| p.leader) == Some(Some(self.controller.node()));
         Err(if led_here { ErrorCode::CoordinatorLoadInProgress } else { ErrorCode::NotCoordinator })

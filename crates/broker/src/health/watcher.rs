@@ -26,7 +26,7 @@ use crate::{
     effective_config::EffectiveConfig,
     metrics::Metrics,
     partition::PartitionTable,
-    status::{Reachability, Report},
+    status::{Board, Reachability, Report},
 };
 
 const TICK: Duration = Duration::from_millis(500);
@@ -39,6 +39,7 @@ const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
 /// What the task watches.
 pub(crate) struct Watched {
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,
     /// `None` if this node is its whole cluster.
@@ -49,7 +50,7 @@ pub(crate) struct Watched {
 
 /// Starts the task, and adds its gauges to the metrics.
 pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<()>) {
-    let (node, board) = (watched.controller.node(), watched.controller.health().clone());
+    let (node, board) = (watched.controller.node(), watched.board.clone());
     metrics.register_collector(Gauges { node, board });
     let (questions, asked) = Questions::new();
     let run = async move {
@@ -89,7 +90,7 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
 async fn watch_single_node(watched: &Watched) {
     let (mut troubles, mut frozen) = (Troubles::default(), FrozenTopics::default());
     let (node, mut images) = (watched.controller.node(), watched.controller.images());
-    let (without_brokers, board) = (Image::default(), watched.controller.health());
+    let (without_brokers, board) = (Image::default(), &watched.board);
     let mut shares = board.watch_stalled_shares();
     loop {
         let (image, now) = (images.borrow_and_update().clone(), clock::now());
@@ -100,7 +101,7 @@ async fn watch_single_node(watched: &Watched) {
             ..Facts::of(node, &without_brokers, now)
         };
         let report = Report { troubles: step(&mut troubles, &facts, now), ..Report::default() };
-        watched.controller.health().publish(report);
+        watched.board.publish(report);
         let next = async {
             clock::sleep(TICK).await;
             select! {
@@ -124,7 +125,7 @@ async fn watch_cluster(
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
-        watched.controller.health().publish(report);
+        watched.board.publish(report);
         // The troubles with a node end with its removal, which the operator's command reports at once.
         let departed =
             async { images.wait_for(|image| image.node_changes().departures != departures).await.is_ok() };
@@ -175,11 +176,11 @@ impl Watched {
             voters: voters.map(|voter| NodeId(voter as i32)).collect(),
             quorum_at,
             unreachable: reachability.unreachable(),
-            stuck: self.controller.health().stuck_by_node(),
+            stuck: self.board.stuck_by_node(),
             isolated,
             frozen: frozen.on(node, &image, &self.effective_config),
-            blocked_removals: self.controller.health().blocked_removals(),
-            stalled_shares: self.controller.health().stalled_shares(),
+            blocked_removals: self.board.blocked_removals(),
+            stalled_shares: self.board.stalled_shares(),
         };
         Report { troubles: step(troubles, &facts, now), unready, redirected }
     }

@@ -26,6 +26,7 @@ use crate::{
     partition::{CloseReport, PartitionTable},
     rpc::Service,
     security::tls::NodeTls,
+    status::Board,
 };
 
 /// The components of a running broker, in the order of their start.
@@ -48,6 +49,7 @@ pub struct Broker {
 /// The tasks that watch the cluster's health, the balance of its leaders, changes of its nodes, and open transactions. They end when this is dropped.
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
+    pub board: Arc<Board>,
     pub questions: Questions,
     pub load: Arc<Load>,
     pub _services: [Service; 2],
@@ -85,7 +87,7 @@ impl Broker {
             tls: self.tls.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),
-            board: self.membership.controller.health().clone(),
+            board: self.oversight.board.clone(),
             questions: self.oversight.questions.clone(),
             load: Arc::downgrade(&self.oversight.load),
         }

@@ -21,6 +21,7 @@ use crate::{
     partition::PartitionTable,
     rpc::methods::share_state::ShareCall,
     share::state::{ShareContext, ShareCoordinators, ShareMachine},
+    status::Board,
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 
@@ -34,6 +35,7 @@ pub(super) struct Coordination {
 pub(super) fn start(
     config: &Config,
     controller: &Controller,
+    board: &Arc<Board>,
     partitions: &watch::Receiver<Arc<PartitionTable>>,
     metrics: &Arc<Metrics>,
     stopping: &Shutdown,
@@ -58,15 +60,15 @@ pub(super) fn start(
     let (txn_manager, coordinators) =
         CoordinatorManager::<TxnMachine>::new(partitions.clone(), controller.clone(), context);
     let transactions = Arc::new(TxnCoordinators {
-        coordinators: Coordinators::new(coordinators, controller.clone(), stopping.clone()),
-        groups: Arc::new(Coordinators::new(groups, controller.clone(), stopping.clone())),
+        coordinators: Coordinators::new(coordinators, controller.clone(), board.clone(), stopping.clone()),
+        groups: Arc::new(Coordinators::new(groups, controller.clone(), board.clone(), stopping.clone())),
         partitions: partitions.clone(),
         controller: controller.clone(),
     });
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
     let (share_manager, shares) =
         CoordinatorManager::<ShareMachine>::new(partitions.clone(), controller.clone(), context);
-    let coordinators = Coordinators::new(shares, controller.clone(), stopping.clone());
+    let coordinators = Coordinators::new(shares, controller.clone(), board.clone(), stopping.clone());
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {

@@ -62,6 +62,7 @@ use crate::{
     },
     server,
     share::Shares,
+    status::Board,
     transactions::HangingTransactions,
 };
 
@@ -129,8 +130,14 @@ async fn start_in_order(
     let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
     let (stop_serving, stopping) = task::shutdown();
-    let (coordinators, coordination) =
-        coordination::start(&config, &controller, &partitions.table, &partitions.metrics, &stopping);
+    let (coordinators, coordination) = coordination::start(
+        &config,
+        &controller,
+        &partitions.board,
+        &partitions.table,
+        &partitions.metrics,
+        &stopping,
+    );
     let service = controller.calls().serve::<TxnCall>(coordination.transactions.clone());
     let peers = membership.peers.as_ref().map(|peers| &peers.context);
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
@@ -184,6 +191,7 @@ struct Partitions {
     manager: Component<CloseReport>,
     table: watch::Receiver<Arc<PartitionTable>>,
     service: Arc<PartitionService>,
+    board: Arc<Board>,
     effective_config: Arc<EffectiveConfig>,
     metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
@@ -199,7 +207,7 @@ async fn start_partitions(
     logs: LogsOnDisk,
     progress: &Progress,
 ) -> Partitions {
-    let metrics = Metrics::new(API_NAMES);
+    let (metrics, board) = (Metrics::new(API_NAMES), Arc::<Board>::default());
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
@@ -211,6 +219,7 @@ async fn start_partitions(
         dirs: dirs.dirs.clone(),
         has_unopened_dirs: dirs.dirs.len() < config.storage.log_dirs.len(),
         controller: controller.clone(),
+        board: board.clone(),
         effective_config: effective_config.clone(),
         metrics: metrics.clone(),
         stalls,
@@ -241,7 +250,7 @@ async fn start_partitions(
     };
     let manager = Component::new("partition manager", stop, run);
     let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
-    Partitions { manager, table, service, effective_config, metrics, metadata_dir_stalls, suspected }
+    Partitions { manager, table, service, board, effective_config, metrics, metadata_dir_stalls, suspected }
 }
 
 /// Connects the replicas of partitions with each other, and answers the calls to them.
@@ -292,6 +301,7 @@ fn start_oversight(
     let (config, controller, peers) = (&ctx.config, &membership.controller, membership.peers.as_ref());
     let watched = Watched {
         controller: controller.clone(),
+        board: ctx.board.clone(),
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
         reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
@@ -313,6 +323,7 @@ fn start_oversight(
     Oversight {
         _hanging_transactions: task::spawn("hanging transactions", hanging.run()),
         table: partitions.table.clone(),
+        board: ctx.board.clone(),
         questions,
         load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
         _services: [
@@ -323,7 +334,7 @@ fn start_oversight(
         _balancer: interval.map(balance),
         _blocked_removals: task::spawn(
             "blocked removals",
-            nodes::report_blocked_removals(controller.clone(), ctx.meter.clone()),
+            nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.board.clone()),
         ),
         _node_changes: task::spawn(
             "changes of nodes",
@@ -363,12 +374,14 @@ fn context(
     let replicas = Replicas {
         tables: partitions.table.clone(),
         controller: controller.clone(),
+        board: partitions.board.clone(),
         metrics: partitions.metrics.clone(),
         budgets: budgets.clone(),
         stopping: stopping.clone(),
     };
     let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));
-    let shares = Arc::new(Shares::new(&config, &controller, &budgets, &partitions.metrics));
+    let shares =
+        Arc::new(Shares::new(&config, &controller, partitions.board.clone(), &budgets, &partitions.metrics));
     let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
@@ -385,6 +398,7 @@ fn context(
         authorizer,
         audit,
         controller,
+        board: partitions.board.clone(),
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,

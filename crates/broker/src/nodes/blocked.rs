@@ -12,12 +12,12 @@ use norn_env::{
 };
 
 use super::{roster, Meter};
-use crate::controller::Controller;
+use crate::{controller::Controller, status::Board};
 
 /// Each check costs a report from every broker, and a plan.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>) {
+pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>, board: Arc<Board>) {
     let (mut images, node) = (controller.images(), controller.node());
     let is_due = |image: &Image| {
         image.node_changes().leaving().next().is_some()
@@ -25,7 +25,7 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
     };
     loop {
         if !is_due(&controller.image()) {
-            controller.health().set_blocked_removals(BTreeMap::new());
+            board.set_blocked_removals(BTreeMap::new());
             let due = async { images.wait_for(|image| is_due(image)).await.is_ok() };
             if !task::idle(|| "a removal to check".into(), due).await {
                 return;
@@ -35,6 +35,6 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
         let usage = meter.usage(&controller).await;
         let (image, roster) = (controller.image(), roster(&controller));
         let blocked = task::compute(true, || nodes::blocked_removals(&image, &roster, &usage));
-        controller.health().set_blocked_removals(blocked);
+        board.set_blocked_removals(blocked);
     }
 }

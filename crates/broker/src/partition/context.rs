@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 
 use super::{cleaner_inbox::CleanerInbox, settings::ReplicaLimits};
 use crate::{
-    controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, DerivedObservation,
-    Observation, ReplicaObservation,
+    controller::Controller, data_dirs::FreeSpace, metrics::Metrics, replication::Links, status::Board,
+    DerivedObservation, Observation, ReplicaObservation,
 };
 
 /// See the module. Only `config` ever changes.
@@ -20,6 +20,7 @@ pub(super) struct PartitionContext {
     pub config: TopicConfig,
     pub limits: ReplicaLimits,
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,
     pub free_space: FreeSpace,
     /// Connections to other replicas.

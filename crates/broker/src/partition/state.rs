@@ -101,7 +101,7 @@ impl PartitionState {
             repairs: Repairs::default(),
             compaction: Compaction::default(),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
-            standing: Standing::new(context.id.clone(), context.controller.health().clone()),
+            standing: Standing::new(context.id.clone(), context.board.clone()),
             control,
             has_suspects: false,
             actions: vec![],

@@ -158,6 +158,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         node: NODE,
         config,
         controller,
+        board: Arc::default(),
         metrics: Metrics::new(&[]),
         free_space: FreeSpace::new(0),
         links: Links::default(),

@@ -11,11 +11,13 @@ use crate::{
     metrics::Metrics,
     observation::{Observation, ShareObservation},
     partition::Partition,
+    status::Board,
 };
 
 /// All tasks share one.
 pub(super) struct ShareContext {
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub defaults: GroupDefaults,
     pub budgets: Budgets,
     pub metrics: Arc<Metrics>,

@@ -34,6 +34,7 @@ use crate::{
     controller::Controller,
     metrics::{Metrics, ShareGauges},
     partition::Partition,
+    status::Board,
 };
 
 /// Each session has one message in a queue at a time, and a task takes them without waiting for anything.
@@ -66,7 +67,13 @@ struct Tasks {
 }
 
 impl Shares {
-    pub fn new(config: &Config, controller: &Controller, budgets: &Budgets, metrics: &Arc<Metrics>) -> Self {
+    pub fn new(
+        config: &Config,
+        controller: &Controller,
+        board: Arc<Board>,
+        budgets: &Budgets,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
         let settings = &config.group_protocols;
         let session_slots = Budget::of_pending_work("share sessions", settings.share_sessions_max as u64);
         let task_slots = Budget::new("share-partitions", SHARE_PARTITIONS_MAX);
@@ -76,6 +83,7 @@ impl Shares {
         });
         let context = ShareContext {
             controller: controller.clone(),
+            board,
             defaults: settings.defaults,
             budgets: budgets.clone(),
             metrics: metrics.clone(),

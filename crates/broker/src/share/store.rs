@@ -184,13 +184,13 @@ struct Stalled<'a>(&'a Led);
 
 impl<'a> Stalled<'a> {
     fn report(led: &'a Led) -> Self {
-        led.context.controller.health().set_stalled_share(led.name(), true);
+        led.context.board.set_stalled_share(led.name(), true);
         Stalled(led)
     }
 }
 
 impl Drop for Stalled<'_> {
     fn drop(&mut self) {
-        self.0.context.controller.health().set_stalled_share(self.0.name(), false);
+        self.0.context.board.set_stalled_share(self.0.name(), false);
     }
 }

@@ -254,7 +254,7 @@ async fn read_partition(
             let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));
             let controller = &replicas.controller;
             let error = missing_here(&controller.image(), controller.node(), *error, topic, key.index);
-            let current_leader = new_leader(controller, error, topic, index);
+            let current_leader = new_leader(replicas, error, topic, index);
             (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0)
         }
     }

@@ -64,7 +64,7 @@ pub(super) async fn read(
     let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
     let refusal = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err());
     if let Some(error) = refusal.filter(|_| !is_follower) {
-        let current_leader = new_leader(&replicas.controller, error, (key.name.as_deref(), key.id), index);
+        let current_leader = new_leader(replicas, error, (key.name.as_deref(), key.id), index);
         return (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0);
     }
     let aborted = request.reads_committed.then(Vec::new);

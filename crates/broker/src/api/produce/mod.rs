@@ -139,7 +139,7 @@ fn reply(
         let response = await_appends(topics, deadline, &replicas.metrics).await;
         let response = transactional::with_known_errors(response, responder.version);
         responder.respond(&match responder.version {
-            new_leaders::SINCE.. => new_leaders::add(response, &replicas.controller, &client.listener),
+            new_leaders::SINCE.. => new_leaders::add(response, &replicas, &client.listener),
             ..STORAGE_ERROR_SINCE => without_storage_errors(response),
             _ => response,
         })

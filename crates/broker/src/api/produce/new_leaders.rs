@@ -11,25 +11,23 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use crate::{
-    api::{
-        new_leader::{client_endpoint, new_leader},
-        strings::str_bytes,
-    },
-    controller::Controller,
+use crate::api::{
+    new_leader::{client_endpoint, new_leader},
+    strings::str_bytes,
+    Replicas,
 };
 
 /// The first version of Produce with new leaders.
 pub(super) const SINCE: i16 = 10;
 
-pub(super) fn add(mut response: ProduceResponse, controller: &Controller, listener: &str) -> ProduceResponse {
+pub(super) fn add(mut response: ProduceResponse, replicas: &Replicas, listener: &str) -> ProduceResponse {
     let mut leaders = BTreeSet::new();
     for topic in &mut response.responses {
         let name = Some(topic.name.as_str()).filter(|name| !name.is_empty());
         for partition in &mut topic.partition_responses {
             let Some(error) = ErrorCode::try_from_code(partition.error_code) else { continue };
             let topic = (name, TopicId(topic.topic_id));
-            let Some((node, epoch)) = new_leader(controller, error, topic, PartitionIndex(partition.index))
+            let Some((node, epoch)) = new_leader(replicas, error, topic, PartitionIndex(partition.index))
             else {
                 continue;
             };
@@ -39,7 +37,7 @@ pub(super) fn add(mut response: ProduceResponse, controller: &Controller, listen
         }
     }
     let endpoint = |node| {
-        let (endpoint, rack) = client_endpoint(controller, listener, node)?;
+        let (endpoint, rack) = client_endpoint(&replicas.controller, listener, node)?;
         let address = NodeEndpoint::default().with_node_id(BrokerId(node.0)).with_port(endpoint.port.into());
         Some(address.with_host(str_bytes(&endpoint.host)).with_rack(rack.as_deref().map(str_bytes)))
     };

@@ -72,8 +72,9 @@ impl Answers {
         let (mut topics, mut leaders) = (Vec::<TopicAnswers>::new(), BTreeSet::new());
         for ((topic_id, index), mut answer) in self.0 {
             let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
-            let leader = errors
-                .find_map(|error| new_leader(controller, error, (None, topic_id), PartitionIndex(index)));
+            let leader = errors.find_map(|error| {
+                new_leader(&request.replicas, error, (None, topic_id), PartitionIndex(index))
+            });
             leaders.extend(leader.map(|(node, _)| node));
             answer.leader = leader.unwrap_or((NodeId::NONE, LeaderEpoch::NONE));
             match topics.last_mut().filter(|(id, _)| *id == topic_id) {

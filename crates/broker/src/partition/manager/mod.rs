@@ -58,7 +58,7 @@ use super::{
 };
 use crate::{
     config::Storage, controller::Controller, data_dirs::DirStalls, effective_config::EffectiveConfig,
-    metrics::Metrics, replication::Links,
+    metrics::Metrics, replication::Links, status::Board,
 };
 
 /// What the manager is started with.
@@ -69,6 +69,7 @@ pub(crate) struct ManagerSetup {
     /// Whether a data directory could not be opened. It may return with the next start.
     pub has_unopened_dirs: bool,
     pub controller: Controller,
+    pub board: Arc<Board>,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     /// One for each of `dirs`.

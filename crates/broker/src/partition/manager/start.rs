@@ -144,6 +144,7 @@ impl PartitionManager {
             node: self.setup.node,
             config: config.clone(),
             controller: self.setup.controller.clone(),
+            board: self.setup.board.clone(),
             metrics: self.setup.metrics.clone(),
             free_space: self.disk_space.of(dir),
             limits: ReplicaLimits {
