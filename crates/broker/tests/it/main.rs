@@ -6,6 +6,7 @@ mod budgets;
 mod cluster;
 mod committed_offsets;
 mod disks;
+mod embedded;
 mod every_version;
 mod fetch;
 mod isolation;

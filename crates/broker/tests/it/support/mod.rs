@@ -70,9 +70,7 @@ impl Node {
     }
 
     pub async fn connect(&self) -> Client {
-        let stream = Stream::connect(self.addr, clock::now() + TIMEOUT).await.unwrap();
-        let (rd, wr) = stream.split();
-        Client { rd, wr, buf: BytesMut::new(), correlation: 0 }
+        Client::connect(self.addr).await
     }
 
     /// The value of a metric. `name` includes its labels.
@@ -96,6 +94,12 @@ pub struct Client {
 }
 
 impl Client {
+    pub async fn connect(addr: SocketAddr) -> Client {
+        let stream = Stream::connect(addr, clock::now() + TIMEOUT).await.unwrap();
+        let (rd, wr) = stream.split();
+        Client { rd, wr, buf: BytesMut::new(), correlation: 0 }
+    }
+
     /// Sends a request without waiting for the response.
     pub async fn send<R: Request>(&mut self, version: i16, request: &R) {
         self.correlation += 1;
