@@ -27,13 +27,7 @@ use tracing::{info, warn};
 use crate::{
     controller::{Controller, RequestError},
     partition::{PartitionService, PartitionTable},
-    rpc::{
-        methods::{
-            drain_leaders::{DrainRequest, DrainResponse},
-            PartitionValue,
-        },
-        Answer, Calls, Handler,
-    },
+    rpc::{Answer, Calls, DrainRequest, DrainResponse, Handler, PartitionValue},
     status::Board,
 };
 

@@ -17,10 +17,7 @@ use super::{
     request::{Remote, RETRY_PAUSE},
     Controller, RequestError,
 };
-use crate::rpc::{
-    methods::change_members::{ChangeRequest, ChangeResponse},
-    Answer, Handler,
-};
+use crate::rpc::{Answer, ChangeRequest, ChangeResponse, Handler};
 
 impl Controller {
     /// Makes a node a voter, takes its vote, or ends its membership. Returns when no restart can undo that, and this node has

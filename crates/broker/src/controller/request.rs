@@ -29,13 +29,8 @@ use crate::{
     peers::{PeerContext, PeerReport},
     queue::{self, SendError},
     rpc::{
-        methods::{
-            await_leaders::AwaitLeadersRequest,
-            change_members::ChangeRequest,
-            forward::{ForwardRequest, ForwardResponse},
-            log_end::{LogEndRequest, LogEndResponse},
-        },
-        Answer, Calls, Handler, Method, Service,
+        Answer, AwaitLeadersRequest, Calls, ChangeRequest, ForwardRequest, ForwardResponse, Handler,
+        LogEndRequest, LogEndResponse, Method, Service,
     },
 };
 

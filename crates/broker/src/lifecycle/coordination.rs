@@ -19,7 +19,7 @@ use crate::{
     groups::GroupContext,
     metrics::Metrics,
     partition::PartitionTable,
-    rpc::methods::share_state::ShareCall,
+    rpc::ShareCall,
     share::state::{ShareContext, ShareCoordinators, ShareMachine},
     status::Board,
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},

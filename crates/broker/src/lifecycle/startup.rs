@@ -47,11 +47,7 @@ use crate::{
     ports,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     rpc::{
-        methods::{
-            await_leaders::AwaitLeadersRequest, drain_leaders::DrainRequest, high_watermarks::HighWatermarks,
-            read_records::ReadRecordsRequest, transactions::TxnCall, usage::UsageRequest,
-        },
-        Service,
+        AwaitLeadersRequest, DrainRequest, HighWatermarks, ReadRecordsRequest, Service, TxnCall, UsageRequest,
     },
     security::{
         audit::Audit,

@@ -19,10 +19,7 @@ use crate::{
     controller::Controller,
     data_dirs::DataDirs,
     partition::PartitionTable,
-    rpc::{
-        methods::usage::{UsageRequest, UsageResponse},
-        Answer, Handler,
-    },
+    rpc::{Answer, Handler, UsageRequest, UsageResponse},
 };
 
 /// How long the disks may take to measure their space.

@@ -7,7 +7,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::Offset;
 
 use super::context::PartitionContext;
-use crate::rpc::methods::transactions::{Question, Target};
+use crate::rpc::{Question, Target};
 
 /// The time for the leader's answer, and the least time between two questions.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use tracing::debug;
 
 use crate::{
     controller::Controller,
-    rpc::methods::read_records::{ReadRecordsRequest, ReadRecordsResponse},
+    rpc::{ReadRecordsRequest, ReadRecordsResponse},
 };
 
 /// Pause before replicas that do not answer are asked again.

@@ -16,14 +16,7 @@ use super::{wait_until_topics_led, Partition, PartitionTable};
 use crate::{
     controller::Controller,
     replication::{read_batches, Records},
-    rpc::{
-        methods::{
-            await_leaders::AwaitLeadersRequest,
-            read_records::{ReadRecordsRequest, ReadRecordsResponse},
-            topic_id,
-        },
-        Answer, Handler,
-    },
+    rpc::{topic_id, Answer, AwaitLeadersRequest, Handler, ReadRecordsRequest, ReadRecordsResponse},
 };
 
 /// Also handles the calls of the modules above that need nothing but the partitions.

@@ -14,7 +14,7 @@ use norn_protocol::{types::LeaderEpoch, ErrorCode};
 use crate::{
     backoff::Backoff,
     controller::Controller,
-    rpc::methods::transactions::{Question, Verify},
+    rpc::{Question, Verify},
 };
 
 /// The pauses between attempts.

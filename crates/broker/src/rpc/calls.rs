@@ -21,7 +21,7 @@ pub(crate) trait Method: prost::Message + Clone + Default + 'static {
     const ADDRESS: Address = Address::Registered;
     /// Whether a call to a node that starts waits for the handler. Otherwise it fails at once.
     const AWAITS_SERVICE: bool = false;
-    /// Whether a second call does no harm, so that one that breaks an idle connection is repeated.
+    /// Whether a second call does no harm, so that a call on a broken connection may be repeated.
     const IS_REPEATABLE: bool = true;
     /// Whether only brokers call it, so that a caller that names no process may be refused.
     const IS_OF_BROKERS: bool = false;
@@ -39,6 +39,7 @@ pub(crate) trait Method: prost::Message + Clone + Default + 'static {
 
 /// Where the address of the called node comes from.
 pub(crate) enum Address {
+    /// From the node's registration in the image.
     Registered,
     /// From [`PeerContext::endpoint_of`], which also knows members of the quorum that are not registered.
     OfPeers,
@@ -113,7 +114,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::rpc::methods::{log_end::LogEndRequest, usage::UsageRequest};
+    use crate::rpc::{LogEndRequest, UsageRequest};
 
     struct Empty;
 

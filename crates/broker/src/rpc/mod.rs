@@ -9,13 +9,14 @@
 
 mod calls;
 mod client;
-pub(crate) mod methods;
+mod methods;
 mod runtime;
 mod server;
 mod services;
 mod watched;
 
 pub(crate) use calls::{Address, Answer, Calls, Handler, Method};
+pub(crate) use methods::*;
 pub(crate) use server::serve;
 pub(crate) use services::{Service, Services, Slot};
 

@@ -89,12 +89,14 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
     }
 }
 
+pub(super) type Responding = BoxFuture<'static, http::Response<Body>>;
+
 /// Answers a call with one request and one response.
 pub(super) fn respond<M: Method>(
     services: Arc<Services>,
     request: http::Request<Body>,
     deadline: Instant,
-) -> BoxFuture<'static, http::Response<Body>> {
+) -> Responding {
     let codec = ProstCodec::<M::Response, M>::default();
     let mut grpc = tonic::server::Grpc::new(codec).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Box::pin(async move { grpc.unary(Unary { services, deadline }, request).await })

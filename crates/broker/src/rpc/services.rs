@@ -1,5 +1,5 @@
-//! The handlers that the modules above register. Only their owners keep them alive, so none outlasts the broker, and keeps a data
-//! directory open.
+//! The handlers that the modules above register. Only their owners keep them alive, so none keeps a data directory open
+//! after the shutdown.
 
 use std::{
     any::Any,
@@ -60,7 +60,7 @@ pub(super) struct Route {
     path: &'static str,
     pub is_of_brokers: bool,
     /// Decodes the call of another node, and encodes its answer.
-    pub respond: fn(Arc<Services>, http::Request<Body>, Instant) -> BoxFuture<'static, http::Response<Body>>,
+    pub respond: fn(Arc<Services>, http::Request<Body>, Instant) -> server::Responding,
     slot: Box<dyn Any + Send + Sync>,
     permits: Option<Budget>,
 }

@@ -23,7 +23,7 @@ use crate::{
     backoff::Backoff,
     controller::Controller,
     metrics::{GaugeShare, TxnCoordinatorMetrics},
-    rpc::methods::transactions::{Question, Target, WriteMarkers},
+    rpc::{Question, Target, WriteMarkers},
 };
 
 /// How long one call may take. The marker may still be committed later, and its repetition is answered then.

@@ -12,7 +12,7 @@ use norn_protocol::{
 
 use crate::{
     controller::Controller,
-    rpc::methods::transactions::{FindOpen, Question},
+    rpc::{FindOpen, Question},
 };
 
 /// What the producer's coordinator knows of its transactions in the partition. That none has the producer is the answer only if

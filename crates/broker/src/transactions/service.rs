@@ -20,14 +20,7 @@ use crate::{
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     groups::OFFSETS_TOPIC,
     partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
-    rpc::{
-        self,
-        methods::{
-            topic_id,
-            transactions::{FindOpen, Question, Target, TxnAnswer, TxnCall, Verify, WriteMarkers},
-        },
-        Handler,
-    },
+    rpc::{self, topic_id, FindOpen, Handler, Question, Target, TxnAnswer, TxnCall, Verify, WriteMarkers},
 };
 
 pub(crate) struct TxnCoordinators {

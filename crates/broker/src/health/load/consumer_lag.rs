@@ -36,10 +36,7 @@ use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     partition::{PartitionService, PartitionTable},
-    rpc::{
-        methods::{high_watermarks::HighWatermarks, PartitionValue},
-        Answer, Handler,
-    },
+    rpc::{Answer, Handler, HighWatermarks, PartitionValue},
 };
 
 /// How long the coordinators may take, and then the leaders. Prometheus waits 10 s for the page by default.

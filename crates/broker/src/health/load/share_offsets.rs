@@ -12,7 +12,7 @@ use norn_protocol::ErrorCode;
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
-    rpc::methods::share_state::ShareRequests,
+    rpc::ShareRequests,
     share::state::ShareStates,
 };
 

@@ -1,36 +1,40 @@
 //! The protocol of calls between nodes: one file for each [`Method`](super::Method), with its properties and its messages. The
 //! module that owns a method has its handler.
 
-pub(crate) mod await_leaders;
-pub(crate) mod change_members;
-pub(crate) mod drain_leaders;
-pub(crate) mod forward;
-pub(crate) mod high_watermarks;
-pub(crate) mod log_end;
-pub(crate) mod read_records;
-pub(crate) mod share_state;
-pub(crate) mod transactions;
-pub(crate) mod usage;
+mod await_leaders;
+mod change_members;
+mod drain_leaders;
+mod forward;
+mod high_watermarks;
+mod log_end;
+mod read_records;
+mod share_state;
+mod transactions;
+mod usage;
 
 use norn_core::nodes::PartitionId;
 use norn_protocol::types::{PartitionIndex, TopicId};
 use uuid::Uuid;
 
+pub(crate) use self::{
+    await_leaders::*, change_members::*, drain_leaders::*, forward::*, high_watermarks::*, log_end::*,
+    read_records::*, share_state::*, transactions::*, usage::*,
+};
 use super::services::Route;
 
 /// A node knows all methods before it serves any, since "unimplemented" tells a caller that the node has an older build.
 pub(super) fn all() -> Vec<Route> {
     vec![
-        Route::of::<await_leaders::AwaitLeadersRequest>(),
-        Route::of::<change_members::ChangeRequest>(),
-        Route::of::<drain_leaders::DrainRequest>(),
-        Route::of::<forward::ForwardRequest>(),
-        Route::of::<high_watermarks::HighWatermarks>(),
-        Route::of::<log_end::LogEndRequest>(),
-        Route::of::<read_records::ReadRecordsRequest>(),
-        Route::of::<share_state::ShareCall>(),
-        Route::of::<transactions::TxnCall>(),
-        Route::of::<usage::UsageRequest>(),
+        Route::of::<AwaitLeadersRequest>(),
+        Route::of::<ChangeRequest>(),
+        Route::of::<DrainRequest>(),
+        Route::of::<ForwardRequest>(),
+        Route::of::<HighWatermarks>(),
+        Route::of::<LogEndRequest>(),
+        Route::of::<ReadRecordsRequest>(),
+        Route::of::<ShareCall>(),
+        Route::of::<TxnCall>(),
+        Route::of::<UsageRequest>(),
     ]
 }
 

@@ -21,7 +21,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 use crate::{
     backoff::Backoff,
     controller::Controller,
-    rpc::methods::share_state::{ShareAnswer, ShareCall, ShareRequests},
+    rpc::{ShareAnswer, ShareCall, ShareRequests},
 };
 
 /// The pauses between attempts.

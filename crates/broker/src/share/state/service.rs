@@ -14,10 +14,7 @@ use super::machine::ShareMachine;
 use crate::{
     controller::Controller,
     coordinator::{await_response, Coordinators},
-    rpc::{
-        methods::share_state::{ShareAnswer, ShareCall, ShareRequests},
-        Answer, Handler,
-    },
+    rpc::{Answer, Handler, ShareAnswer, ShareCall, ShareRequests},
 };
 
 pub(crate) struct ShareCoordinators {
