@@ -54,22 +54,13 @@ pub(crate) type CoordinatorTable<M> = BTreeMap<i32, CoordinatorHandle<M>>;
 
 /// Finds the coordinator of a group, or of a transactional id.
 pub(crate) struct Coordinators<M: Machine = group::Coordinator> {
-    table: watch::Receiver<Arc<CoordinatorTable<M>>>,
-    controller: Controller,
-    board: Arc<Board>,
-    stopping: Shutdown,
+    pub(super) table: watch::Receiver<Arc<CoordinatorTable<M>>>,
+    pub(super) controller: Controller,
+    pub(super) board: Arc<Board>,
+    pub(super) stopping: Shutdown,
 }
 
 impl<M: Machine> Coordinators<M> {
-    pub fn new(
-        table: watch::Receiver<Arc<CoordinatorTable<M>>>,
-        controller: Controller,
-        board: Arc<Board>,
-        stopping: Shutdown,
-    ) -> Self {
-        Coordinators { table, controller, board, stopping }
-    }
-
     /// Signaled when the broker stops serving clients. Requests that wait for other members of their group end then.
     pub fn stopping(&self) -> Shutdown {
         self.stopping.clone()

@@ -17,12 +17,13 @@ use tracing::error;
 
 use super::{
     actor::{run, CoordinatorEnd, Setup},
-    handle::{CoordinatorHandle, CoordinatorTable},
+    handle::{CoordinatorHandle, CoordinatorTable, Coordinators},
     machine::Machine,
 };
 use crate::{
     controller::Controller,
-    partition::{CoordinatorIncarnation, Partition, PartitionTable, ReadySet},
+    partition::{CoordinatorIncarnation, Partition, PartitionService, PartitionTable, ReadySet},
+    status::Board,
 };
 
 /// Messages in the queue of one coordinator.
@@ -55,15 +56,16 @@ pub(crate) struct CoordinatorManager<M: Machine> {
 }
 
 impl<M: Machine> CoordinatorManager<M> {
+    /// `stopping` is signaled when the broker stops serving clients.
     pub fn new(
-        partitions: watch::Receiver<Arc<PartitionTable>>,
-        controller: Controller,
+        PartitionService { controller, tables }: &PartitionService,
+        (board, stopping): (&Arc<Board>, &Shutdown),
         context: M::Context,
-    ) -> (Self, watch::Receiver<Arc<CoordinatorTable<M>>>) {
+    ) -> (Self, Coordinators<M>) {
         let (table, published) = watch::channel(Arc::default());
         let manager = CoordinatorManager {
-            partitions,
-            controller,
+            partitions: tables.clone(),
+            controller: controller.clone(),
             context,
             table,
             running: BTreeMap::new(),
@@ -75,7 +77,8 @@ impl<M: Machine> CoordinatorManager<M> {
             moved: Arc::default(),
             watched: BTreeMap::new(),
         };
-        (manager, published)
+        let (controller, board, stopping) = (controller.clone(), board.clone(), stopping.clone());
+        (manager, Coordinators { table: published, controller, board, stopping })
     }
 
     pub async fn run(mut self, mut shutdown: Shutdown) {

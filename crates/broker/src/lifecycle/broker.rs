@@ -53,12 +53,7 @@ pub(crate) struct Oversight {
     pub questions: Questions,
     pub load: Arc<Load>,
     pub _services: [Service; 2],
-    pub _health: Handle<()>,
-    /// `None` if preferred leaders are elected on request only.
-    pub _balancer: Option<Handle<()>>,
-    pub _node_changes: Handle<()>,
-    pub _blocked_removals: Handle<()>,
-    pub _hanging_transactions: Handle<()>,
+    pub _tasks: Vec<Handle<()>>,
 }
 
 impl Broker {

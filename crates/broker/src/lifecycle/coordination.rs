@@ -9,19 +9,15 @@ use norn_core::{
 };
 use norn_env::{clock::Duration, task::Shutdown};
 use norn_protocol::types::ProducerEpoch;
-use tokio::sync::watch;
 
+use super::startup::Partitions;
 use crate::{
     component::Component,
     config::Config,
-    controller::Controller,
-    coordinator::{CoordinatorManager, Coordinators},
+    coordinator::CoordinatorManager,
     groups::GroupContext,
-    metrics::Metrics,
-    partition::PartitionTable,
     rpc::ShareCall,
     share::state::{ShareContext, ShareCoordinators, ShareMachine},
-    status::Board,
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 
@@ -34,12 +30,11 @@ pub(super) struct Coordination {
 /// The component runs the managers of all kinds. `stopping` is signaled when the broker stops serving clients.
 pub(super) fn start(
     config: &Config,
-    controller: &Controller,
-    board: &Arc<Board>,
-    partitions: &watch::Receiver<Arc<PartitionTable>>,
-    metrics: &Arc<Metrics>,
+    partitions: &Partitions,
     stopping: &Shutdown,
 ) -> (Component<()>, Coordination) {
+    let Partitions { service: local, board, metrics, .. } = partitions;
+    let (controller, status) = (&local.controller, (board, stopping));
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
     let (timeout_max, id_expiration) = (config.transactions.max_timeout, config.transactions.id_expiration);
     let context = Arc::new(TxnContext {
@@ -52,23 +47,17 @@ pub(super) fn start(
         producer_ids: producer_ids.clone(),
         metrics: metrics.clone(),
     });
-    let (group_manager, groups) = CoordinatorManager::<group::Coordinator>::new(
-        partitions.clone(),
-        controller.clone(),
-        Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone())),
-    );
-    let (txn_manager, coordinators) =
-        CoordinatorManager::<TxnMachine>::new(partitions.clone(), controller.clone(), context);
+    let (txn_manager, coordinators) = CoordinatorManager::<TxnMachine>::new(local, status, context);
+    let context = Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone()));
+    let (group_manager, groups) = CoordinatorManager::<group::Coordinator>::new(local, status, context);
     let transactions = Arc::new(TxnCoordinators {
-        coordinators: Coordinators::new(coordinators, controller.clone(), board.clone(), stopping.clone()),
-        groups: Arc::new(Coordinators::new(groups, controller.clone(), board.clone(), stopping.clone())),
-        partitions: partitions.clone(),
+        coordinators,
+        groups: Arc::new(groups),
+        partitions: local.tables.clone(),
         controller: controller.clone(),
     });
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
-    let (share_manager, shares) =
-        CoordinatorManager::<ShareMachine>::new(partitions.clone(), controller.clone(), context);
-    let coordinators = Coordinators::new(shares, controller.clone(), board.clone(), stopping.clone());
+    let (share_manager, coordinators) = CoordinatorManager::<ShareMachine>::new(local, status, context);
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {

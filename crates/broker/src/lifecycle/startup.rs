@@ -126,14 +126,7 @@ async fn start_in_order(
     let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
     let (stop_serving, stopping) = task::shutdown();
-    let (coordinators, coordination) = coordination::start(
-        &config,
-        &controller,
-        &partitions.board,
-        &partitions.table,
-        &partitions.metrics,
-        &stopping,
-    );
+    let (coordinators, coordination) = coordination::start(&config, &partitions, &stopping);
     let service = controller.calls().serve::<TxnCall>(coordination.transactions.clone());
     let peers = membership.peers.as_ref().map(|peers| &peers.context);
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
@@ -183,13 +176,13 @@ async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progre
 }
 
 /// The partition manager, and the state that it shares with request handlers.
-struct Partitions {
+pub(super) struct Partitions {
     manager: Component<CloseReport>,
     table: watch::Receiver<Arc<PartitionTable>>,
-    service: Arc<PartitionService>,
-    board: Arc<Board>,
+    pub service: Arc<PartitionService>,
+    pub board: Arc<Board>,
     effective_config: Arc<EffectiveConfig>,
-    metrics: Arc<Metrics>,
+    pub metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
     suspected: Arc<tokio::sync::Notify>,
 }
@@ -256,26 +249,21 @@ fn start_replication(
     (links, dirs, threads): (Links, usize, Threads),
     partitions: &Partitions,
 ) -> (Handle<()>, [Service; 4]) {
-    let (table, metrics) = (partitions.table.clone(), partitions.metrics.clone());
-    let cluster_id = controller.image().cluster_id().unwrap_or_default().to_owned();
-    let identity = Identity {
-        node: controller.node(),
-        broker_epoch: controller.broker_epoch(),
-        incarnation: Some(controller.incarnation()),
-        cluster_id,
-    };
-    let (images, reachability) = (controller.images(), peers.liveness.reachability.clone());
-    let effective_config = partitions.effective_config.clone();
     let connections = Connections {
-        identity,
+        identity: Identity {
+            node: controller.node(),
+            broker_epoch: controller.broker_epoch(),
+            incarnation: Some(controller.incarnation()),
+            cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
+        },
         links,
         dirs,
         threads,
-        images,
-        partitions: table,
-        effective_config,
-        metrics,
-        reachability,
+        images: controller.images(),
+        partitions: partitions.table.clone(),
+        effective_config: partitions.effective_config.clone(),
+        metrics: partitions.metrics.clone(),
+        reachability: peers.liveness.reachability.clone(),
         transport: peers.transport.clone(),
         named: peers.named.clone(),
     };
@@ -315,9 +303,13 @@ fn start_oversight(
         max_timeout: config.transactions.max_timeout,
         suspected: partitions.suspected.clone(),
     };
+    let blocked = nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.board.clone());
+    let mut tasks = vec![health, task::spawn("hanging transactions", hanging.run())];
+    tasks.extend(interval.map(balance));
+    tasks.push(task::spawn("blocked removals", blocked));
+    tasks.push(task::spawn("changes of nodes", nodes::supervise(controller.clone(), ctx.meter.clone())));
     let (tables, groups) = (partitions.table.clone(), ctx.coordinators.clone());
     Oversight {
-        _hanging_transactions: task::spawn("hanging transactions", hanging.run()),
         table: partitions.table.clone(),
         board: ctx.board.clone(),
         questions,
@@ -326,16 +318,7 @@ fn start_oversight(
             controller.calls().serve::<UsageRequest>(ctx.meter.clone()),
             controller.calls().serve::<HighWatermarks>(partitions.service.clone()),
         ],
-        _health: health,
-        _balancer: interval.map(balance),
-        _blocked_removals: task::spawn(
-            "blocked removals",
-            nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.board.clone()),
-        ),
-        _node_changes: task::spawn(
-            "changes of nodes",
-            nodes::supervise(controller.clone(), ctx.meter.clone()),
-        ),
+        _tasks: tasks,
     }
 }
 
