@@ -1,7 +1,7 @@
 //! The responses for administration tools agree with the broker's state: producers, topics in pages, the quorum, and
 //! elections.
 
-use crate::support::{Client, Node};
+use crate::support::{run, run_on_real_disk, Client, Node};
 use kafka_protocol::messages::{
     describe_producers_request::TopicRequest as ProducersOf,
     describe_producers_response::ProducerState,
@@ -36,9 +36,7 @@ async fn producers(client: &mut Client, topic: &str, partitions: &[i32]) -> Vec<
 
 #[test]
 fn the_producers_of_a_partition_are_those_that_wrote_to_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         client.create_topic("t", 2, &[]).await;
@@ -78,9 +76,7 @@ fn the_producers_of_a_partition_are_those_that_wrote_to_it() {
 
 #[test]
 fn the_pages_of_topics_are_complete() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         for (name, partitions) in [("c", 1), ("a", 3), ("b", 2)] {
@@ -118,9 +114,7 @@ fn the_pages_of_topics_are_complete() {
 
 #[test]
 fn the_quorums_offset_grows_with_the_metadata_and_its_epoch_with_each_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let topic = TopicData::default().with_topic_name(topic_name("__cluster_metadata"));
         let topic = topic.with_partitions(vec![PartitionData::default()]);
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
@@ -155,9 +149,7 @@ fn the_quorums_offset_grows_with_the_metadata_and_its_epoch_with_each_start() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn a_partition_whose_directory_is_missing_has_no_eligible_leader() {
-    let root = tempfile::tempdir().unwrap();
-    let path = root.path().to_owned();
-    norn_env::testing::run_on_real_disk(move || async move {
+    run_on_real_disk(|path| async move {
         let (kept, lost) = (path.join("kept"), path.join("lost"));
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];

@@ -16,14 +16,14 @@ use kafka_protocol::{
 use norn_env::{
     clock::{self, Duration},
     task,
-    testing::{run, run_on_hanging_disk},
+    testing::run_on_hanging_disk,
 };
 use norn_protocol::{
     batch::{build_batch, BatchOptions, Record},
     client::{encode_request, topic_name},
 };
 
-use crate::support::{batch, fetch_request, produce_request, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{batch, fetch_request, produce_request, run, str_bytes, Client, Node, TIMEOUT};
 
 const REQUEST_TIMED_OUT: i16 = 7;
 
@@ -69,9 +69,7 @@ async fn ask_without_reading<R: Request>(node: &Node, version: i16, request: &R)
 
 #[test]
 fn a_client_that_never_reads_uses_bounded_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         client.create_topic("t", 1000, &[]).await;
@@ -188,9 +186,7 @@ fn partition_in(described: &kafka_protocol::messages::DescribeLogDirsResponse, d
 
 #[test]
 fn a_produce_releases_its_memory_once_its_records_are_written() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let label = path.display().to_string();
         let mut client = node.connect().await;
@@ -219,9 +215,7 @@ fn a_produce_releases_its_memory_once_its_records_are_written() {
 
 #[test]
 fn a_heartbeat_does_not_wait_for_other_small_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    run(move || async move {
+    run(|path| async move {
         // This gives 4 KiB to small requests, and 16 KiB to records.
         let node = Node::start(&path, &[("queued.max.request.bytes", "32768")]).await;
         let label = path.display().to_string();

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::{batch, fetch_request, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{batch, fetch_request, run, str_bytes, Client, Node, TIMEOUT};
 use kafka_protocol::messages::{
     delete_topics_request::DeleteTopicState,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
@@ -105,9 +105,7 @@ async fn delete_topic(client: &mut Client, topic: &str) {
 
 #[test]
 fn a_group_whose_tombstones_need_several_batches_is_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         // About 15 tombstones of this group fit into a batch.
         let settings = [("message.max.bytes", "4096")];
         let group = "g".repeat(250);
@@ -131,9 +129,7 @@ fn a_group_whose_tombstones_need_several_batches_is_deleted() {
 
 #[test]
 fn offsets_whose_tombstones_do_not_fit_into_one_batch_are_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = start(&path, &[]).await;
         let group = "g".repeat(9000);
         client.create_topic("t", 150, &[]).await;
@@ -153,9 +149,7 @@ fn offsets_whose_tombstones_do_not_fit_into_one_batch_are_deleted() {
 
 #[test]
 fn a_recreated_topic_has_no_offsets_of_the_deleted_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = start(&path, &[]).await;
         client.create_topic("t", 2, &[]).await;
         client.create_topic("u", 1, &[]).await;
@@ -181,9 +175,7 @@ fn a_recreated_topic_has_no_offsets_of_the_deleted_one() {
 
 #[test]
 fn responses_to_large_requests_are_complete_and_in_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = start(&path, &[]).await;
         client.create_topic("t", 2, &[]).await;
         // One of thousands of partitions does not exist. The others are duplicates, of which the last offset counts.
@@ -245,9 +237,7 @@ fn offsets_in(response: &OffsetFetchResponse) -> Vec<i64> {
 
 #[test]
 fn offsets_are_read_when_the_response_can_be_sent() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = start(&path, &[]).await;
         for topic in ["t", "idle"] {
             client.create_topic(topic, 1, &[]).await;
@@ -284,9 +274,7 @@ fn offsets_are_read_when_the_response_can_be_sent() {
 
 #[test]
 fn a_fetch_sees_the_commit_that_was_sent_before_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = start(&path, &[]).await;
         client.create_topic("t", 1, &[]).await;
         assert_eq!(commit(&mut client, "g", "t", &[(0, 5)]).await, [0]);

@@ -13,7 +13,7 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use crate::support::{batch, str_bytes, Client, Node};
+use crate::support::{batch, run, str_bytes, Client, Node};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
@@ -72,9 +72,7 @@ fn versions_of(key: ApiKey) -> std::ops::RangeInclusive<i16> {
 
 #[test]
 fn every_version_of_every_api_gets_a_valid_response() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         let topic_id = client.create_topic(TOPIC, 2, &[]).await;

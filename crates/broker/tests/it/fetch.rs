@@ -1,8 +1,8 @@
 //! When a Fetch with errors is answered, and the errors of a session for a topic that was deleted and recreated.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
-use crate::support::{batch, Client, Node};
+use crate::support::{batch, run, Client, Node};
 use kafka_protocol::messages::{
     delete_topics_request::DeleteTopicState,
     fetch_request::{FetchPartition, FetchTopic},
@@ -73,12 +73,6 @@ async fn delete(client: &mut Client, topic: &str) {
     let topic = DeleteTopicState::default().with_name(Some(topic_name(topic)));
     let request = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
     assert_eq!(client.ask(6, &request).await.responses[0].error_code, 0);
-}
-
-fn run<F: std::future::Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || test(path));
 }
 
 #[test]

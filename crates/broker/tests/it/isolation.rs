@@ -1,8 +1,6 @@
 //! Transactions as a partition has them: verification, `read_committed`, aborts without the coordinator, and corrupt markers.
 
-use std::future::Future;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use kafka_protocol::messages::{
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
@@ -22,27 +20,16 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use crate::support::{batch, batch_with, fetch_request, produce_request, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{
+    batch, batch_with, fetch_request, produce_request, run, run_on_real_disk, str_bytes, Client, Node,
+    TIMEOUT,
+};
 
 const SETTINGS: &[(&str, &str)] =
     &[("transaction.state.log.num.partitions", "1"), ("transaction.max.timeout.ms", "600000")];
 /// The Produce versions of the first and the second protocol.
 const VERIFIES: i16 = 11;
 const ADDS: i16 = 12;
-
-/// Runs a test with a directory for its broker.
-fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || test(path));
-}
-
-/// For the tests that call `change_segment`, which a simulated disk would not see.
-fn run_on_real_disk<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run_on_real_disk(move || test(path));
-}
 
 /// The producer with the transactional id "p", which writes to the only partition of "t".
 struct Producer {

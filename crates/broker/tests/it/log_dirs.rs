@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::{batch, Client, Node};
+use crate::support::{batch, run_on_real_disk, Client, Node};
 use kafka_protocol::messages::{
     describe_log_dirs_response::DescribeLogDirsResult, ApiKey, DeleteTopicsRequest, DescribeLogDirsRequest,
     ProduceResponse,
@@ -64,9 +64,7 @@ fn each_directory_contains_its_logs_with_their_sizes() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn a_missing_directory_has_a_storage_error_and_the_other_still_works() {
-    let root = tempfile::tempdir().unwrap();
-    let path = root.path().to_owned();
-    norn_env::testing::run_on_real_disk(move || async move {
+    run_on_real_disk(|path| async move {
         let (kept, lost) = (path.join("kept"), path.join("lost"));
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];
@@ -91,9 +89,7 @@ fn a_missing_directory_has_a_storage_error_and_the_other_still_works() {
 #[test]
 #[allow(clippy::disallowed_methods, reason = "an operator moves a log")]
 fn a_moved_log_keeps_what_follows_a_corrupt_record_and_leaves_nothing_behind() {
-    let root = tempfile::tempdir().unwrap();
-    let path = root.path().to_owned();
-    norn_env::testing::run_on_real_disk(move || async move {
+    run_on_real_disk(|path| async move {
         let dirs = [path.join("a"), path.join("b")];
         let log_dirs = format!("{},{}", dirs[0].display(), dirs[1].display());
         let settings = [("log.dirs", log_dirs.as_str())];

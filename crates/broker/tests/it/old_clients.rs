@@ -6,7 +6,6 @@ use bytes::Bytes;
 use norn_env::{
     clock::{self, Duration},
     disk::{Disk, Open},
-    testing::run,
 };
 use norn_protocol::{
     batch::{message_set::Format, BatchOptions},
@@ -17,7 +16,7 @@ use norn_protocol::{
 use crate::support::{
     batch, batch_with,
     old_client::{messages, OldFetch, OldFetched},
-    produce_request, Client, Node, TIMEOUT,
+    produce_request, run, Client, Node, TIMEOUT,
 };
 
 const CORRUPT_MESSAGE: i16 = 2;
@@ -30,9 +29,7 @@ fn with_node<F: Future<Output = ()>>(
     settings: &'static [(&'static str, &'static str)],
     test: impl FnOnce(Node, Client, PathBuf) -> F + Send + 'static,
 ) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    run(move || async move {
+    run(move |path| async move {
         let node = Node::start(&path, settings).await;
         let mut client = node.connect().await;
         client.create_topic("t", 3, &[]).await;

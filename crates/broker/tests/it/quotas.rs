@@ -1,6 +1,6 @@
 //! Client quotas. The rates are so small that no pause ends within a test, however slow the machine is.
 
-use std::{future::Future, path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use kafka_protocol::messages::{
     alter_client_quotas_request::{EntityData, EntryData, OpData},
@@ -11,15 +11,9 @@ use kafka_protocol::messages::{
 use norn_env::clock;
 use norn_protocol::{client::topic_name, ErrorCode};
 
-use crate::support::{batch, fetch_request, produce_request, str_bytes, Client, Node};
+use crate::support::{batch, fetch_request, produce_request, run, str_bytes, Client, Node};
 
 const MINUTE_MS: i32 = 60_000;
-
-fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || test(path));
-}
 
 /// Sets a quota of the default entity of a type, or removes it.
 fn entry(kind: &str, key: &str, value: Option<f64>) -> EntryData {

@@ -1,7 +1,7 @@
 //! The validation of records, compressed or not: which batches are rejected, with which errors, and which timestamps are
 //! corrected, so that lookups by timestamp find the records.
 
-use crate::support::{Client, Node};
+use crate::support::{run, Client, Node};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -54,9 +54,7 @@ fn with_node<F: std::future::Future<Output = ()> + Send + 'static>(
     settings: &'static [(&str, &str)],
     test: impl FnOnce(Client) -> F + Send + 'static,
 ) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(move |path| async move {
         let node = Node::start(&path, settings).await;
         test(node.connect().await).await;
         node.stop().await;

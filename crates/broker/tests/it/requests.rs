@@ -4,7 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::{batch, fetch_request as fetch, produce_request, str_bytes, Client, Node};
+use crate::support::{
+    batch, fetch_request as fetch, produce_request, run, run_on_real_disk, str_bytes, Client, Node,
+};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
@@ -37,9 +39,7 @@ async fn node_with_topic(dir: &std::path::Path, settings: &[(&str, &str)]) -> (N
 
 #[test]
 fn the_responses_of_a_session_contain_only_changes() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         client.produce("t", 0, batch(&["a"])).await;
         let opened = client.ask(12, &fetch("t", 0, 0).with_session_epoch(0)).await;
@@ -62,9 +62,7 @@ fn the_responses_of_a_session_contain_only_changes() {
 
 #[test]
 fn a_session_goes_on_over_other_connections() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut first) = node_with_topic(&path, &[]).await;
         let id = first.ask(12, &fetch("t", 0, 0).with_session_epoch(0)).await.session_id;
         let session = |epoch| {
@@ -90,9 +88,7 @@ async fn time_of_a_fetch_of_700_kb(client: &mut Client, topic: &str, offset: i64
 
 #[test]
 fn available_records_count_towards_min_bytes_even_if_they_do_not_fit() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         client.create_topic("rolled", 1, &[("segment.bytes", "1048576")]).await;
         let large = "x".repeat(300_000);
@@ -111,9 +107,7 @@ fn available_records_count_towards_min_bytes_even_if_they_do_not_fit() {
 
 #[test]
 fn a_fetch_without_partitions_is_answered_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         let session = client.ask(12, &fetch("t", 0, 0).with_session_epoch(0)).await.session_id;
         let began = clock::now();
@@ -128,9 +122,7 @@ fn a_fetch_without_partitions_is_answered_at_once() {
 
 #[test]
 fn without_a_free_slot_a_fetch_has_no_session() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let slots = [("max.incremental.fetch.session.cache.slots", "1")];
         let (node, mut first) = node_with_topic(&path, &slots).await;
         let mut second = node.connect().await;
@@ -146,9 +138,7 @@ fn without_a_free_slot_a_fetch_has_no_session() {
 
 #[test]
 fn an_error_with_acks_0_closes_the_connection() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[("message.max.bytes", "200")]).await;
         client.send(9, &produce_request("t", 0, 0, batch(&["a"]))).await;
         let response = client.ask(12, &fetch("t", 0, 10_000)).await;
@@ -161,9 +151,7 @@ fn an_error_with_acks_0_closes_the_connection() {
 
 #[test]
 fn a_client_that_never_reads_does_not_delay_other_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let bound = [("queued.max.request.bytes", "100000")];
         let (node, mut other) = node_with_topic(&path, &bound).await;
         let mut silent = node.connect().await;
@@ -183,9 +171,7 @@ fn a_client_that_never_reads_does_not_delay_other_requests() {
 
 #[test]
 fn a_client_that_stops_within_a_large_request_is_disconnected_if_others_need_its_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let bound = [("queued.max.request.bytes", "100000")];
         let (node, mut other) = node_with_topic(&path, &bound).await;
         let mut stopping = node.connect().await;
@@ -208,9 +194,7 @@ fn a_client_that_stops_within_a_large_request_is_disconnected_if_others_need_its
 
 #[test]
 fn the_response_to_a_rejected_batch_contains_the_reason_since_version_8() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[("message.max.bytes", "200")]).await;
         let large = batch(&["x".repeat(500).as_str()]);
         let truncated = batch(&["a"]).slice(..65);
@@ -233,9 +217,7 @@ fn the_response_to_a_rejected_batch_contains_the_reason_since_version_8() {
 
 #[test]
 fn deleted_records_are_unavailable_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         for value in ["a", "b", "c"] {
             client.produce("t", 0, batch(&[value])).await;
@@ -254,9 +236,7 @@ fn deleted_records_are_unavailable_at_once() {
 
 #[test]
 fn deleting_a_topic_ends_the_long_polls_on_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         let mut reader = node.connect().await;
         reader.send(12, &fetch("t", 0, 50_000)).await;
@@ -278,9 +258,7 @@ async fn delete(client: &mut Client, topic: &str) {
 
 #[test]
 fn groups_still_work_after_the_offsets_topic_was_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let allowed = [("change.internal.topics.enable", "true")];
         let (node, mut client) = node_with_topic(&path, &allowed).await;
         commit_with_retries(&mut client).await;
@@ -314,9 +292,7 @@ async fn commit_with_retries(client: &mut Client) {
 
 #[test]
 fn transactional_records_without_a_producer_are_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         let id = kafka_protocol::messages::TransactionalId(str_bytes("x"));
         for transactional in [true, false] {
@@ -333,9 +309,7 @@ fn transactional_records_without_a_producer_are_rejected() {
 
 #[test]
 fn the_timeout_of_a_produce_limits_the_wait_for_other_replicas_only() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[]).await;
         for acks in [1, -1, 1, -1] {
             let request = produce_request("t", 0, acks, batch(&["a"])).with_timeout_ms(0);
@@ -348,9 +322,7 @@ fn the_timeout_of_a_produce_limits_the_wait_for_other_replicas_only() {
 
 #[test]
 fn a_connection_is_idle_from_its_last_response_on() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut client) = node_with_topic(&path, &[("connections.max.idle.ms", "4000")]).await;
         client.ask(12, &fetch("t", 0, 3_500)).await;
         clock::sleep(Duration::from_millis(1_000)).await;
@@ -387,9 +359,7 @@ fn the_partitions_of_an_unmounted_directory_are_offline_and_not_empty() {
 /// `replace` creates something at the path of a directory that was moved away, and `clear` removes it.
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn partitions_are_offline_while_a_directory_is(replace: fn(&Path), clear: fn(&Path)) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run_on_real_disk(move || async move {
+    run_on_real_disk(move |path| async move {
         let (kept, lost) = (path.join("kept"), path.join("lost"));
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];

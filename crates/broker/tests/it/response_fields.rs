@@ -1,9 +1,7 @@
 //! Single fields of responses, and responses to rejected and very long requests about topics. They are equal to those of
 //! Kafka 4.3, except for intended differences.
 
-use std::path::PathBuf;
-
-use crate::support::{str_bytes, Client, Node, TIMEOUT};
+use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
 use kafka_protocol::messages::{
     create_partitions_request::CreatePartitionsTopic,
     create_topics_request::CreatableTopic,
@@ -32,12 +30,6 @@ const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
 const NOT_ASKED: i32 = i32::MIN;
 const OFFSETS: &str = "__consumer_offsets";
-
-fn run<F: std::future::Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || test(path));
-}
 
 /// Waits until the coordinator is ready, and describes a group that does not exist.
 async fn describe_missing_group(client: &mut Client, version: i16, asked: bool) -> DescribedGroup {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::support::{batch, produce_request, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{batch, produce_request, run, str_bytes, Client, Node, TIMEOUT};
 use kafka_protocol::messages::{
     alter_configs_request, describe_configs_request::DescribeConfigsResource,
     describe_configs_response::DescribeConfigsResourceResult,
@@ -67,9 +67,7 @@ async fn own(client: &mut Client, name: &str) -> BTreeMap<String, String> {
 
 #[test]
 fn alter_configs_replaces_all_settings() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         client.create_topic("t", 1, &[("segment.bytes", " 2000000 ")]).await;
@@ -92,9 +90,7 @@ fn alter_configs_replaces_all_settings() {
 
 #[test]
 fn a_setting_for_one_broker_overrides_that_for_all_and_survives_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         client.create_topic("t", 1, &[]).await;
@@ -125,9 +121,7 @@ fn a_setting_for_one_broker_overrides_that_for_all_and_survives_a_restart() {
 
 #[test]
 fn a_changed_setting_applies_to_existing_topics() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         for topic in ["t", "other"] {
@@ -158,9 +152,7 @@ fn a_changed_setting_applies_to_existing_topics() {
 
 #[test]
 fn the_limits_of_connections_can_change_while_the_broker_runs() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         let connect = async || {
@@ -182,9 +174,7 @@ fn the_limits_of_connections_can_change_while_the_broker_runs() {
 
 #[test]
 fn an_unsupported_setting_can_only_be_set_to_its_default() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         for broker in ["", "1"] {

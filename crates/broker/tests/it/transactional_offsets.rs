@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 use norn_env::clock;
 use norn_protocol::{client::topic_name, ErrorCode};
 
-use crate::support::{str_bytes, Client, Node, TIMEOUT};
+use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
 
 const SETTINGS: &[(&str, &str)] = &[("transaction.state.log.num.partitions", "1")];
 
@@ -125,9 +125,7 @@ impl Producer {
 
 #[test]
 fn offsets_of_each_version_are_unstable_until_their_transaction_ends() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut producer) = start(&path).await;
         let mut committed = -1;
         for (version, is_commit) in (0..=5).flat_map(|version| [(version, true), (version, false)]) {
@@ -157,9 +155,7 @@ fn offsets_of_each_version_are_unstable_until_their_transaction_ends() {
 
 #[test]
 fn offsets_outside_of_a_transaction_and_those_of_zombies_are_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let (node, mut producer) = start(&path).await;
         assert_eq!(producer.send(3, producer.offsets(1)).await, Some(ErrorCode::InvalidTxnState));
         assert_eq!(producer.send(4, producer.offsets(1)).await, Some(ErrorCode::TransactionAbortable));

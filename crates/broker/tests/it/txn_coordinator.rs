@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use norn_env::clock;
 use norn_protocol::{client::topic_name, ErrorCode};
 
-use crate::support::{str_bytes, Client, Node, TIMEOUT};
+use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
 
 pub fn id(name: &str) -> TransactionalId {
     TransactionalId(str_bytes(name))
@@ -117,9 +117,7 @@ impl Session {
 
 #[test]
 fn an_open_transaction_survives_a_restart_and_ends_without_its_deleted_topic() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut session = Session::start(&node, "p").await;
         for topic in ["kept", "deleted"] {
@@ -145,9 +143,7 @@ fn an_open_transaction_survives_a_restart_and_ends_without_its_deleted_topic() {
 
 #[test]
 fn a_transaction_times_out_and_then_its_id_expires() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut session = Session::with_timeout(&node, "p", 1).await;
         session.client.create_topic("t", 1, &[]).await;
@@ -165,9 +161,7 @@ fn a_transaction_times_out_and_then_its_id_expires() {
 
 #[test]
 fn lists_are_filtered_by_state_producer_duration_and_pattern() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         let node = Node::start(&path, &[]).await;
         let mut session = Session::start(&node, "a").await;
         let idle = Session::start(&node, "ab").await;
@@ -197,9 +191,7 @@ fn lists_are_filtered_by_state_producer_duration_and_pattern() {
 #[test]
 fn the_topic_syncs_whatever_the_defaults_are_and_whoever_has_created_it() {
     for is_created_by_client in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().to_owned();
-        norn_env::testing::run(move || async move {
+        run(move |path| async move {
             let default = if is_created_by_client { "sync" } else { "async" };
             let node = Node::start(&path, &[("flush.mode", default)]).await;
             if is_created_by_client {
@@ -230,9 +222,7 @@ fn the_topic_syncs_whatever_the_defaults_are_and_whoever_has_created_it() {
 
 #[test]
 fn transactions_wait_for_their_feature_level() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().to_owned();
-    norn_env::testing::run(move || async move {
+    run(|path| async move {
         Node::start(&path, &[("internal.feature.level.max", "2")]).await.stop().await;
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;

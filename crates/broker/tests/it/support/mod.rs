@@ -2,7 +2,13 @@
 
 pub mod old_client;
 
-use std::{collections::VecDeque, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::VecDeque,
+    future::Future,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::{
@@ -32,6 +38,20 @@ use uuid::Uuid;
 
 /// How long a test waits for something that usually takes milliseconds, since the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs a test with an empty directory, which outlasts the tasks of its brokers.
+pub fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    norn_env::testing::run(move || test(path));
+}
+
+/// As [`run`], for a test that reads or breaks the real disk.
+pub fn run_on_real_disk<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    norn_env::testing::run_on_real_disk(move || test(path));
+}
 
 pub fn str_bytes(from: &str) -> StrBytes {
     StrBytes::from_string(from.to_owned())
