@@ -1,21 +1,6 @@
 //! The broker: connects log, quorum and the pure cores to a server for Kafka clients.
 //!
-//! | module | task |
-//! | --- | --- |
-//! | `server` | accepts connections and transfers frames |
-//! | `api` | handles requests, one file for each API |
-//! | `partition`, `coordinator` | own the state of partitions, consumer groups and transactions |
-//! | `transactions` | makes the calls between transaction coordinators and partitions |
-//! | `share` | decides which records each member of a share group gets |
-//! | `share_state` | makes the calls to share coordinators |
-//! | `cleaner` | compacts logs |
-//! | `controller` | connects this node to the cluster's metadata |
-//! | `metrics`, `health` | count what happens; report troubles of the node and its cluster |
-//! | `handover` | moves leaders without a loss |
-//! | `nodes` | removes nodes, and balances replicas |
-//! | `data_dirs`, `migration` | know the disks; migrate those of the first release |
-//! | `lost_majority` | recovers a stopped node whose cluster has lost most of its voters |
-//! | `lifecycle` | starts, supervises and closes all of these in order |
+//! Its modules form layers, and import only downwards. ARCHITECTURE.md has the table, and `tests/tidy` checks it.
 
 mod api;
 mod backoff;
