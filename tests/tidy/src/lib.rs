@@ -11,6 +11,7 @@ pub mod builds;
 pub mod code;
 pub mod deps;
 pub mod documents;
+pub mod layers;
 pub mod lengths;
 pub mod links;
 pub mod probes;

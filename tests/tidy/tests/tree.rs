@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use norn_tidy::{builds, deps, documents, lengths, links, probes, source, terms, words, Violation};
+use norn_tidy::{builds, deps, documents, layers, lengths, links, probes, source, terms, words, Violation};
 
 #[track_caller]
 fn nothing(mut found: Vec<Violation>) {
@@ -38,6 +38,12 @@ fn exists(path: &str) -> bool {
 #[test]
 fn dependencies_point_one_way() {
     nothing(deps::check(&deps::packages().expect("cargo metadata")));
+}
+
+#[test]
+fn the_modules_of_the_broker_import_only_downwards() {
+    nothing(layers::check(&tree()));
+    nothing(layers::check_table(&text_of("ARCHITECTURE.md")));
 }
 
 #[test]
