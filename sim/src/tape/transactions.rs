@@ -21,7 +21,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
         let compacted = [
             ("cleanup.policy", "compact"),
             ("min.cleanable.dirty.ratio", "0"),
-            ("internal.segment.bytes", "1500"),
+            ("internal.segment.bytes", *rng.pick(&["300", "600", "1500"])),
         ];
         plan.configs.extend(compacted.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }

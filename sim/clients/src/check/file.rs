@@ -55,7 +55,7 @@ enum Line {
     Fault(FaultLine),
     Log(LogLine),
     /// Follows the last event, so that a file which was cut short is not judged.
-    Run(Run),
+    Run(Box<Run>),
 }
 
 /// Why a file is no history.
@@ -72,7 +72,7 @@ pub enum ReadError {
 impl HistoryFile {
     pub fn write(self, to: impl Write) -> io::Result<()> {
         let mut to = io::BufWriter::new(to);
-        let lines = self.events.into_iter().map(Line::Event).chain([Line::Run(self.run)]);
+        let lines = self.events.into_iter().map(Line::Event).chain([Line::Run(self.run.into())]);
         for line in
             lines.chain(self.faults.into_iter().map(Line::Fault)).chain(self.log.into_iter().map(Line::Log))
         {
@@ -93,7 +93,7 @@ impl HistoryFile {
                 Line::Event(event) => file.events.push(event),
                 Line::Fault(fault) => file.faults.push(fault),
                 Line::Log(line) => file.log.push(line),
-                Line::Run(run) => (file.run, runs) = (run, runs + 1),
+                Line::Run(run) => (file.run, runs) = (*run, runs + 1),
             }
         }
         if runs != 1 {
