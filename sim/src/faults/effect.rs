@@ -39,6 +39,7 @@ pub fn delay(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Duration {
         Fault::FailPoint { ref point, delay_ms, .. } if LATE_POINTS.contains(&point.as_str()) => {
             stall(delay_ms)
         }
+        Fault::FailPoint { ref point, .. } if point == super::fail_points::LATE_SWAP => Duration::ZERO,
         _ => return OUTAGE,
     };
     let stall_timeout = fault.broker().map_or(STEP_MAX, |broker| hosts[broker].stall_timeout() / 2);

@@ -309,6 +309,7 @@ impl Fault {
             | Self::ClockDrift { .. }
             | Self::Copies { .. }
             | Self::ClientCrash { .. } => None,
+            Self::FailPoint { point, .. } if point == fail_points::LATE_SWAP => None,
             Self::LinkSlow { client, .. }
             | Self::LinkLoss { client, .. }
             | Self::LinkCut { client, .. }

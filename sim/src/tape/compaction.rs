@@ -6,6 +6,7 @@ use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
 use super::{Tape, Timed};
+use crate::faults::fail_points::LATE_SWAP;
 use crate::faults::Fault;
 
 /// The share of these worlds that have the topic. The others clean internal topics.
@@ -16,27 +17,24 @@ const UNEVEN: f64 = 0.5;
 const SMALLEST_MAP_BYTES: usize = 400;
 
 /// Gives the world such a cleaner.
-pub(super) fn draw(rng: &Stream, tape: &mut Tape, may_damage: bool) {
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     tape.world.configure(&settings(rng));
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
-    let count = tape.world.brokers.len();
-    if count == 1 || !rng.chance(UNEVEN) {
+    let (count, for_ms) = (tape.world.brokers.len(), tape.world.phases.chaos_ms);
+    if !has_faults || count == 1 || !rng.chance(UNEVEN) {
         return;
     }
-    let prompt = rng.below(count as u64) as usize;
-    for index in (0..count).filter(|index| *index != prompt && rng.chance(0.9)) {
-        let backoff_ms = rng.range(20_000..35_000).to_string();
-        tape.world.brokers[index].config.insert("log.cleaner.backoff.ms".to_owned(), backoff_ms);
+    let (prompt, [file, batch, bit]) = (rng.below(count as u64) as usize, [(); 3].map(|()| rng.u64()));
+    for broker in (0..count).filter(|broker| *broker != prompt) {
+        let point = LATE_SWAP.to_owned();
+        let fault = Fault::FailPoint { broker, point, percent: 100, count: 100, delay_ms: 10_000, for_ms };
+        tape.faults.push(Timed::new(0, fault));
     }
-    let (within_ms, [file, batch, bit]) = (tape.world.phases.chaos_ms, [(); 3].map(|()| rng.u64()));
-    let fault = Fault::BitFlip { broker: prompt, file, batch, bit, log: None, in_epoch: false, within_ms };
-    tape.faults.extend(may_damage.then(|| Timed {
-        at_ms: rng.range(within_ms / 3..within_ms * 2 / 3),
-        role: None,
-        fault,
-    }));
+    let flip =
+        Fault::BitFlip { broker: prompt, file, batch, bit, log: None, in_epoch: false, within_ms: for_ms };
+    tape.faults.push(Timed::new(rng.range(for_ms / 4..for_ms / 2), flip));
 }
 
 /// Lets passes end within the segments of compacted transactions, unless the busy topic would make that expensive.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
 use norn_clients::workload::Plan;
 use norn_clients::workload::WorldShape;
 use norn_env::sim::net::NetConfig;
@@ -94,7 +95,14 @@ impl Tape {
 
     /// Such an election loses nothing unless a leader commits alone, and the quorum can spare its followers.
     pub(super) fn fit_unclean_elections(&mut self, rng: &Stream) {
-        if self.faults.iter().all(|timed| timed.fault.kind() != "unclean-election") {
+        let has = |kind| self.faults.iter().any(|timed| timed.fault.kind() == kind);
+        let (has_election, has_recovery) = (has("unclean-election"), has("lost-majority"));
+        // A transaction that its coordinator has lost stays open for this long.
+        if has_recovery || has_election && rng.chance(0.3) {
+            self.world
+                .configure(&[("transaction.max.timeout.ms".to_owned(), TIMEOUT_MS_MAX.to_string())].into());
+        }
+        if !has_election {
             return;
         }
         self.clients.replication_factor = 2;

@@ -7,6 +7,7 @@ use madsim::runtime::Handle;
 use norn_broker::{RecoveryError, Survivor};
 use norn_core::metadata::{FeatureLevel, Topic};
 use norn_core::recovery::Report;
+use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
 use norn_env::sim::{probes, DiskCtl};
 use norn_protocol::types::PartitionIndex;
@@ -50,7 +51,11 @@ impl Operator {
         };
         let mut topics =
             Vec::from_iter(self.newest.image().topics().map(|it| (it.name.to_string(), offline(it))));
-        topics.retain(|(_, partitions)| !partitions.is_empty());
+        // With the default, a transaction that its coordinator loses would stay open beyond the end of the run.
+        let may_lose_transactions = self.injector.brokers[0].setting("transaction.max.timeout.ms").is_some();
+        topics.retain(|(topic, offline)| {
+            !offline.is_empty() && (may_lose_transactions || topic != TRANSACTION_STATE_TOPIC)
+        });
         for (topic, partitions) in &topics {
             self.tools().elect_uncleanly(topic, partitions).await;
         }
