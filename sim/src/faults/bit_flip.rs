@@ -111,13 +111,14 @@ impl FaultInjector {
         let (host, image) = (&self.brokers[broker], self.log(|log| log.newest.image()));
         let (mut files, mut found) = (candidates(host.key), vec![]);
         files.retain(|file| segment_name(&file.path).is_some_and(|name| name.rewritten.is_none()));
+        self.log(|log| files.retain(|file| !log.has_flipped(&file.topic, file.partition)));
         for log in files.chunk_by(|one, next| (&one.topic, one.partition) == (&next.topic, next.partition)) {
             let (topic, newest) = (image.topic_by_name(&log[0].topic), &log[log.len() - 1]);
             let Some(partition) = topic.and_then(|it| it.partition(PartitionIndex(newest.partition))) else {
                 continue;
             };
             for file in
-                log.iter().filter(|_| topic.is_some_and(|it| it.configs.get("cleanup.policy").is_some()))
+                log.iter().filter(|_| topic.is_some_and(|it| it.configs.contains_key("cleanup.policy")))
             {
                 found.extend(
                     file.batches(host.key).into_iter().filter(|(_, it)| it.is_empty()).map(|it| (file, it)),
@@ -150,12 +151,23 @@ impl FaultInjector {
             Some((file.clone(), *pick(&file.batches(key), batch)?))
         };
         let uneven = (within_ms > 0).then(|| self.uneven(broker, batch)).flatten();
-        let Some((file, (at, header))) = &uneven.or_else(any) else { return };
+        let Some((file, drawn)) = &uneven.or_else(any) else { return };
+        // A start takes a wrong epoch in the last batch of a segment or epoch for an older copy of a file.
+        let is_inner = |pair: &&[(usize, BatchHeader)]| {
+            pair[0].1.leader_epoch == pair[1].1.leader_epoch && pair.iter().any(|(at, _)| *at == drawn.0)
+        };
+        let inner = file
+            .batches(key)
+            .windows(2)
+            .find(is_inner)
+            .map(|pair| pair[0])
+            .filter(|_| in_epoch && is_cluster);
+        let (at, header) = &inner.unwrap_or(*drawn);
         if is_cluster && self.valid_copies(broker, file, &[*header]) == 0 {
             return;
         }
         let covered = (header.total_len() - CRC_AT) as u64;
-        let within = if in_epoch && is_cluster {
+        let within = if inner.is_some() {
             EPOCH_AT[bit as usize / 8 % EPOCH_AT.len()]
         } else {
             CRC_AT as u64 + bit / 8 % covered

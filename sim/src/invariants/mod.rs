@@ -218,12 +218,12 @@ impl Cluster {
                 norn_env::sometimes!("a leader begins without committed records");
             }
             // Even a leader with all records may abort a transaction that it has inherited.
-            let may_lose = is_certain || !log.topic.starts_with("__");
-            if unclean == Unclean::BySetting || unclean == Unclean::OnRequest && may_lose {
+            let may_lose = is_certain || !log.topic.starts_with("__") || unclean == Unclean::BySetting;
+            if unclean >= Unclean::OnRequest && (may_lose || &*log.topic == "__consumer_offsets") {
                 fault_log.declared_losses.push(DeclaredLoss {
                     topic: log.topic.to_string(),
                     partition: log.partition,
-                    first: first.0,
+                    first: if may_lose { first.0 } else { i64::MAX },
                     span,
                 });
             }

@@ -23,17 +23,17 @@ const COMMON_SHARE: f64 = 0.05;
 /// The kinds that a tenth of the tapes have, and that need no special state of the world. Any other kind, also a new one, counts as rare.
 const COMMON_KINDS: [&str; 12] = [
     "kill",
-    "restart",
+    "disk-stall",
     "pause",
     "graceful-stop",
     "reconfigure",
     "power-loss",
     "disk-slow",
-    "link-reset",
+    "write-stall",
     "peer-slow",
     "peer-cut",
-    "peer-reset",
-    "client-crash",
+    "fail-point",
+    "at-probe",
 ];
 /// One probe in so many may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;

@@ -26,15 +26,24 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     if !has_faults || count == 1 || !rng.chance(UNEVEN) {
         return;
     }
-    let (prompt, [file, batch, bit]) = (rng.below(count as u64) as usize, [(); 3].map(|()| rng.u64()));
+    let prompt = rng.below(count as u64) as usize;
     for broker in (0..count).filter(|broker| *broker != prompt) {
         let point = LATE_SWAP.to_owned();
         let fault = Fault::FailPoint { broker, point, percent: 100, count: 100, delay_ms: 10_000, for_ms };
         tape.faults.push(Timed::new(0, fault));
     }
-    let flip =
-        Fault::BitFlip { broker: prompt, file, batch, bit, log: None, in_epoch: false, within_ms: for_ms };
-    tape.faults.push(Timed::new(rng.range(for_ms / 4..for_ms / 2), flip));
+    for [file, batch, bit] in [(); 3].map(|()| [(); 3].map(|()| rng.u64())) {
+        let flip = Fault::BitFlip {
+            broker: prompt,
+            file,
+            batch,
+            bit,
+            log: None,
+            in_epoch: false,
+            within_ms: for_ms,
+        };
+        tape.faults.push(Timed::new(rng.range(for_ms / 4..for_ms * 3 / 4), flip));
+    }
 }
 
 /// Lets passes end within the segments of compacted transactions, unless the busy topic would make that expensive.

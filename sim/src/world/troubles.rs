@@ -32,11 +32,12 @@ const REDIALS_WITHIN: Duration = Duration::from_millis(500);
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
 /// A call with less time may reach its deadline in a healthy cluster.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const SLOW_OPEN: &str = "a log is slow to open";
 /// The `buggify!` points that sleep, in milliseconds, and whether they delay only changes of the metadata and transactions.
 const SLEEPS: [(&str, u64, bool); 5] = [
     ("a change is slow to be proposed", 1_000, true),
     ("the answer to a marker is lost", 500, true),
-    ("a log is slow to open", 500, false),
+    (SLOW_OPEN, 500, false),
     ("replies are slow to leave", 200, false),
     ("a write is slow to be told of", 20, false),
 ];
@@ -246,6 +247,12 @@ impl Sampler {
                     if is_of_metadata { Subject::Cluster } else { Subject::Link(None, None) },
                     sleep * DELAYED_STEPS,
                 );
+                // A new partition waits for the logs that its broker opens first.
+                let opening = self
+                    .outages
+                    .keys()
+                    .filter(|it| name == SLOW_OPEN && matches!(it, Subject::Partition(..)));
+                opening.for_each(|it| sample.add(it.clone(), OUTAGE));
             }
         }
         if self.is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO, times) {
@@ -268,7 +275,8 @@ impl Sampler {
             sample.add(Subject::Metadata, OUTAGE);
         }
         for gone in self.image.topics().filter(|topic| image.topic(topic.id).is_none()) {
-            for subject in effect::partitions(gone) {
+            let by_id = gone.partitions().map(|(index, _)| Subject::Partition(gone.id.to_string(), index.0));
+            for subject in effect::partitions(gone).chain(by_id) {
                 troubles
                     .courses
                     .entry(subject)

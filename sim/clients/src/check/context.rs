@@ -68,7 +68,7 @@ pub struct CheckContext {
 pub struct DeclaredLoss {
     pub topic: String,
     pub partition: i32,
-    /// All records below this offset remain.
+    /// All records below this offset remain. With `i64::MAX`, only an open transaction may be aborted.
     pub first: i64,
     /// From the election until the former leader cannot answer any more.
     pub span: RangeInclusive<Duration>,

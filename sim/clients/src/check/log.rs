@@ -105,8 +105,10 @@ impl<'a> Log<'a> {
             .declared_losses
             .iter()
             .filter(|it| *it.topic == *tp.topic && [it.partition, ANY].contains(&tp.partition));
-        let firsts =
-            declared.filter(|it| *it.span.start() <= to && from <= *it.span.end()).map(|it| it.first);
+        let firsts = declared
+            .filter(|it| *it.span.start() <= to && from <= *it.span.end())
+            .map(|it| it.first)
+            .filter(|first| *first < i64::MAX);
         firsts.chain((!self.facts(&tp.topic).sync && ctx.lost_between(from, to)).then_some(0)).min()
     }
 

@@ -134,6 +134,11 @@ impl Connection {
         self.broker
     }
 
+    /// When it was opened.
+    pub fn opened(&self) -> Duration {
+        self.opened
+    }
+
     /// Whether requests can still be sent.
     pub fn is_open(&self) -> bool {
         !self.waiting().closed

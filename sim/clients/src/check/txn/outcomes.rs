@@ -77,7 +77,8 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
                     is_refused: false,
                     committed_at: None,
                     records: vec![],
-                    has_durable_offsets: !log.topic_may_lose(ctx, OFFSETS_TOPIC, *at, Duration::MAX),
+                    has_durable_offsets: !log.topic_may_lose(ctx, OFFSETS_TOPIC, *at, Duration::MAX)
+                        && !ctx.has_given_up(OFFSETS_TOPIC, *at),
                 };
                 txns.insert(*txn, began);
             }

@@ -36,6 +36,8 @@ struct Classic {
     owned: Partitions,
     /// The number of the present generation in the history, where each is a membership of its own. `None` if the member must join.
     number: Option<u64>,
+    /// When the connection was opened on which it got its partitions.
+    synced_on: Duration,
 }
 
 pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
@@ -48,6 +50,7 @@ pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
         version: actor.cluster.rng().range(u64::from(is_cooperative)..4) as i16,
         owned: Partitions::new(),
         number: None,
+        synced_on: Duration::ZERO,
     };
     loop {
         let connection = seat.connect(actor).await;
@@ -91,7 +94,7 @@ impl Classic {
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: listed, broker, span }));
         // The next generation gives away what a cooperative member has revoked.
         self.number = self.owned.is_subset(&assigned).then_some(membership);
-        self.owned = assigned;
+        (self.owned, self.synced_on) = (assigned, connection.opened());
         Ok(())
     }
 
@@ -156,8 +159,11 @@ impl Classic {
         if error != 0 {
             return Err(JoinError::Error(error));
         }
-        let broker = connection.broker();
-        actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
+        // A coordinator that loads accepts any heartbeat, as Kafka's does.
+        if connection.opened() == self.synced_on {
+            let broker = connection.broker();
+            actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
+        }
         if seat.wants_commit(actor).await {
             let (by, owned) = (self.membership.committer(), Vec::from_iter(self.owned.iter().cloned()));
             if let Some(error @ 1..) = seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
