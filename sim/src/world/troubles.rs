@@ -248,11 +248,11 @@ impl Sampler {
                     sleep * DELAYED_STEPS,
                 );
                 // A new partition waits for the logs that its broker opens first.
-                let opening = self
-                    .outages
-                    .keys()
-                    .filter(|it| name == SLOW_OPEN && matches!(it, Subject::Partition(..)));
-                opening.for_each(|it| sample.add(it.clone(), OUTAGE));
+                for topic in image.topics().filter(|_| name == SLOW_OPEN) {
+                    let new = topic.partitions().filter(|(_, it)| it.leader_epoch.0 == 0);
+                    let new = new.map(|(index, _)| Subject::Partition(topic.name.to_string(), index.0));
+                    new.filter(|it| self.outages.contains_key(it)).for_each(|it| sample.add(it, OUTAGE));
+                }
             }
         }
         if self.is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO, times) {

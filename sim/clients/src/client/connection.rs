@@ -73,6 +73,8 @@ struct Waiting {
     known_open: Duration,
     sent_unanswered: bool,
     fetched: BTreeSet<Subject>,
+    /// What the requests have needed since the connection last had none in flight.
+    queued: BTreeSet<Subject>,
     closed: bool,
 }
 
@@ -190,6 +192,7 @@ impl Connection {
             fetched.extend(needs);
             needs = fetched.iter().cloned().collect();
         }
+        self.waiting().note_queued(&needs, self.outgoing.capacity() == QUEUE);
         let route = Arc::new(Route { broker: Some(self.broker), needs });
         let allowed = allowance::of(request);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
@@ -240,6 +243,14 @@ impl Waiting {
     fn next_correlation(&mut self) -> i32 {
         self.next_correlation += 1;
         self.next_correlation
+    }
+
+    fn note_queued(&mut self, needs: &[Subject], is_all_sent: bool) {
+        if is_all_sent && self.replies.is_empty() {
+            self.queued.clear();
+        }
+        // Nobody knows when the broker is done with a request that gets no response.
+        self.queued.extend(needs.iter().cloned().chain(self.sent_unanswered.then_some(Subject::Cluster)));
     }
 
     fn close(&mut self) {
@@ -305,8 +316,9 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
             Ok(Err(_)) => return Err(CallError::Lost),
             Err(_) => {
                 let (client, opened) = (who.client, self.connection.opened);
-                // It may have waited behind any other request.
-                let route = Route::new(self.route.broker, Subject::Cluster);
+                // It may have waited behind the other requests of its connection.
+                let mut route = Route::clone(&self.route);
+                route.needs.extend(self.connection.waiting().queued.iter().cloned());
                 who.history.record(Event::TimedOut { client, what: what(), opened, span, route });
                 self.connection.close();
                 return Err(CallError::TimedOut);

@@ -36,7 +36,7 @@ struct Classic {
     owned: Partitions,
     /// The number of the present generation in the history, where each is a membership of its own. `None` if the member must join.
     number: Option<u64>,
-    /// When the connection was opened on which it got its partitions.
+    /// When the connection was opened on which a loaded coordinator has last answered.
     synced_on: Duration,
 }
 
@@ -149,7 +149,7 @@ impl Classic {
 
     /// Sends a heartbeat, and works until the next one is due.
     async fn step(
-        &self,
+        &mut self,
         actor: &mut Actor,
         seat: &mut Seat,
         connection: &Connection,
@@ -166,8 +166,10 @@ impl Classic {
         }
         if seat.wants_commit(actor).await {
             let (by, owned) = (self.membership.committer(), Vec::from_iter(self.owned.iter().cloned()));
-            if let Some(error @ 1..) = seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
-                return Err(JoinError::Error(error));
+            match seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
+                Some(0) => self.synced_on = connection.opened(),
+                Some(error @ 1..) => return Err(JoinError::Error(error)),
+                _ => {}
             }
         }
         if seat.is_at_goal(actor, connection, &Subscription::to(&TOPICS)).await? {
