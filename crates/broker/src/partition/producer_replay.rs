@@ -52,5 +52,4 @@ pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSe
 /// they are readable again if its checkpoint is lost.
 pub(super) fn forget_aborted(producers: &mut ProducerTable, log: &PartitionLog) {
     producers.forget_aborted(log.first_stored().max(log.cleaning().cleaned));
-    producers.forget_unread(log.start());
 }

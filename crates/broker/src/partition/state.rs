@@ -439,7 +439,7 @@ impl PartitionState {
             log_start: bounds.start,
             last_stable: before_repair.map_or(stable, |bound| bound.min(stable)).max(bounds.start),
             aborted: transactions.aborted().clone(),
-            in_doubt: transactions.in_doubt().collect(),
+            in_doubt: transactions.in_doubt().filter(|unread| unread.at >= bounds.start).collect(),
             oldest_open: transactions.oldest_open(),
             has_suspects: self.appender.suspects().is_any(&self.producers),
             high_watermark: bounds.high_watermark,

@@ -182,11 +182,6 @@ impl ProducerTable {
         self.transactions.forget_below(offset);
     }
 
-    /// The corrupt batches below `offset` are deleted, and leave no record in doubt any more.
-    pub fn forget_unread(&mut self, offset: Offset) {
-        self.transactions.forget_unread(offset);
-    }
-
     /// The markers that follow the table's end may have been deleted or cleaned, and then so are the records before them.
     pub fn forget_open(&mut self) {
         self.transactions.forget_open();

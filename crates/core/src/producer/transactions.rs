@@ -111,10 +111,6 @@ impl Transactions {
     /// The log has no aborted records below `offset` any more.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         self.aborted.forget_below(offset);
-        self.forget_unread(offset);
-    }
-
-    pub(super) fn forget_unread(&mut self, offset: Offset) {
         self.unread.retain(|unread| unread.at >= offset);
     }
 
