@@ -1,4 +1,4 @@
-//! What holds for a Ready before it is written, and for a message before it is sent. Production does not check this.
+//! What holds for a Ready before it is written, and for a message before it is sent. Production checks terms and votes.
 
 use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Ready, StateRole};
@@ -10,6 +10,9 @@ impl<S: StateMachine> Core<S> {
     pub(super) fn assert_ready(&self, ready: &Ready) {
         let (raft, stored) = (&self.node.raft, self.node.store().hard_state());
         assert_follows(stored, ready.hs().unwrap_or(stored));
+        if !cfg!(debug_assertions) {
+            return;
+        }
         assert!(self.applied.0 <= raft.raft_log.committed, "only committed entries are applied");
         assert!(raft.raft_log.committed <= raft.raft_log.last_index(), "committed entries are in the log");
         let entries = ready.entries();
@@ -47,7 +50,7 @@ impl<S: StateMachine> Core<S> {
 
 fn assert_follows(former: &HardState, next: &HardState) {
     assert!(next.term >= former.term, "the term never falls: {former:?} to {next:?}");
-    assert!(next.commit >= former.commit, "the commit index never falls: {former:?} to {next:?}");
+    debug_assert!(next.commit >= former.commit, "the commit index never falls: {former:?} to {next:?}");
     let is_free = next.term > former.term || former.vote == raft::INVALID_ID;
     assert!(is_free || next.vote == former.vote, "a node has one vote in a term: {former:?} to {next:?}");
 }

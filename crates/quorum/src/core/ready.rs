@@ -120,9 +120,7 @@ impl<S: StateMachine> Core<S> {
     }
 
     fn handle(&mut self, mut ready: Ready, actions: &mut Vec<Action>) -> Result<(), QuorumError> {
-        if cfg!(debug_assertions) {
-            self.assert_ready(&ready);
-        }
+        self.assert_ready(&ready);
         let number = ready.number();
         let messages = ready.take_messages();
         self.send(messages, actions);
@@ -191,9 +189,7 @@ impl<S: StateMachine> Core<S> {
 
     fn send(&mut self, messages: Vec<Message>, actions: &mut Vec<Action>) {
         for message in messages {
-            if cfg!(debug_assertions) {
-                self.assert_promise(&message);
-            }
+            self.assert_promise(&message);
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
                     let send = self.snapshots.begin_send(message.to);
