@@ -68,9 +68,19 @@ fn a_suspect_stays_open_or_commits_only_if_no_abort_can_have_been_its_own() {
     ];
     for (suspicion, epoch, has_own_epoch, aborted_until, fate) in cases {
         let (epoch, aborted_until) = (epoch.map(ProducerEpoch), aborted_until.map(ProducerEpoch));
-        let testimony = Testimony { is_open: epoch.is_some(), epoch, has_own_epoch, aborted_until };
+        let begun_until = epoch.or(Some(listed.producer_epoch));
+        let testimony =
+            Testimony { is_open: epoch.is_some(), epoch, has_own_epoch, aborted_until, begun_until };
         assert_eq!(Suspect { suspicion, ..listed }.fate(&testimony), fate, "{suspicion:?} {testimony:?}");
     }
+}
+
+#[test]
+fn a_transaction_that_its_coordinator_never_began_is_aborted() {
+    let suspect = Suspects::default().list(&with_open(), Offset(1))[0];
+    let innocent = Testimony { aborted_until: Some(ProducerEpoch::NONE), ..Testimony::default() };
+    let fate = |epoch| suspect.fate(&Testimony { begun_until: Some(ProducerEpoch(epoch)), ..innocent });
+    assert_eq!([2, 3].map(fate), [Fate::Aborted, Fate::Committed]);
 }
 
 #[test]

@@ -50,6 +50,7 @@ impl Suspect {
     /// aborted one in the partition, any batch of that epoch may be aborted.
     pub fn fate(&self, testimony: &Testimony) -> Fate {
         let has_no_abort = testimony.aborted_until.is_some_and(|epoch| epoch < self.producer_epoch);
+        let has_begun = testimony.begun_until >= Some(self.producer_epoch);
         let is_epoch_open = testimony.epoch == Some(self.producer_epoch);
         match self.suspicion {
             Suspicion::Overdue if is_epoch_open || testimony.is_open && testimony.epoch.is_none() => {
@@ -57,7 +58,7 @@ impl Suspect {
             }
             Suspicion::Inherited if is_epoch_open && (testimony.has_own_epoch || has_no_abort) => Fate::Open,
             Suspicion::Inherited if is_epoch_open => Fate::Doubtful,
-            _ if has_no_abort && !is_epoch_open => Fate::Committed,
+            _ if has_begun && has_no_abort && !is_epoch_open => Fate::Committed,
             // An abort under way is not awaited: the lost leader may have acknowledged its marker.
             _ => Fate::Aborted,
         }

@@ -15,6 +15,8 @@ pub struct Testimony {
     pub has_own_epoch: bool,
     /// No batch of a later epoch has been aborted in the partition. `None` if that is unknown.
     pub aborted_until: Option<ProducerEpoch>,
+    /// No transaction of a later epoch has begun. `None` if that is unknown.
+    pub begun_until: Option<ProducerEpoch>,
 }
 
 impl Testimony {
@@ -27,6 +29,7 @@ impl Testimony {
             epoch: (is_open && txn.state != State::PrepareAbort).then_some(epoch),
             has_own_epoch: txn.is_version_2,
             aborted_until: Some(txn.aborts.last_in(partition)),
+            begun_until: Some(ProducerEpoch(epoch.0.saturating_sub((txn.state == State::Empty).into()))),
         }
     }
 }

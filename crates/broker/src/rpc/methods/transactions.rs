@@ -184,6 +184,8 @@ pub(crate) struct TxnAnswer {
     aborted_until: Option<i32>,
     #[prost(int64, optional, tag = "8")]
     pub active_from: Option<i64>,
+    #[prost(sint32, optional, tag = "9")]
+    begun_until: Option<i32>,
 }
 
 impl TxnAnswer {
@@ -194,12 +196,14 @@ impl TxnAnswer {
 
     /// The answer to a search.
     pub fn of_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
-        let Testimony { is_open, epoch, has_own_epoch, aborted_until } = found.unwrap_or_default();
+        let Testimony { is_open, epoch, has_own_epoch, aborted_until, begun_until } =
+            found.unwrap_or_default();
         TxnAnswer {
             is_open,
             producer_epoch: epoch.map(|epoch| epoch.0.into()),
             has_own_epoch,
             aborted_until: aborted_until.map(|epoch| epoch.0.into()),
+            begun_until: begun_until.map(|epoch| epoch.0.into()),
             ..TxnAnswer::of([found.err()])
         }
     }
@@ -212,6 +216,7 @@ impl TxnAnswer {
             epoch: self.producer_epoch.and_then(narrow),
             has_own_epoch: self.has_own_epoch,
             aborted_until: self.aborted_until.and_then(narrow),
+            begun_until: self.begun_until.and_then(narrow),
         })
     }
 

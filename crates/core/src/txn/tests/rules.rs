@@ -308,7 +308,13 @@ fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
     let aborted_until = Some(first.epoch);
     assert_eq!(
         testimony(&rig, first, 0),
-        Testimony { is_open: true, epoch: Some(second.epoch), has_own_epoch: true, aborted_until }
+        Testimony {
+            is_open: true,
+            epoch: Some(second.epoch),
+            has_own_epoch: true,
+            aborted_until,
+            begun_until: Some(second.epoch)
+        }
     );
     assert!(testimony(&rig, first, 1).aborted_until < aborted_until, "it aborted nothing there");
 }
