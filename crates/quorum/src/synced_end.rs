@@ -47,7 +47,8 @@ impl SyncedEnd {
         let root = self.disk.root().display();
         let dir = format!("{root}/{}", config.dir);
         if config.is_only_voter && found.torn_tail.is_none() {
-            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, as an old copy does: their changes are lost");
+            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, as an old copy does: their changes are lost. \
+                 Producer ids may be given out twice, which loses records: stop this node, and run `norn metadata recover --force`");
             return Ok(());
         }
         Err(QuorumError::Shortened { dir, missing, note: format!("{root}/{FILE}") })
