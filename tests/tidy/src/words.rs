@@ -55,7 +55,14 @@ const RULES: &[Rule] = &[
         words: &["static mut", "thread_local!", "lazy_static!", "LazyLock", "once_cell"],
         counts: In::Code,
         instead: "pass it as an argument: simulated nodes share a static, and it survives their crash",
-        allowed: &["crates/env/", "sim/src/", "tests/", "crates/protocol/tests/"],
+        // A zstd context is only memory, which each use resets.
+        allowed: &[
+            "crates/env/",
+            "sim/src/",
+            "tests/",
+            "crates/protocol/tests/",
+            "crates/protocol/src/compression/zstd_reader.rs",
+        ],
     },
     Rule {
         words: &["tokio::time", "tokio::fs", "tokio::net", "tokio::process", "tokio_util::time"],

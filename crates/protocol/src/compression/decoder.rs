@@ -5,6 +5,7 @@ use std::io::{self, Cursor, Read};
 use bytes::Bytes;
 
 use super::snappy::{self, SnappyReader};
+use super::zstd_reader::ZstdReader;
 use super::{Compression, DecompressError};
 
 /// The largest window of any zstd level (level 22). It is the library's default, but set explicitly, since it bounds
@@ -32,7 +33,7 @@ enum Inner {
     Snappy(SnappyReader),
     /// `None` once the frame has ended.
     Lz4(Option<lz4::Decoder<Cursor<Bytes>>>),
-    Zstd(zstd::stream::read::Decoder<'static, Cursor<Bytes>>),
+    Zstd(ZstdReader),
 }
 
 impl Decompressor {
@@ -75,11 +76,7 @@ fn open(codec: Compression, compressed: Cursor<Bytes>) -> io::Result<Inner> {
             check_lz4_frame(compressed.get_ref())?;
             Inner::Lz4(Some(lz4::Decoder::new(compressed)?))
         }
-        Compression::Zstd => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(compressed)?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-            Inner::Zstd(decoder)
-        }
+        Compression::Zstd => Inner::Zstd(ZstdReader::new(compressed.into_inner(), ZSTD_WINDOW_LOG_MAX)?),
     })
 }
 

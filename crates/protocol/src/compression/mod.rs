@@ -5,6 +5,7 @@
 mod decoder;
 mod encoder;
 mod snappy;
+mod zstd_reader;
 
 use std::io;
 
@@ -125,6 +126,16 @@ mod tests {
                 let compressed = compress(compression, &plain).unwrap().freeze();
                 assert_eq!(decompress(compression, &compressed).unwrap(), plain, "{compression:?} {len}");
             }
+        }
+    }
+
+    #[test]
+    fn a_zstd_batch_is_not_affected_by_one_that_failed_or_was_dropped() {
+        let frame = |byte| compress(Compression::Zstd, &[byte; 5000]).unwrap().freeze();
+        let two_frames = Bytes::from([frame(2), frame(3)].concat());
+        for earlier in [frame(1), frame(1).slice(..9), Bytes::from_static(b"this is no frame")] {
+            let _ = Decompressor::new(Compression::Zstd, earlier).unwrap().read(&mut [0; 10]);
+            assert_eq!(decompress(Compression::Zstd, &two_frames).unwrap(), [[2; 5000], [3; 5000]].concat());
         }
     }
 
