@@ -277,6 +277,21 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
     }
 }
 
+/// Lets the tasks that are ready now run first, so that the caller can handle all their work at once. Without this, a task that is woken
+/// runs next, and finds the work of one. Unlike `yield_now` it makes no system call.
+pub async fn gather() {
+    let mut has_yielded = false;
+    let yielded = std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return std::task::Poll::Ready(());
+        }
+        // A task that is woken while it runs goes to the end of the queue.
+        cx.waker().wake_by_ref();
+        std::task::Poll::Pending
+    });
+    idle(|| "the other tasks that are ready".into(), yielded).await;
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -75,7 +75,7 @@ const RULES: &[Rule] = &[
         counts: In::Code,
         instead: "norn_env::testing::run, which works in both builds",
         // Code that exists only in production: the binary's entry point, and the threads of the real disk.
-        allowed: &["crates/norn/src/", "crates/env/src/disk/pool.rs"],
+        allowed: &["crates/norn/src/", "crates/env/src/disk/pool.rs", "crates/env/src/disk/rounds.rs"],
     },
     Rule {
         words: &["println!", "eprintln!", "print!", "eprint!"],

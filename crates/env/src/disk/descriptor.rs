@@ -61,6 +61,15 @@ impl Descriptor {
         self.wait("write", self.back.write_at(pos, bufs)).await
     }
 
+    pub async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        self.early.change();
+        #[cfg(madsim)]
+        let write = self.back.write_at(pos, bufs);
+        #[cfg(not(madsim))]
+        let write = self.back.write_with_others(pos, bufs);
+        self.wait("write", write).await
+    }
+
     pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let change = self.early.change();
         if self.early.is_under_way() {

@@ -43,6 +43,12 @@ impl File {
         open.write_at(pos, bufs).await
     }
 
+    /// As [`File::write_at`], for one of many files that are written at the same time. Short writes share a job of the disk's threads.
+    pub async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        let (open, _change) = self.begin_change().await?;
+        open.write_with_others(pos, bufs).await
+    }
+
     /// As [`File::write_at`], and begins a sync right after the write. The caller gets its outcome from
     /// [`File::sync_data`] as usual. This saves two changes of threads if a sync follows at once, and wastes a sync
     /// if not.

@@ -34,6 +34,8 @@ mod pool;
 mod readers;
 #[cfg(not(madsim))]
 mod real;
+#[cfg(not(madsim))]
+mod rounds;
 
 use cache::{Cache, CachedFile};
 pub use cache::{CacheSize, CacheStats};

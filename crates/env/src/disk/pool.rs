@@ -191,7 +191,12 @@ impl Closer {
     }
 }
 
-async fn answer<T>(result: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
+/// Whether the caller is a future of [`Pool::run_together`], which may block its thread.
+pub(super) fn is_run_together() -> bool {
+    RUNS_TOGETHER.get()
+}
+
+pub(super) async fn answer<T>(result: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
     result.await.unwrap_or_else(|_| Err(io::Error::other("disk worker ended without an answer")))
 }
 

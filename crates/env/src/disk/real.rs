@@ -17,12 +17,15 @@ use super::calls::{allocate, pread, pread_nowait, space, touch, write_all};
 use super::open_file::OpenFile;
 use super::pool::{Lane, Pool};
 use super::readers::Readers;
+use super::rounds::Rounds;
 use super::{DirEntry, DiskThreads, Open, Space};
 use crate::{clock, descriptors};
 
 /// Reads up to this length are first tried on the caller's thread. If the page cache has the bytes this costs one
 /// copy, if not one more system call.
 const INLINE_READ_MAX: usize = 256 << 10;
+/// A longer write takes more time than a change of threads, so that it would only delay the others of a round.
+const ROUND_WRITE_MAX: usize = 64 << 10;
 /// Reads above this length first get the file's length, so that a wrong length from a corrupt index causes no large
 /// allocation.
 const UNCHECKED_READ_MAX: usize = 1 << 20;
@@ -40,7 +43,8 @@ pub(super) struct Disk(Arc<Shared>, Readers);
 
 struct Shared {
     root: PathBuf,
-    pool: Pool,
+    pool: Arc<Pool>,
+    rounds: Rounds,
     /// Whether this file system has rejected non-blocking reads, which are not tried again then.
     only_blocking_reads: AtomicBool,
     /// Whether operations wait for descriptors, and the log says so.
@@ -99,7 +103,8 @@ impl Disk {
         fs::create_dir_all(root).map_err(|error| obstacle(root).unwrap_or(error))?;
         let shared = Shared {
             root: root.to_owned(),
-            pool: Pool::new(),
+            pool: Arc::new(Pool::new()),
+            rounds: Rounds::default(),
             only_blocking_reads: AtomicBool::new(false),
             out_of_descriptors: AtomicBool::new(false),
         };
@@ -342,6 +347,14 @@ impl File {
 
     pub(super) async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.run(Lane::Write, move |file| write_all(file, pos, bufs)).await
+    }
+
+    pub(super) async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        if bufs.iter().map(Bytes::len).sum::<usize>() > ROUND_WRITE_MAX {
+            return self.write_at(pos, bufs).await;
+        }
+        let (opened, Shared { pool, rounds, .. }) = (self.0.clone(), &*self.0.disk.0);
+        rounds.write(pool, Box::new(move || write_all(&opened.file, pos, bufs))).await
     }
 
     /// Writes, then syncs on the same thread. Returns the outcome of the sync as a future.

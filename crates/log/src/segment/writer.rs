@@ -92,7 +92,7 @@ impl Writer {
         let (file, position) = (self.segment.file(), self.segment.size());
         match sync_early {
             true => file.write_and_begin_sync(position, bytes).await?,
-            false => file.write_at(position, bytes).await?,
+            false => file.write_with_others(position, bytes).await?,
         }
         let entries = self.segment.publish(headers.iter().copied());
         if self.first_ts.is_none() {

@@ -1,0 +1,173 @@
+//! Runs the short writes that tasks begin at about the same time as one job of a disk's threads.
+//!
+//! A copy into the page cache takes less time than waking a thread for it, and then its task. A *round* pays for both once. Its tasks
+//! also go on together, so that their logs share a group commit, and their messages a write to the socket.
+//!
+//! Each caller learns the outcome of its own write, after that write. The simulator ends writes in any order, so it needs no rounds.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use futures::future::join_all;
+use tokio::sync::oneshot;
+
+use super::pool::{answer, is_run_together, Lane, Pool};
+use crate::clock::{self, Duration};
+
+/// How long a write that hangs may delay the others of its round. Then each gets a job of its own.
+const TIMEOUT: Duration = Duration::from_millis(50);
+
+type Write = Box<dyn FnOnce() -> io::Result<()> + Send>;
+type Reply = oneshot::Sender<io::Result<()>>;
+
+/// The round of one disk that still takes writes. Its task owns it, so that it ends with that task's runtime.
+#[derive(Default)]
+pub(super) struct Rounds(Mutex<Weak<Mutex<Round>>>);
+
+/// A task waits for each of its writes, which bounds their number.
+#[derive(Default)]
+struct Round {
+    stage: Stage,
+    waiting: VecDeque<(Write, Reply)>,
+    done: Vec<(io::Result<()>, Reply)>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Stage {
+    #[default]
+    Gathering,
+    Writing,
+    /// The round's task answers no further write.
+    Ended,
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Nothing under these locks can panic half-way through a change.
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Rounds {
+    /// As [`Pool::run`], together with the writes of the other tasks that are ready now.
+    pub(super) async fn write(&self, pool: &Arc<Pool>, write: Write) -> io::Result<()> {
+        if is_run_together() {
+            return write();
+        }
+        let (reply, result) = oneshot::channel();
+        if let Some(round) = self.join((write, reply)) {
+            // No caller owns the round: each may be dropped, and its write still has to run.
+            tokio::spawn(run(round, pool.clone()));
+        }
+        answer(result).await
+    }
+
+    /// Adds a write to the round that gathers. Returns that round if it is new.
+    fn join(&self, write: (Write, Reply)) -> Option<Arc<Mutex<Round>>> {
+        let mut latest = lock(&self.0);
+        if let Some(round) = latest.upgrade() {
+            let mut round = lock(&round);
+            if round.stage == Stage::Gathering {
+                round.waiting.push_back(write);
+                return None;
+            }
+        }
+        let round = Arc::new(Mutex::new(Round { waiting: [write].into(), ..Round::default() }));
+        *latest = Arc::downgrade(&round);
+        Some(round)
+    }
+}
+
+async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
+    crate::task::gather().await;
+    let is_alone = {
+        let mut round = lock(&round);
+        round.stage = Stage::Writing;
+        round.waiting.len() == 1
+    };
+    if !is_alone {
+        let shared = round.clone();
+        let written = pool.run(Lane::Write, move || {
+            write_in_turn(&shared);
+            Ok(())
+        });
+        let _the_rest_follows = clock::timeout_at(clock::now() + TIMEOUT, written).await;
+    }
+
+    let ended = Round { stage: Stage::Ended, ..Round::default() };
+    let Round { waiting, done, .. } = std::mem::replace(&mut *lock(&round), ended);
+    for (result, reply) in done {
+        let _caller_left = reply.send(result);
+    }
+    let pool = &pool;
+    let alone = |(write, reply): (Write, Reply)| async move {
+        let _caller_left = reply.send(pool.run(Lane::Write, write).await);
+    };
+    join_all(Vec::from_iter(waiting.into_iter().map(alone))).await;
+}
+
+fn write_in_turn(round: &Mutex<Round>) {
+    let mut next = lock(round).waiting.pop_front();
+    while let Some((write, reply)) = next {
+        let result = write();
+        let mut round = lock(round);
+        if round.stage == Stage::Ended {
+            let _caller_left = reply.send(result);
+            return;
+        }
+        round.done.push((result, reply));
+        next = round.waiting.pop_front();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::mpsc;
+
+    use futures::{join, poll};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn each_write_of_a_round_runs_once_and_gets_its_own_outcome() {
+        let (rounds, pool, ran) = (Rounds::default(), Arc::new(Pool::new()), Arc::new(Mutex::new(vec![])));
+        let write = |number: i32| {
+            let ran = ran.clone();
+            let write = move || {
+                lock(&ran).push(number);
+                (number % 3 != 1).then_some(()).ok_or(io::Error::from_raw_os_error(number))
+            };
+            rounds.write(&pool, Box::new(write))
+        };
+        let outcomes = join_all((0..6).map(write)).await;
+        let errors = Vec::from_iter(outcomes.into_iter().map(|it| it.err()?.raw_os_error()));
+        assert_eq!(errors, [None, Some(1), None, None, Some(4), None]);
+        lock(&ran).sort();
+        assert_eq!(*lock(&ran), [0, 1, 2, 3, 4, 5]);
+    }
+
+    #[tokio::test]
+    async fn a_write_that_hangs_is_not_answered_and_holds_no_other() {
+        let (rounds, pool, (release, released)) =
+            (Rounds::default(), Arc::new(Pool::new()), mpsc::sync_channel(1));
+        let quick = || rounds.write(&pool, Box::new(|| Ok(())));
+        let hanging = rounds.write(&pool, Box::new(move || released.recv().map_err(io::Error::other)));
+        let (mut before, mut hanging) = (pin!(quick()), pin!(hanging));
+        assert!(poll!(&mut before).is_pending() && poll!(&mut hanging).is_pending());
+        let others =
+            clock::timeout_at(clock::now() + Duration::from_secs(30), async { join!(before, quick()) });
+        assert!(matches!(others.await, Ok((Ok(()), Ok(())))));
+        assert!(poll!(&mut hanging).is_pending());
+        release.send(()).unwrap();
+        hanging.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_round_goes_on_without_the_caller_that_began_it() {
+        let (rounds, pool, (tell, told)) = (Rounds::default(), Arc::new(Pool::new()), oneshot::channel());
+        let first = Box::new(move || tell.send(()).map_err(|()| io::ErrorKind::Other.into()));
+        assert!(poll!(Box::pin(rounds.write(&pool, first))).is_pending());
+        rounds.write(&pool, Box::new(|| Ok(()))).await.unwrap();
+        told.await.unwrap();
+    }
+}
