@@ -21,8 +21,8 @@ pub(super) const JOURNAL_FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) const FEW_FILES_BYTES_MAX: u64 = 16 << 10;
 
 /// Selects the files whose ranges are copied into the journal, at most `bytes_max` in all. The others are synced in
-/// place.
-pub(super) fn copies(dirty: &[DirtyBytes], bytes_max: u64) -> Vec<bool> {
+/// place. So many other files are `waiting` to be copied.
+pub(super) fn copies(dirty: &[DirtyBytes], waiting: usize, bytes_max: u64) -> Vec<bool> {
     let mut total = 0;
     let mut copies: Vec<bool> = dirty
         .iter()
@@ -35,7 +35,7 @@ pub(super) fn copies(dirty: &[DirtyBytes], bytes_max: u64) -> Vec<bool> {
         .collect();
     // Simulations use the journal more often, since it is hardly tested otherwise.
     let copies_few = norn_env::buggify!("few files through the journal", 0.5);
-    if !copies_few && copies.iter().filter(|copy| **copy).count() < JOURNAL_FILES_MIN {
+    if !copies_few && waiting + copies.iter().filter(|copy| **copy).count() < JOURNAL_FILES_MIN {
         copies.iter_mut().zip(dirty).for_each(|(copy, file)| *copy &= file.bytes <= FEW_FILES_BYTES_MAX);
     }
     copies
@@ -51,11 +51,11 @@ mod tests {
 
     #[test]
     fn small_writes_are_copied_and_few_larger_ones_are_synced_in_place() {
-        assert_eq!(copies(&dirty(1, FEW_FILES_BYTES_MAX), u64::MAX), [true]);
-        assert_eq!(copies(&dirty(2, FEW_FILES_BYTES_MAX + 1), u64::MAX), [false; 2]);
-        assert_eq!(copies(&dirty(3, 4096), u64::MAX), [true; 3]);
-        assert_eq!(copies(&dirty(128, JOURNAL_FILE_BYTES_MAX), u64::MAX), [true; 128]);
-        assert_eq!(copies(&dirty(128, JOURNAL_FILE_BYTES_MAX + 1), u64::MAX), [false; 128]);
+        assert_eq!(copies(&dirty(1, FEW_FILES_BYTES_MAX), 0, u64::MAX), [true]);
+        assert_eq!(copies(&dirty(2, FEW_FILES_BYTES_MAX + 1), 0, u64::MAX), [false; 2]);
+        assert_eq!(copies(&dirty(3, 4096), 0, u64::MAX), [true; 3]);
+        assert_eq!(copies(&dirty(128, JOURNAL_FILE_BYTES_MAX), 0, u64::MAX), [true; 128]);
+        assert_eq!(copies(&dirty(128, JOURNAL_FILE_BYTES_MAX + 1), 0, u64::MAX), [false; 128]);
     }
 
     #[test]
@@ -63,12 +63,12 @@ mod tests {
         let mut mixed = dirty(5, 100);
         mixed[1].bytes = 1 << 20;
         mixed[3].copyable = false;
-        assert_eq!(copies(&mixed, u64::MAX), [true, false, true, false, true]);
+        assert_eq!(copies(&mixed, 0, u64::MAX), [true, false, true, false, true]);
     }
 
     #[test]
     fn what_does_not_fit_the_journal_is_synced_in_place() {
-        assert_eq!(copies(&dirty(5, 100), 400), [true, true, true, true, false]);
-        assert_eq!(copies(&dirty(5, 20_000), 50_000), [false; 5]);
+        assert_eq!(copies(&dirty(5, 100), 0, 400), [true, true, true, true, false]);
+        assert_eq!(copies(&dirty(5, 20_000), 0, 50_000), [false; 5]);
     }
 }

@@ -8,7 +8,8 @@ use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::disk::{Disk, File};
 
-use super::planner::{Action, BackgroundDone, Event, Synced, SYNCS_MAX};
+use super::background::BackgroundDone;
+use super::planner::{Action, Event, Synced, SYNCS_MAX};
 use super::sync_times::SyncTimes;
 use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
 use crate::dir::journal::ring_files;
@@ -20,12 +21,18 @@ pub(super) struct InFlight {
     times: SyncTimes,
     syncs: FuturesUnordered<BoxFuture<'static, Synced>>,
     journal: Option<BoxFuture<'static, io::Result<()>>>,
-    background: Option<BoxFuture<'static, BackgroundDone>>,
+    background: FuturesUnordered<BoxFuture<'static, BackgroundDone>>,
 }
 
 impl InFlight {
     pub fn new(disk: Disk, times: SyncTimes) -> Self {
-        InFlight { disk, times, syncs: FuturesUnordered::new(), journal: None, background: None }
+        InFlight {
+            disk,
+            times,
+            syncs: FuturesUnordered::new(),
+            journal: None,
+            background: FuturesUnordered::new(),
+        }
     }
 
     /// Adds an operation, which [`Self::next`] drives.
@@ -40,7 +47,7 @@ impl InFlight {
                     Some(if synced { self.times.clone().measure(write).boxed() } else { write.boxed() });
             }
             Action::Background(work) => {
-                self.background = Some(ready_next_file(work, self.disk.clone()).boxed());
+                self.background.push(ready_next_file(work, self.disk.clone()).boxed())
             }
         }
     }
@@ -49,22 +56,19 @@ impl InFlight {
     pub async fn next(&mut self) -> Event {
         let Self { syncs, journal, background, .. } = self;
         norn_env::select! {
-            Some(synced) = syncs.next(), if !syncs.is_empty() => Event::Synced(synced),
             Some(done) = OptionFuture::from(journal.as_mut()) => {
                 *journal = None;
                 Event::JournalWritten(done)
             }
-            Some(done) = OptionFuture::from(background.as_mut()) => {
-                *background = None;
-                Event::Background(done)
-            }
+            Some(synced) = syncs.next(), if !syncs.is_empty() => Event::Synced(synced),
+            Some(done) = background.next(), if !background.is_empty() => Event::Background(done),
             never = std::future::pending() => never,
         }
     }
 
-    /// Waits for the background task, if there is one.
-    pub async fn finish_background(&mut self) -> Option<Event> {
-        Some(Event::Background(self.background.take()?.await))
+    /// Waits for the background tasks that have begun.
+    pub async fn finish_background(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.background).map(Event::Background).collect().await
     }
 
     /// Describes the present operations, for the wait-for report.
@@ -93,8 +97,8 @@ async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
         BackgroundTask::Prepare(index, bytes) => {
             BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)
         }
-        BackgroundTask::Sync { first_sequence, key, file } => {
-            BackgroundDone::Synced { first_sequence, key, result: file.sync_data().await }
+        BackgroundTask::Sync { before, key, file } => {
+            BackgroundDone::Synced { before, key, result: file.sync_data().await }
         }
     }
 }

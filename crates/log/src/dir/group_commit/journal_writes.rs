@@ -1,6 +1,6 @@
 //! Plans the journal's writes: copies of dirty ranges, and records of what was synced in place.
 
-use super::cost::{self, DirtyBytes};
+use super::cost;
 use super::log_commit::{truncated_to, LogCommit};
 use super::planner::{Action, Planner, COPY_TIMEOUT};
 use super::unrecorded::{record_bytes, Record};
@@ -11,7 +11,7 @@ use crate::durability::{LogKey, SyncError};
 use norn_env::clock::Instant;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -32,76 +32,69 @@ pub(super) struct JournalWrite {
 }
 
 impl Planner {
-    /// The segments whose ranges are worth copying into the journal.
-    pub(super) fn copyable(&self, ready: &BTreeMap<LogKey, LogCommit>) -> BTreeMap<SegmentKey, File> {
-        let files: BTreeMap<SegmentKey, (File, DirtyBytes)> =
-            ready.values().flat_map(LogCommit::files).collect();
-        let dirty: Vec<DirtyBytes> = files.values().map(|(_, dirty)| *dirty).collect();
-        let copies = cost::copies(&dirty, self.ring.copied_bytes_max());
-        let chosen = files.into_iter().zip(copies).filter(|(_, copy)| *copy);
-        chosen.map(|((key, (file, _)), _)| (key, file)).collect()
+    /// Marks the segments whose ranges are worth copying into the journal.
+    pub(super) fn choose_copies(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
+        let dirty = Vec::from_iter(ready.values().flat_map(|commit| &commit.files).map(|file| file.dirty));
+        let copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
+        let files = ready.values_mut().flat_map(|commit| &mut commit.files);
+        files.zip(copies).for_each(|(file, is_copied)| file.is_copied = is_copied);
     }
 
-    /// Begins the journal's write for this group commit, unless one is in flight or nothing needs it. Returns the
-    /// segments whose ranges it copies. Each log that needs the write waits for it.
+    /// Begins the journal's write for this group commit, unless one is in flight or nothing needs it. Each log that needs the write
+    /// waits for it. Only the segments that it copies keep their mark.
     pub(super) fn begin_copy(
         &mut self,
         ready: &mut BTreeMap<LogKey, LogCommit>,
-        mut copied: BTreeMap<SegmentKey, File>,
         now: Instant,
         actions: &mut Vec<Action>,
-    ) -> BTreeSet<SegmentKey> {
+    ) {
         if self.journal.is_some() {
-            return BTreeSet::new();
+            return ready.values_mut().for_each(LogCommit::sync_in_place);
         }
-        let (entries, mut logs) = self.copied_entries(ready, &copied);
+        let (entries, mut logs) = self.copied_entries(ready);
         if logs.is_empty() {
-            return BTreeSet::new();
+            return;
         }
+
         // These entries come before the group commit's own, since the last flushed offset of a log counts.
         let (mut recorded, mut all) = self.to_record();
         all.extend(entries);
         let mut write = self.ring.plan(encode_group_commit(&all), &self.logs);
         if write.is_none() {
-            self.needs_next_file = true;
+            self.background.needs_next_file = true;
             // What must be recorded has no other place, and needs less space without the rest.
-            copied.clear();
+            ready.values_mut().for_each(LogCommit::sync_in_place);
             recorded.clear();
-            (all, logs) = self.copied_entries(ready, &copied);
+            (all, logs) = self.copied_entries(ready);
             write =
                 (!logs.is_empty()).then(|| self.ring.plan(encode_group_commit(&all), &self.logs)).flatten();
         }
-        let Some(write) = write else { return BTreeSet::new() };
+        let Some(write) = write else { return };
+
         self.unrecorded.sync_begun(&recorded);
         self.change_epochs(&all);
+        let mut files = BTreeMap::new();
         for log in &logs {
             if let Some(commit) = ready.get_mut(log) {
                 commit.pending_io += 1;
-                commit.records_flushed = commit.files().keys().all(|key| copied.contains_key(key));
+                commit.records_flushed = commit.is_all_copied();
+                let copied = commit.files.iter().filter(|it| it.is_copied);
+                files.extend(copied.map(|it| ((commit.log.clone(), it.segment), it.file.clone())));
             }
         }
-        let keys = copied.keys().cloned().collect();
-        let write = JournalWrite { write, entries: all, files: copied, logs, synced: true };
-        self.begin_write(write, now, actions);
-        keys
+        self.begin_write(JournalWrite { write, entries: all, files, logs, synced: true }, now, actions);
     }
 
     /// The entries of the next frame, and the logs that they belong to.
-    fn copied_entries(
-        &self,
-        ready: &BTreeMap<LogKey, LogCommit>,
-        copied: &BTreeMap<SegmentKey, File>,
-    ) -> (Vec<Entry>, Vec<LogKey>) {
+    fn copied_entries(&self, ready: &BTreeMap<LogKey, LogCommit>) -> (Vec<Entry>, Vec<LogKey>) {
         let (mut entries, mut logs) = (Vec::new(), Vec::new());
         // Further file changes wait for the next frame.
-        let mut space = (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
+        let entries_max = (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
         for (log, commit) in ready {
-            let copies = |key: &SegmentKey| copied.contains_key(key);
-            let is_copied = commit.files().keys().any(copies);
-            if is_copied || ((commit.must_record || commit.has_epochs()) && space > 0) {
-                let of_commit = commit.entries(copies);
-                space = space.saturating_sub(of_commit.len());
-                entries.extend(of_commit);
+            if commit.has_copies()
+                || (commit.must_record || commit.has_epochs()) && entries.len() < entries_max
+            {
+                commit.add_entries(&mut entries);
                 logs.push(*log);
             }
         }
@@ -137,7 +130,7 @@ impl Planner {
         };
         let synced = unsynced.is_none();
         let Some(write) = unsynced.or_else(|| self.ring.plan(pieces, &self.logs)) else {
-            self.needs_next_file = true;
+            self.background.needs_next_file = true;
             self.is_full = true;
             return;
         };

@@ -3,13 +3,11 @@
 use super::cost::DirtyBytes;
 use super::queue::Submission;
 use crate::dir::journal::entry::{Change, Entry};
-use crate::dir::journal::ring::SegmentKey;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::durability::{DirtyRange, FileChange, SyncError};
 use crate::epoch_changes::EpochChange;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -33,11 +31,22 @@ enum Operation {
     Delete,
 }
 
+/// A segment with dirty ranges.
+#[derive(Debug)]
+pub(super) struct DirtyFile {
+    pub segment: Offset,
+    pub file: File,
+    pub dirty: DirtyBytes,
+    /// Whether the journal gets its ranges. Otherwise it is synced in place.
+    pub is_copied: bool,
+}
+
 /// Everything that a log had submitted when the group commit began.
 #[derive(Debug)]
 pub(super) struct LogCommit {
     pub log: Arc<str>,
     operations: Vec<Operation>,
+    pub files: Vec<DirtyFile>,
     replies: Vec<Reply>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
@@ -61,6 +70,7 @@ impl LogCommit {
         let mut commit = LogCommit {
             log,
             operations: Vec::new(),
+            files: Vec::new(),
             replies: Vec::new(),
             pending_io: 0,
             failed: false,
@@ -78,8 +88,7 @@ impl LogCommit {
                         position: last.position + last.len,
                         end: request.end,
                     });
-                    commit.bytes += request.ranges.iter().map(|range| range.len).sum::<u64>();
-                    commit.operations.extend(request.ranges.into_iter().map(Operation::Range));
+                    request.ranges.into_iter().for_each(|range| commit.add_range(range));
                     commit.operations.extend(reached.map(Operation::Flushed));
                     commit.replies.push(Reply::Sync(reply, request.end));
                 }
@@ -106,18 +115,35 @@ impl LogCommit {
         commit
     }
 
-    /// The segment files with dirty ranges, and their dirty bytes.
-    pub fn files(&self) -> BTreeMap<SegmentKey, (File, DirtyBytes)> {
-        let mut files: BTreeMap<SegmentKey, (File, DirtyBytes)> = BTreeMap::new();
-        for operation in &self.operations {
-            let Operation::Range(range) = operation else { continue };
-            let held: u64 = range.bytes.iter().map(|piece| piece.len() as u64).sum();
-            let none = || (range.file.clone(), DirtyBytes { bytes: 0, copyable: true });
-            let (_, dirty) = files.entry((self.log.clone(), range.segment)).or_insert_with(none);
-            dirty.bytes += range.len;
-            dirty.copyable &= held == range.len;
+    fn add_range(&mut self, range: DirtyRange) {
+        let copyable = range.bytes.iter().map(|piece| piece.len() as u64).sum::<u64>() == range.len;
+        match self.files.iter_mut().rfind(|file| file.segment == range.segment) {
+            Some(DirtyFile { dirty, .. }) => {
+                dirty.bytes += range.len;
+                dirty.copyable &= copyable;
+            }
+            None => {
+                let (file, dirty) = (range.file.clone(), DirtyBytes { bytes: range.len, copyable });
+                self.files.push(DirtyFile { segment: range.segment, file, dirty, is_copied: false });
+            }
         }
-        files
+        self.bytes += range.len;
+        self.operations.push(Operation::Range(range));
+    }
+
+    /// Whether the journal gets any of the ranges.
+    pub fn has_copies(&self) -> bool {
+        self.files.iter().any(|file| file.is_copied)
+    }
+
+    /// Whether no file is synced in place.
+    pub fn is_all_copied(&self) -> bool {
+        self.files.iter().all(|file| file.is_copied)
+    }
+
+    /// The journal cannot take the ranges now.
+    pub fn sync_in_place(&mut self) {
+        self.files.iter_mut().for_each(|file| file.is_copied = false);
     }
 
     /// The changes of the log's files.
@@ -141,14 +167,11 @@ impl LogCommit {
         })
     }
 
-    /// The journal's entries for this log: the ranges of the files in `copied`; the file changes, if the journal must
+    /// The journal's entries for this log: the ranges of the copied files; the file changes, if the journal must
     /// record them or they revoke a part of these ranges; and the flushed offset, if all ranges are copied.
-    pub fn entries(&self, copied: impl Fn(&SegmentKey) -> bool) -> Vec<Entry> {
-        let files = self.files();
-        let all_copied = files.keys().all(&copied);
-        let must_record = self.must_record || files.keys().any(&copied);
-        let copied = |segment: Offset| copied(&(self.log.clone(), segment));
-        let mut entries = Vec::new();
+    pub fn add_entries(&self, entries: &mut Vec<Entry>) {
+        let (all_copied, must_record) = (self.is_all_copied(), self.must_record || self.has_copies());
+        let copied = |segment| self.files.iter().any(|file| file.segment == segment && file.is_copied);
         let mut push = |change| entries.push(Entry { log: self.log.clone(), change });
         for operation in &self.operations {
             match operation {
@@ -162,7 +185,6 @@ impl LogCommit {
                 _ => {}
             }
         }
-        entries
     }
 
     /// Whether the log has changed its epochs, which only the journal records.

@@ -12,6 +12,7 @@
 //! slow sync delays its own log only: the next group commit waits for it no longer than a timeout. A failed sync is
 //! final for its log; a failed write to the journal takes the directory offline.
 
+mod background;
 mod cost;
 mod io;
 mod journal_writes;

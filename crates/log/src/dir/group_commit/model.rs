@@ -1,7 +1,8 @@
 //! Compares the planner to a naive model. Logs write, truncate and start epochs; I/O completes in any order and may
 //! fail. After each step the test examines what a kill or a power loss at that moment would leave.
 
-use super::planner::{Action, BackgroundDone, Event, Planner, Synced};
+use super::background::BackgroundDone;
+use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submit};
 use crate::dir::inspect::read_ring_file;
 use crate::dir::journal::replay_plan::{self, FileOperation};
@@ -99,7 +100,7 @@ struct Log {
 enum Io {
     Sync { log: LogKey, key: SegmentKey, before: u64, covers: Vec<u8>, version: u32 },
     Journal { path: String, position: usize, bytes: Vec<u8>, synced: bool },
-    Background { first_sequence: u64, key: SegmentKey, covers: Vec<u8>, version: u32 },
+    Background { before: u64, key: SegmentKey, covers: Vec<u8>, version: u32 },
 }
 
 struct World {
@@ -122,10 +123,10 @@ fn put(file: &mut Vec<u8>, position: usize, bytes: &[u8]) {
 }
 
 impl World {
-    async fn new(disk: &Disk) -> World {
-        let config = JournalConfig { files: 2, file_bytes: 3000 };
+    async fn new(disk: &Disk, ring_files: usize) -> World {
+        let config = JournalConfig { files: ring_files, file_bytes: 3000 };
         let mut files = Vec::new();
-        for n in 0..2 {
+        for n in 0..ring_files {
             files.push(Some(disk.open_file(&n.to_string(), Open::Create).await.unwrap()));
         }
         let ring = Ring::new(config, files, 0, 1);
@@ -257,9 +258,9 @@ impl World {
                 let result = self.segment_synced(&key, covers, version, fails);
                 Event::Synced(Synced { log, key, before, result })
             }
-            Io::Background { first_sequence, key, covers, version } => {
+            Io::Background { before, key, covers, version } => {
                 let result = self.segment_synced(&key, covers, version, fails);
-                Event::Background(BackgroundDone::Synced { first_sequence, key, result })
+                Event::Background(BackgroundDone::Synced { before, key, result })
             }
             Io::Journal { path, position, bytes, synced } => {
                 put(self.cached.entry(path.clone()).or_default(), position, &bytes);
@@ -290,11 +291,11 @@ impl World {
                     let of = self.log(&key.0);
                     Io::Sync { log, key, before, covers: of.cached.clone(), version: of.version }
                 }
-                Action::Background(BackgroundTask::Sync { first_sequence, key, .. }) => {
+                Action::Background(BackgroundTask::Sync { before, key, .. }) => {
                     let of = self.log(&key.0);
-                    Io::Background { first_sequence, key, covers: of.cached.clone(), version: of.version }
+                    Io::Background { before, key, covers: of.cached.clone(), version: of.version }
                 }
-                Action::Background(BackgroundTask::Prepare(..)) => panic!("both files are there"),
+                Action::Background(BackgroundTask::Prepare(..)) => panic!("all files are there"),
                 Action::WriteJournal { file, position, buffers, synced } => {
                     let (path, bytes) = (file.path().to_owned(), buffers.concat());
                     Io::Journal { path, position: position as usize, bytes, synced }
@@ -415,9 +416,9 @@ impl Log {
     }
 }
 
-async fn drive(ops: Vec<Op>) {
+async fn drive(ops: Vec<Op>, ring_files: usize) {
     let root = tempfile::tempdir().unwrap();
-    let mut world = World::new(&Disk::open(root.path()).unwrap()).await;
+    let mut world = World::new(&Disk::open(root.path()).unwrap(), ring_files).await;
     for op in ops {
         world.apply(op);
         world.pump();
@@ -445,7 +446,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 3000, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_reported_durable_is_lost_whenever_the_process_dies(ops in prop::collection::vec(op(), 1..200)) {
-        norn_env::testing::run(move || drive(ops));
+    fn nothing_reported_durable_is_lost_whenever_the_process_dies(ops in prop::collection::vec(op(), 1..200), ring_files in 2..5usize) {
+        norn_env::testing::run(move || drive(ops, ring_files));
     }
 }

@@ -4,6 +4,7 @@
 //! Nothing is reported durable before a sync has completed that began after the write. A range that only the journal
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
 
+use super::background::{Background, BackgroundDone};
 use super::journal_writes::JournalWrite;
 use super::log_commit::{truncated_to, LogCommit};
 use super::queue::Submission;
@@ -42,17 +43,6 @@ pub(super) struct Synced {
     pub result: io::Result<()>,
 }
 
-/// A completed background task of the ring.
-pub(super) enum BackgroundDone {
-    /// The index of a file, and its new length.
-    Prepared(usize, u64, io::Result<File>),
-    Synced {
-        first_sequence: u64,
-        key: SegmentKey,
-        result: io::Result<()>,
-    },
-}
-
 /// An event for the planner.
 pub(super) enum Event {
     /// Submissions of logs that the planner [accepts](Planner::accepts), with their directory names.
@@ -75,7 +65,7 @@ pub(super) enum Action {
     Sync { log: LogKey, key: SegmentKey, file: File, before: u64 },
     /// Write to the journal, with a sync if `synced`. One write at a time.
     WriteJournal { file: File, position: u64, buffers: Vec<Bytes>, synced: bool },
-    /// Free or prepare a file of the journal. One task at a time.
+    /// Free or prepare a file of the journal.
     Background(BackgroundTask),
 }
 
@@ -97,17 +87,14 @@ pub(super) struct Planner {
     group: BTreeSet<LogKey>,
     /// Logs for the next group commit: newly submitted, or without space in the journal for their entries.
     pending: BTreeMap<LogKey, LogCommit>,
+    /// Logs whose ranges are to be copied once the journal's write in flight has ended. No event examines them before.
+    pub(super) awaiting_journal: BTreeMap<LogKey, LogCommit>,
     /// Failed logs by directory name: opening the files again does not undo the failure.
     failed: BTreeMap<Arc<str>, SyncError>,
     syncs_in_flight: usize,
     waiting_syncs: VecDeque<(LogKey, SegmentKey, File)>,
     pub(super) journal: Option<JournalWrite>,
-    is_background_busy: bool,
-    /// The log whose segment the background task syncs, unless the log was removed meanwhile.
-    pub(super) background_log: Option<Arc<str>>,
-    /// A group commit needs the next file of the journal.
-    pub(super) needs_next_file: bool,
-    growth: RingGrowth,
+    pub(super) background: Background,
     /// When the next group commit stops waiting for the current one.
     timeout: Option<Instant>,
     /// While a write to the journal is in flight: how long a group commit that wants to copy waits for it.
@@ -138,14 +125,12 @@ impl Planner {
             commits: BTreeMap::new(),
             group: BTreeSet::new(),
             pending: BTreeMap::new(),
+            awaiting_journal: BTreeMap::new(),
             failed: BTreeMap::new(),
             syncs_in_flight: 0,
             waiting_syncs: VecDeque::new(),
             journal: None,
-            is_background_busy: false,
-            background_log: None,
-            needs_next_file: false,
-            growth: RingGrowth::Allowed,
+            background: Background::default(),
             timeout: None,
             copies_wait_until: None,
             is_full: false,
@@ -172,6 +157,9 @@ impl Planner {
             self.timeout = None;
         }
         self.copies_wait_until.take_if(|until| *until <= now);
+        if self.copies_wait_until.is_none() {
+            self.pending.append(&mut self.awaiting_journal);
+        }
         if self.gathers() {
             self.begin_group(now, actions)?;
         }
@@ -179,7 +167,7 @@ impl Planner {
             self.begin_recording(now, actions);
         }
         self.begin_syncs(actions);
-        self.begin_background(actions);
+        actions.extend(std::iter::from_fn(|| self.background.begin(&mut self.ring)).map(Action::Background));
         Ok(())
     }
 
@@ -190,12 +178,16 @@ impl Planner {
 
     /// Whether the log takes part in no group commit, so that more of it may be submitted.
     pub fn accepts(&self, log: LogKey) -> bool {
-        !self.commits.contains_key(&log) && !self.pending.contains_key(&log)
+        [&self.commits, &self.pending, &self.awaiting_journal].iter().all(|logs| !logs.contains_key(&log))
     }
 
     /// Whether logs wait for a group commit.
     pub fn is_busy(&self) -> bool {
-        !self.commits.is_empty() || !self.pending.is_empty()
+        !self.commits.is_empty() || self.has_waiting()
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.pending.is_empty() || !self.awaiting_journal.is_empty()
     }
 
     /// Whether no log waits, and no write to the journal is in flight.
@@ -212,7 +204,7 @@ impl Planner {
     pub fn next_deadline(&self) -> Option<Instant> {
         let records = !self.is_closing && self.journal.is_none() && !self.is_full;
         let record = self.unrecorded.next_deadline().filter(|_| records);
-        let copies = self.copies_wait_until.filter(|_| self.gathers() && !self.pending.is_empty());
+        let copies = self.copies_wait_until.filter(|_| self.gathers() && self.has_waiting());
         [self.timeout, record, copies].into_iter().flatten().min()
     }
 
@@ -223,7 +215,7 @@ impl Planner {
 
     /// Fails all tickets, since the directory is offline.
     pub fn fail_all(&mut self, error: &SyncError) {
-        let waiting = [&mut self.commits, &mut self.pending].map(std::mem::take);
+        let waiting = [&mut self.commits, &mut self.pending, &mut self.awaiting_journal].map(std::mem::take);
         waiting.into_iter().flatten().for_each(|(_, mut commit)| commit.fail(error));
     }
 
@@ -257,28 +249,32 @@ impl Planner {
             commit.must_record |= self.must_record_changes(commit);
             self.truncate_state(commit);
         }
-        let mut copyable = self.copyable(&ready);
+        self.choose_copies(&mut ready);
         if self.copies_wait_until.is_some_and(|until| now < until) {
             // Waiting for the journal costs less than syncing these files in place now.
-            let waits = |commit: &LogCommit| commit.files().keys().any(|key| copyable.contains_key(key));
-            self.pending = ready.extract_if(.., |_, commit| waits(commit)).collect();
-            copyable.clear();
+            self.awaiting_journal.extend(ready.extract_if(.., |_, commit| commit.has_copies()));
             if ready.is_empty() {
                 return Ok(());
             }
         }
         let logs = ready.len();
-        let copied = self.begin_copy(&mut ready, copyable, now, actions);
-        let mut has_space = Ok(());
+        self.begin_copy(&mut ready, now, actions);
+        let (mut has_space, mut copied) = (Ok(()), 0);
         for (log, mut commit) in ready {
             if (commit.must_record || commit.has_epochs()) && commit.pending_io == 0 {
                 has_space = has_space.and(self.postpone(log, commit));
                 continue;
             }
-            for (key, (file, _)) in commit.files() {
-                if !copied.contains(&key) {
+            for dirty in &commit.files {
+                if dirty.is_copied {
+                    copied += 1;
+                } else {
                     commit.pending_io += 1;
-                    self.waiting_syncs.push_back((log, key, file));
+                    self.waiting_syncs.push_back((
+                        log,
+                        (commit.log.clone(), dirty.segment),
+                        dirty.file.clone(),
+                    ));
                 }
             }
             match commit.pending_io {
@@ -289,7 +285,7 @@ impl Planner {
                 }
             }
         }
-        let (copied, syncs) = (copied.len(), self.waiting_syncs.len());
+        let syncs = self.waiting_syncs.len();
         tracing::debug!(dir = self.dir, logs, copied, syncs, "group commit begun");
         if !self.group.is_empty() {
             let is_over = norn_env::buggify!("a group commit keeps none waiting");
@@ -301,7 +297,7 @@ impl Planner {
     /// Declines changes of epochs that the journal has no space for. It repeats all that it has accepted at the beginning
     /// of each of its files, until the log has saved them.
     fn decline_epochs(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
-        let has_no_journal = !self.has_journal() && self.growth.has_failed();
+        let has_no_journal = !self.has_journal() && self.background.growth.has_failed();
         let mut bytes = self.epochs_bytes;
         for commit in ready.values_mut().filter(|commit| commit.has_epochs()) {
             // A start would apply earlier changes in the journal to a file with later ones.
@@ -356,17 +352,17 @@ impl Planner {
     /// means that it never gets any.
     fn postpone(&mut self, log: LogKey, commit: LogCommit) -> Result<(), SyncError> {
         self.pending.insert(log, commit);
-        if self.journal.is_some() || self.is_background_busy || self.next_background_task().is_some() {
+        if self.journal.is_some() || self.background.has_work(&self.ring) {
             return Ok(());
         }
-        if self.growth == RingGrowth::Failed {
+        if self.background.growth == RingGrowth::Failed {
             // The disk may have space again.
-            self.growth = RingGrowth::Retrying;
+            self.background.growth = RingGrowth::Retrying;
             return Ok(());
         }
         let why = match self.failed.values().next() {
             Some(error) => error.to_string(),
-            None if self.growth.has_failed() => "another file cannot be created".to_owned(),
+            None if self.background.growth.has_failed() => "another file cannot be created".to_owned(),
             None => "its files are too small".to_owned(),
         };
         Err(SyncError::new(format!("the journal is full and cannot be emptied: {why}")))
@@ -380,26 +376,6 @@ impl Planner {
         }
     }
 
-    fn next_background_task(&self) -> Option<BackgroundTask> {
-        self.ring
-            .background_task(self.needs_next_file)
-            .filter(|task| !(self.growth.has_failed() && matches!(task, BackgroundTask::Prepare(..))))
-    }
-
-    fn begin_background(&mut self, actions: &mut Vec<Action>) {
-        if self.is_background_busy {
-            return;
-        }
-        let Some(task) = self.next_background_task() else { return };
-        self.is_background_busy = true;
-        self.ring.is_preparing = matches!(task, BackgroundTask::Prepare(..));
-        self.background_log = match &task {
-            BackgroundTask::Prepare(..) => None,
-            BackgroundTask::Sync { key: (log, _), .. } => Some(log.clone()),
-        };
-        actions.push(Action::Background(task));
-    }
-
     fn synced(&mut self, Synced { log, key, before, result }: Synced, now: Instant) {
         self.syncs_in_flight -= 1;
         match result {
@@ -410,28 +386,9 @@ impl Planner {
     }
 
     fn background_done(&mut self, done: BackgroundDone) {
-        (self.is_background_busy, self.ring.is_preparing) = (false, false);
         self.is_full = false;
-        match done {
-            BackgroundDone::Prepared(index, len, Ok(file)) => {
-                self.needs_next_file = false;
-                self.growth = RingGrowth::Allowed;
-                self.ring.prepared(index, file, len);
-            }
-            BackgroundDone::Prepared(_, _, Err(error)) => {
-                // Without more journal files, group commits sync in place, which is slower and as safe.
-                tracing::warn!(dir = self.dir, %error, "cannot prepare a journal file; small writes to many partitions get slower");
-                self.growth = self.growth.after_failure();
-            }
-            BackgroundDone::Synced { first_sequence, key, result: Ok(()) } => {
-                // Ranges that were copied since the sync began are in newer files of the ring.
-                self.ring.synced(&key, first_sequence + 1);
-            }
-            BackgroundDone::Synced { key, result: Err(error), .. } => {
-                if self.background_log.take().is_some() {
-                    self.fail(key, &error);
-                }
-            }
+        if let Err((key, error)) = self.background.done(done, &mut self.ring, &self.dir) {
+            self.fail(key, &error);
         }
     }
 
@@ -448,6 +405,7 @@ impl Planner {
             self.group.remove(log);
             commit.fail(&error);
         }
+        self.pending.append(&mut self.awaiting_journal);
         self.pending
             .extract_if(.., |_, commit| of_log(commit))
             .for_each(|(_, mut commit)| commit.fail(&error));
@@ -491,7 +449,7 @@ impl Planner {
             self.recovered.remove(&name);
             self.ring.forget_log(&name);
             self.failed.remove(&name);
-            self.background_log.take_if(|log| *log == name);
+            self.background.forget_log(&name);
         }
         commit.resolve(self.logs.get(&name));
     }

@@ -1,8 +1,9 @@
 //! Whether the planner may prepare more files of the journal. Pure.
 
 /// After a failure the ring does not grow until it must, and then there is one more attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RingGrowth {
+    #[default]
     Allowed,
     /// Preparing a file has failed.
     Failed,

@@ -120,7 +120,12 @@ impl GroupCommitTask {
                     self.timer = None;
                     Event::Tick
                 }
-                () = self.queue.added() => Event::Tick,
+                () = self.queue.added() => {
+                    // The logs that have written together submit one after the other.
+                    task::gather().await;
+                    // On a busy node that takes long, and a write that has ended meanwhile must not seem to hang.
+                    self.in_flight.next().now_or_never().unwrap_or(Event::Tick)
+                }
                 () = closing.signaled(), if !closed => Event::Closing,
             }
         };
@@ -131,7 +136,7 @@ impl GroupCommitTask {
     async fn sync_all(&mut self) -> Result<(), SyncError> {
         let background = self.in_flight.finish_background();
         let done = task::wait(|| "group commit: a background task, before closing".to_owned(), background);
-        if let Some(done) = done.await {
+        for done in done.await {
             self.step(done)?;
         }
         self.step(Event::HighWatermarks(self.queue.take_high_watermarks()))?;

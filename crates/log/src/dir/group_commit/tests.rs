@@ -1,6 +1,7 @@
 //! Scripted histories of the planner: the test decides when syncs and background tasks end, and how.
 
-use super::planner::{Action, BackgroundDone, Event, Planner, Synced};
+use super::background::BackgroundDone;
+use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
@@ -126,11 +127,11 @@ fn a_background_sync_that_fails_after_its_log_was_removed_fails_no_log() {
         let mut driven = Driven::new().await;
         for removed in [true, false] {
             let key = (driven.name.clone(), Offset(0));
-            driven.planner.background_log = Some(driven.name.clone());
+            driven.planner.background.syncs.insert(key.clone(), true);
             if removed {
                 driven.remove().try_recv().unwrap().unwrap();
             }
-            let done = BackgroundDone::Synced { first_sequence: 1, key, result: failed() };
+            let done = BackgroundDone::Synced { before: 1, key, result: failed() };
             driven.step(Event::Background(done));
             assert_eq!(!driven.planner.has_failed(), removed);
         }

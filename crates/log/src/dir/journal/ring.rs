@@ -95,8 +95,8 @@ impl PlannedWrite {
 pub(in crate::dir) enum BackgroundTask {
     /// Preallocate these bytes of the file with this index. The bytes before them stay as they are.
     Prepare(usize, Range<u64>),
-    /// Sync a segment with ranges in the ring file that begins with this sequence.
-    Sync { first_sequence: u64, key: SegmentKey, file: File },
+    /// Sync a segment with ranges in sealed files of the ring: those that begin before this sequence.
+    Sync { before: u64, key: SegmentKey, file: File },
 }
 
 impl Ring {
@@ -296,7 +296,11 @@ impl Ring {
     /// The next background task, which prepares or frees the file that follows the active one. The first file is
     /// prepared only if it is `wanted`. A ring always needs a second file, since the checkpoint of a start must not
     /// overwrite the frames that the start has just read.
-    pub fn background_task(&self, wanted: bool) -> Option<BackgroundTask> {
+    pub fn background_task(
+        &self,
+        wanted: bool,
+        is_syncing: impl Fn(&SegmentKey) -> bool,
+    ) -> Option<BackgroundTask> {
         let next = self.next_index();
         if self.files[next].file.is_none() && (wanted || self.active.is_some()) {
             return Some(BackgroundTask::Prepare(next, 0..self.wanted_len));
@@ -306,18 +310,15 @@ impl Ring {
         if file.is_some() && *len < self.wanted_len && dirty.is_empty() && !self.is_rotating {
             return Some(BackgroundTask::Prepare(next, *len..self.wanted_len));
         }
-        let mut sealed: Vec<usize> =
-            (0..self.files.len()).filter(|index| Some(*index) != self.active).collect();
-        sealed.sort_by_key(|index| self.files[*index].first_sequence);
-        sealed.into_iter().find_map(|index| {
-            let RingFile { dirty, first_sequence, .. } = &self.files[index];
-            let (key, file) = dirty.iter().find(|(key, _)| !self.unsyncable.contains(*key))?;
-            Some(BackgroundTask::Sync {
-                first_sequence: *first_sequence,
-                key: key.clone(),
-                file: file.clone(),
-            })
-        })
+        let active = self.active?;
+        // The oldest comes first.
+        let sealed = self.files[active + 1..].iter().chain(&self.files[..active]);
+        let mut keys = sealed.clone().flat_map(|file| file.dirty.keys());
+        let key = keys.find(|key| !self.unsyncable.contains(*key) && !is_syncing(key))?;
+        let file = sealed.rev().find_map(|file| file.dirty.get(key))?;
+        // One sync serves all sealed files. The active one may get further ranges of the segment meanwhile.
+        let before = self.files[active].first_sequence;
+        Some(BackgroundTask::Sync { before, key: key.clone(), file: file.clone() })
     }
 
     /// All segments that were not synced since their ranges were copied.
@@ -370,6 +371,32 @@ mod tests {
 
     fn recovery_point(end: i64) -> RecoveryPoint {
         flushed(end).flushed
+    }
+
+    #[test]
+    fn a_background_sync_frees_all_sealed_files_but_not_the_active_one() {
+        norn_env::testing::run(|| async {
+            let root = tempfile::tempdir().unwrap();
+            let file = Disk::open(root.path()).unwrap().open_file("any", Open::Create).await.unwrap();
+            let config = JournalConfig { files: 4, file_bytes: 1 << 20 };
+            let mut ring = Ring::new(config, vec![Some(file.clone()); 4], 0, 1);
+            let key: SegmentKey = ("t-0".into(), Offset(0));
+            for position in 0..3 {
+                let change = Change::Range { segment: key.1, position, bytes: vec![] };
+                let write = ring.plan_rotation(None, &LogStates::new()).unwrap();
+                ring.written(
+                    &write,
+                    &[Entry { log: key.0.clone(), change }],
+                    &[(key.clone(), file.clone())].into(),
+                );
+            }
+            assert!(ring.background_task(false, |_| true).is_none(), "its sync has begun");
+            let Some(BackgroundTask::Sync { before, .. }) = ring.background_task(false, |_| false) else {
+                panic!("no sync is due")
+            };
+            ring.synced(&key, before);
+            assert_eq!(Vec::from_iter(ring.files.iter().map(|file| file.dirty.len())), [0, 0, 1, 0]);
+        });
     }
 
     async fn drive(steps: Vec<(bool, usize, prop::sample::Index)>) {

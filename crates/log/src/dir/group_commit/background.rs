@@ -1,0 +1,94 @@
+//! Decides on the work that keeps a free file ahead in the journal's ring: syncs of segments, and the preparation of files. Pure.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use norn_env::disk::File;
+
+use super::ring_growth::RingGrowth;
+use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
+
+/// Concurrent syncs in the background. That leaves half of a disk's threads to the syncs for which producers wait.
+const SYNCS_MAX: usize = 4;
+
+/// A completed background task of the ring.
+pub(super) enum BackgroundDone {
+    /// The index of a file, and its new length.
+    Prepared(usize, u64, io::Result<File>),
+    Synced {
+        before: u64,
+        key: SegmentKey,
+        result: io::Result<()>,
+    },
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Background {
+    /// The segments that are being synced, each with whether its log still exists.
+    pub syncs: BTreeMap<SegmentKey, bool>,
+    /// A group commit needs the next file of the journal.
+    pub needs_next_file: bool,
+    pub growth: RingGrowth,
+}
+
+impl Background {
+    /// Whether a task is in progress or due, which may give the journal space.
+    pub fn has_work(&self, ring: &Ring) -> bool {
+        ring.is_preparing || !self.syncs.is_empty() || self.next(ring).is_some()
+    }
+
+    fn next(&self, ring: &Ring) -> Option<BackgroundTask> {
+        ring.background_task(self.needs_next_file, |key| self.syncs.contains_key(key))
+            .filter(|task| !(self.growth.has_failed() && matches!(task, BackgroundTask::Prepare(..))))
+    }
+
+    /// The next task that may begin now.
+    pub fn begin(&mut self, ring: &mut Ring) -> Option<BackgroundTask> {
+        if ring.is_preparing || self.syncs.len() >= SYNCS_MAX {
+            return None;
+        }
+        let task = self.next(ring)?;
+        match &task {
+            BackgroundTask::Prepare(..) => ring.is_preparing = true,
+            BackgroundTask::Sync { key, .. } => _ = self.syncs.insert(key.clone(), true),
+        }
+        Some(task)
+    }
+
+    /// Takes over a task's result. An error names a segment whose log has to go offline.
+    pub fn done(
+        &mut self,
+        done: BackgroundDone,
+        ring: &mut Ring,
+        dir: &str,
+    ) -> Result<(), (SegmentKey, io::Error)> {
+        ring.is_preparing &= !matches!(done, BackgroundDone::Prepared(..));
+        match done {
+            BackgroundDone::Prepared(index, len, Ok(file)) => {
+                (self.needs_next_file, self.growth) = (false, RingGrowth::Allowed);
+                ring.prepared(index, file, len);
+            }
+            BackgroundDone::Prepared(_, _, Err(error)) => {
+                // Without more journal files, group commits sync in place, which is slower and as safe.
+                tracing::warn!(dir, %error, "cannot prepare a journal file; small writes to many partitions get slower");
+                self.growth = self.growth.after_failure();
+            }
+            BackgroundDone::Synced { before, key, result } => {
+                let has_log = self.syncs.remove(&key) == Some(true);
+                match result {
+                    Ok(()) => ring.synced(&key, before),
+                    Err(error) if has_log => return Err((key, error)),
+                    Err(_) => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A log was removed. The failure of its sync must not strike a new log with that name.
+    pub fn forget_log(&mut self, name: &Arc<str>) {
+        self.syncs.iter_mut().for_each(|((log, _), has_log)| *has_log &= log != name);
+    }
+}
