@@ -24,7 +24,7 @@ use super::{
     availability::STOP_TIMEOUT,
     control_mailbox::StopReason,
     events::{serve_during, serve_next},
-    message::{Message, Produce},
+    message::{Message, Produce, ReceivedAppend},
     operations::{
         append::{append, append_verified},
         compact::serve_cleaner,
@@ -38,6 +38,9 @@ use super::{
 
 /// The Produce requests in one write. Bounds how long the first of them waits for the last.
 const REQUESTS_PER_WRITE: usize = 256;
+
+/// A follower adds no Append to a write of this length, since it acknowledges nothing until the write has ended.
+const RECEIVED_BYTES_PER_WRITE: usize = 256 << 10;
 
 /// The producer states in one reply. Callers request the rest in further messages, between which the task appends.
 const PRODUCERS_PER_REPLY: usize = 1024;
@@ -177,17 +180,39 @@ impl Actor {
                 return None;
             }
         };
-        match message {
-            Some(Message::Produce(first)) => {
-                let next = Box::pin(self.produce(first)).await?;
-                // Submits the written records to a sync before the next operation on the log.
-                update_log(&mut self.log, &mut self.state).await;
-                Box::pin(self.handle(next)).await;
+        let next = match message {
+            Some(Message::Produce(first)) => Box::pin(self.produce(first)).await?,
+            Some(Message::Append(first)) => Box::pin(self.follow(first)).await?,
+            Some(other) => {
+                Box::pin(self.handle(other)).await;
+                return None;
             }
-            Some(other) => Box::pin(self.handle(other)).await,
             None => return Some(StopReason::Shutdown),
-        }
+        };
+        // Submits the written records to a sync before the next operation on the log.
+        update_log(&mut self.log, &mut self.state).await;
+        Box::pin(self.handle(next)).await;
         None
+    }
+
+    /// As [`Actor::produce`], for the leader's Appends.
+    async fn follow(&mut self, mut first: Box<ReceivedAppend>) -> Option<Message> {
+        let (mut permits, mut bytes) = (vec![], first.bytes());
+        let next = loop {
+            if bytes >= RECEIVED_BYTES_PER_WRITE {
+                break None;
+            }
+            let mut next = self.queue.try_recv().ok();
+            let Some(Message::Append(more)) = &mut next else { break next };
+            bytes += more.bytes();
+            if !first.extend(more) {
+                break next;
+            }
+            permits.push(more.permit.take());
+        };
+        let producer_ttl = *self.retention.borrow();
+        append_received(&mut self.log, &mut self.state, *first, producer_ttl).await;
+        next
     }
 
     /// Appends `first` and the Produce requests that follow it in the queue with one write. Stops at any other message, and

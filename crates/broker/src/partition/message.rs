@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use norn_core::{
     producer::{Ending, ProducerState, Suspect, Verified},
-    replica::{Acks, Message as ReplicaMessage},
+    replica::{Acks, Body, Message as ReplicaMessage},
     txn::Verification,
 };
 use norn_env::{budget::Permit, clock::Instant};
@@ -75,6 +75,27 @@ pub(crate) struct ReceivedAppend {
     pub batches: Vec<Batch>,
     /// For the memory of the records, until they are written.
     pub permit: Option<Permit>,
+}
+
+impl ReceivedAppend {
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.bytes.len()).sum()
+    }
+
+    /// Takes over the records of `next` if they continue these, so that one write and one acknowledgement serve both. Returns whether it did.
+    pub fn extend(&mut self, next: &mut ReceivedAppend) -> bool {
+        let (Body::Append(own), Body::Append(more)) = (&mut self.message.body, &next.message.body) else {
+            return false;
+        };
+        // Only the first batch of an Append may begin before its position.
+        let is_adjacent = next.batches.first().is_none_or(|first| first.header.base_offset == own.end);
+        let is_extended =
+            (self.from, self.message.id) == (next.from, next.message.id) && is_adjacent && own.extend(more);
+        if is_extended {
+            self.batches.append(&mut next.batches);
+        }
+        is_extended
+    }
 }
 
 /// The sender of a batch, which determines the checks before the append.

@@ -9,6 +9,8 @@ use norn_log::{Cleanup, FlushMode, LogConfig};
 
 /// The size of an index entry in Kafka's files, by which `segment.index.bytes` limits their number.
 const KAFKA_INDEX_ENTRY_BYTES: i32 = 8;
+/// How long a new high watermark waits for records that take it to the followers.
+const HIGH_WATERMARK_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
     LogConfig {
@@ -43,6 +45,16 @@ pub(super) struct ReplicaLimits {
     pub slow_factor: u32,
     /// Whether leaders send consumers to the followers in their racks (`replica.selector.class`).
     pub is_rack_aware: bool,
+}
+
+impl ReplicaLimits {
+    /// The consumers that are sent to followers would wait as long as their high watermark does.
+    pub fn high_watermark_delay(&self) -> Duration {
+        match self.is_rack_aware {
+            true => Duration::ZERO,
+            false => HIGH_WATERMARK_DELAY,
+        }
+    }
 }
 
 pub(super) fn replica_settings(config: &TopicConfig, limits: ReplicaLimits) -> Settings {

@@ -88,7 +88,9 @@ impl PartitionState {
         let settings = replica_settings(&context.config, context.limits);
         let stalls = StallDetector::new(context.limits.stall, context.metrics.clone(), dir_stalls);
         PartitionState {
-            replica: Replica::new(context.node, settings, opened_log(log)).with_cleaned(stored_cleaned(log)),
+            replica: Replica::new(context.node, settings, opened_log(log))
+                .with_cleaned(stored_cleaned(log))
+                .with_high_watermark_delay(context.limits.high_watermark_delay()),
             producers,
             expiry: ProducerExpiry::default(),
             appender: Appender::new(log.end()),

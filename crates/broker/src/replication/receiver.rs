@@ -138,6 +138,7 @@ async fn answer_all(
         let idle = clock::timeout_at(receipt_at, queue.recv());
         match task::idle(|| format!("answers for node {node}"), idle).await {
             Ok(Some(first)) => {
+                task::gather().await;
                 let mut next = Some(first);
                 while let Some(ToReplica { partition, message, .. }) = next {
                     sink.push(encode(partition, &message));

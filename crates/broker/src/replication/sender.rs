@@ -143,7 +143,10 @@ async fn send_all(
         let mut next = match backlogs.can_send() || has_released {
             true => queue.try_recv().ok(),
             false => match next_message(node, &mut queue, acknowledgements, &backlogs).await {
-                Some(Next::Message(first)) => Some(first),
+                Some(Next::Message(first)) => {
+                    task::gather().await;
+                    Some(first)
+                }
                 Some(Next::Acknowledged | Next::Idle) => None,
                 None => return,
             },

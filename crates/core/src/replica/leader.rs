@@ -277,8 +277,7 @@ impl Leader {
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
         let pending = [&self.until_durable, &self.until_committed, &self.until_deleted];
         let acks = pending.into_iter().filter_map(PendingAcks::next_deadline);
-        let retries = self.followers.values().filter_map(Progress::retry_at);
-        let retries = retries.chain(self.followers.values().filter_map(|follower| follower.slow_until));
+        let retries = self.followers.values().filter_map(Progress::next_deadline);
         let isr = [self.isr_requests.next_deadline(), self.next_lag(shared), self.resigns_at(shared)];
         let acks = acks.chain(shared.handovers.next_deadline()).chain(self.departure.next_deadline());
         acks.chain(retries).chain(isr.into_iter().flatten()).chain(self.waits_for_joiners_until).min()
@@ -317,10 +316,10 @@ impl Leader {
         }
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
-        self.replicate(shared, now, actions);
         if !self.has_resigned && self.is_spared(shared.node, shared, now) {
             self.resign(actions);
         }
+        self.replicate(shared, now, actions);
         self.alter_isr(shared, now, actions);
     }
 
@@ -337,8 +336,9 @@ impl Leader {
             longest.map(|(time, _)| time).filter(|time| *time < Duration::MAX)
         };
         shared.disk.others = others(shared.node);
+        let delay = self.successors(shared).high_watermark_delay();
         for (node, follower) in &mut self.followers {
-            follower.replicate(self.lead, &shared.log, others(*node), now, actions);
+            follower.replicate(self.lead, &shared.log, others(*node), delay, now, actions);
         }
     }
 

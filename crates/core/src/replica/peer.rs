@@ -81,6 +81,20 @@ pub struct Append {
 }
 
 impl Append {
+    /// Makes one Append of this and the next one, unless that begins elsewhere, or has other news than records of the same epoch and
+    /// a high watermark. Returns whether it did.
+    pub fn extend(&mut self, next: &Append) -> bool {
+        let epoch = self.epochs.last().map_or(self.prev.epoch, |last| last.epoch);
+        let continues = next.prev == EpochEnd { epoch, end: self.end }
+            && next.epochs.is_empty()
+            && (next.log_start, next.cleaned) == (self.log_start, self.cleaned);
+        if continues {
+            (self.end, self.others_disk_time) = (next.end, next.others_disk_time);
+            self.high_watermark = self.high_watermark.max(next.high_watermark);
+        }
+        continues
+    }
+
     /// Whether the epochs of its records rise, and end at most with the leader's. No CRC covers them, and a wrong one would make the
     /// follower's log contradict every later leader.
     pub fn has_valid_epochs(&self, leader_epoch: LeaderEpoch) -> bool {

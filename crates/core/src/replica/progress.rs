@@ -88,6 +88,8 @@ enum State {
         unacknowledged: VecDeque<Offset>,
         /// The high watermark, log start and cleaned offsets that were sent last.
         bounds: Option<(Offset, Offset, LeaderCleaned)>,
+        /// When a newer high watermark is sent without records.
+        bounds_due: Option<Instant>,
     },
 }
 
@@ -251,6 +253,7 @@ impl Progress {
                     cleaned_at_open: log.cleaned.offset,
                     unacknowledged: VecDeque::new(),
                     bounds: None,
+                    bounds_due: None,
                 };
             }
             Some(common) => self.send(lead, Body::Diverged { common }, actions),
@@ -274,22 +277,32 @@ impl Progress {
         self.update_caught_up(log.end, now);
     }
 
-    /// Sends new records, or on an idle partition a new high watermark or log start.
+    /// Sends new records, or new bounds on an idle partition. A high watermark alone waits for `delay`.
     pub fn replicate(
         &mut self,
         lead: Lead,
         log: &Log,
         others_disk_time: Option<Duration>,
+        delay: Duration,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
         if self.copies_removed_records(log) {
             self.open(lead, now, actions);
         }
-        let State::Replicating { next, unacknowledged, bounds, .. } = &mut self.state else { return };
+        let State::Replicating { next, unacknowledged, bounds, bounds_due, .. } = &mut self.state else {
+            return;
+        };
         let current = Some((log.high_watermark, log.start, log.cleaned.for_followers()));
         let has_records = next.end < log.end;
+        let due = bounds_due.take().map_or(now + delay, |due| due.min(now + delay));
         if has_records && unacknowledged.len() >= APPENDS_MAX || !has_records && *bounds == current {
+            return;
+        }
+        let has_other_news =
+            has_records || bounds.map(|(_, start, cleaned)| (log.high_watermark, start, cleaned)) != current;
+        if !has_other_news && now < due {
+            *bounds_due = Some(due);
             return;
         }
         let append = Append {
@@ -328,7 +341,15 @@ impl Progress {
         }
     }
 
-    pub fn retry_at(&self) -> Option<Instant> {
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let bounds_due = match self.state {
+            State::Replicating { bounds_due, .. } => bounds_due,
+            State::Idle | State::Opening => None,
+        };
+        [self.retry_at(), self.slow_until, bounds_due].into_iter().flatten().min()
+    }
+
+    fn retry_at(&self) -> Option<Instant> {
         self.retry_at.map(|at| at.max(self.retry_held_until))
     }
 

@@ -3,6 +3,8 @@
 //! A leader names only followers that meet their own condition too, once their image has arrived. Otherwise a consumer would be sent
 //! back and forth for ever.
 
+use std::time::Duration;
+
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 use super::bounds::Bounds;
@@ -30,6 +32,13 @@ impl ReadReplica {
 }
 
 impl Replica {
+    /// For a partition that sends no consumers to followers: a new high watermark waits so long for records to travel with. That
+    /// saves a third of the messages, but a successor of a leader that fails may begin with an older high watermark.
+    pub fn with_high_watermark_delay(mut self, delay: Duration) -> Replica {
+        self.shared.high_watermark_delay = delay;
+        self
+    }
+
     /// The leader, if this replica is in the ISR, its log is a prefix of that leader's, and its disk responds.
     pub fn following(&self) -> Option<Following> {
         let (Role::Follower(follower), Some(partition)) = (&self.role, &self.shared.partition) else {

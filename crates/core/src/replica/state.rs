@@ -53,6 +53,8 @@ pub(super) struct Shared {
     /// See [`Event::Repairing`].
     pub is_repairing: bool,
     pub handovers: Handovers,
+    /// See [`Replica::with_high_watermark_delay`].
+    pub high_watermark_delay: Duration,
 }
 
 impl Shared {
@@ -110,6 +112,7 @@ impl Replica {
             disk: DiskSpeed::default(),
             is_repairing: false,
             handovers: Handovers::default(),
+            high_watermark_delay: Duration::ZERO,
         };
         Replica { shared, role: Role::Follower(Follower::default()) }
     }

@@ -7,7 +7,7 @@
 //! A leader without a controller cannot know whether it still leads. A *rival* is a replica that the controller may have elected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, Offset};
 
@@ -81,15 +81,28 @@ pub(super) struct Successors<'a> {
 }
 
 impl Successors<'_> {
-    /// The offset up to which `acks=1` may be answered.
-    pub fn acknowledgeable(&self) -> Offset {
+    fn is_handing_over(&self) -> bool {
         let handovers = &self.shared.handovers;
-        let is_awaited = self.has_resigned
+        self.has_resigned
             || self.is_departing
             || handovers.is_shutting_down
-            || handovers.preferred_until.is_some() && self.has_preferred();
-        let flushed = self.shared.flushed_offset();
-        match is_awaited {
+            || handovers.preferred_until.is_some() && self.has_preferred()
+    }
+
+    /// How long a new high watermark may wait for records. A planned successor should begin with the latest one. So should one that
+    /// would be below `min.insync.replicas`, where it cannot raise its own.
+    pub fn high_watermark_delay(&self) -> Duration {
+        match self.is_handing_over() || self.shared.isr().count() <= self.shared.settings.min_insync_replicas
+        {
+            true => Duration::ZERO,
+            false => self.shared.high_watermark_delay,
+        }
+    }
+
+    /// The offset up to which `acks=1` may be answered.
+    pub fn acknowledgeable(&self) -> Offset {
+        let (handovers, flushed) = (&self.shared.handovers, self.shared.flushed_offset());
+        match self.is_handing_over() {
             true => self.common_end(handovers.is_shutting_down).map_or(flushed, |end| end.min(flushed)),
             false => flushed,
         }

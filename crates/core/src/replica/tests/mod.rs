@@ -2,6 +2,7 @@
 
 mod cleaning;
 mod follower;
+mod gathering;
 mod handover;
 mod model;
 mod moves;

@@ -94,7 +94,7 @@ impl Reader {
                 else {
                     break;
                 };
-                reader.fetch(actor, connection, (std::slice::from_ref(tp), FOR_FOLLOWERS), 100).await;
+                reader.fetch(actor, connection, (std::slice::from_ref(tp), FOR_FOLLOWERS), 300).await;
                 if reader.positions[tp] == before {
                     failures += 1;
                     actor.cluster.pause().await;
