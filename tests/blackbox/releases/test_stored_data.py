@@ -84,7 +84,7 @@ def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_kee
         features, servers = Features(nodes), bootstrap(nodes)
         create_topics(servers, "orders")
         load = Load(servers, "orders", 30, pause=0.02, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
-        for binary, end in [(NORN, ROOT, Broker.stop), (release, Broker.kill), (NORN, ROOT, Broker.kill)]:
+        for binary, end in [(NORN, Broker.stop), (release, Broker.kill), (NORN, Broker.kill)]:
             for node in nodes:
                 assert not end(node), node.log()
                 node.binary = binary
