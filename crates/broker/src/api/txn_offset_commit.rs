@@ -134,7 +134,7 @@ async fn verify(
 fn commit_of(request: &TxnOffsetCommitRequest, transaction: Transaction) -> CommitRequest {
     CommitRequest {
         group_id: strings::shared_str(&request.group_id.0),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         member_id: strings::shared_str(&request.member_id),
         instance_id: strings::nullable_shared_str(&request.group_instance_id),
         retention_ms: None,

@@ -162,7 +162,8 @@ fn offsets_outside_of_a_transaction_and_those_of_zombies_are_rejected() {
         producer.add_offsets().await;
         let of_no_group = producer.offsets(2).with_group_id(GroupId::default());
         assert_eq!(producer.send(3, of_no_group).await, Some(ErrorCode::InvalidGroupId));
-        let of_no_member = producer.offsets(2).with_generation_id(3).with_member_id(str_bytes("gone"));
+        let of_no_member =
+            producer.offsets(2).with_generation_id_or_member_epoch(3).with_member_id(str_bytes("gone"));
         assert_eq!(producer.send(3, of_no_member).await, Some(ErrorCode::IllegalGeneration));
         assert_eq!(producer.fetch(true).await, Some(-1));
         let of_zombie = producer.offsets(3);

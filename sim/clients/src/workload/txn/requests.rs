@@ -133,7 +133,7 @@ impl Identity {
             .with_producer_id(self.producer_id.into())
             .with_producer_epoch(self.epoch)
             .with_group_id(text(&by.group).into())
-            .with_generation_id(by.generation)
+            .with_generation_id_or_member_epoch(by.generation)
             .with_member_id(text(&by.member))
             .with_topics(Vec::from_iter(topic))
     }
