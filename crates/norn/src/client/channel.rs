@@ -26,8 +26,14 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// APIs whose later versions name topics by id, or belong to another protocol of transactions.
-const VERSIONS_MAX: [(ApiKey, i16); 4] =
-    [(ApiKey::Produce, 11), (ApiKey::Fetch, 12), (ApiKey::AddPartitionsToTxn, 3), (ApiKey::EndTxn, 4)];
+const VERSIONS_MAX: [(ApiKey, i16); 6] = [
+    (ApiKey::Produce, 11),
+    (ApiKey::Fetch, 12),
+    (ApiKey::OffsetCommit, 9),
+    (ApiKey::OffsetFetch, 9),
+    (ApiKey::AddPartitionsToTxn, 3),
+    (ApiKey::EndTxn, 4),
+];
 /// The first bytes of a TLS alert, with which a TLS listener answers plaintext.
 const TLS_ALERT: usize = 0x1503;
 
