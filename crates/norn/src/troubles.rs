@@ -1,4 +1,4 @@
-//! Asks each node of a cluster for the troubles that only it can know: whom it does not reach, and which followers are stuck.
+//! Asks each node of a cluster for the troubles that only it can know: those of its disks, partitions, keys and links.
 
 use std::sync::Arc;
 
@@ -51,7 +51,9 @@ pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettin
 }
 
 async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {
-    let asked = async { Connection::open(&address, settings).await?.call(&request()).await };
+    // The first node has named the troubles that all nodes know.
+    let request = request().with_unknown_tagged_field(TROUBLES_TAG, Bytes::from_static(b"node"));
+    let asked = async { Connection::open(&address, settings).await?.call(&request).await };
     clock::timeout_at(clock::now() + ANSWER_TIMEOUT, asked).await.ok()?.ok()
 }
 

@@ -266,7 +266,7 @@ impl Watcher {
         let is_whole = |partition: &Partition| {
             partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };
-        monitors.iter().all(|monitor| monitor.health().is_ok())
+        monitors.iter().all(|monitor| monitor.failures().is_empty())
             && monitors.iter().filter(|monitor| monitor.is_controller()).count() == 1
             && members().all(|host| {
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping)

@@ -217,7 +217,7 @@ impl Sampler {
         for host in
             self.hosts.iter().filter(|it| log.troubles.is_rough || it.incarnation() == 1 && !it.served())
         {
-            let serves = host.monitor().is_some_and(|it| it.health().is_ok()) && !host.is_stopping();
+            let serves = host.monitor().is_some_and(|it| it.failures().is_empty()) && !host.is_stopping();
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
             if host.is_member() && !(serves && stays) || host.restarts().last() >= Some(&before) {

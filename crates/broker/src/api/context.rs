@@ -12,6 +12,7 @@ use crate::{
     coordinator::Coordinators,
     data_dirs::{DataDirs, DirStalls},
     effective_config::EffectiveConfig,
+    health::Problems,
     metrics::Metrics,
     nodes::Meter,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
@@ -31,6 +32,7 @@ pub(crate) struct Context {
     /// Publishes the metadata image, and takes requests to change it.
     pub controller: Controller,
     pub board: Arc<Board>,
+    pub problems: Arc<Problems>,
     pub topic_creator: TopicCreator,
     pub replicas: Arc<Replicas>,
     pub coordinators: Arc<Coordinators>,

@@ -42,7 +42,7 @@ pub(super) async fn handle(
         yielder.tick().await;
         topics.extend((!denied.contains(&topic.name)).then(|| creatable(topic)));
     }
-    let options = CreateOptions { validate_only: request.validate_only, protect_internal: true, deadline };
+    let options = CreateOptions { validate_only: request.validate_only, is_on_demand: false, deadline };
     let mut item_results =
         ItemResults::from(creator.create_topics(topics, call.quota.as_ref(), options).await);
     let mut results: Vec<Result<CreatedTopic, Failure>> = Vec::with_capacity(request.topics.len());

@@ -7,14 +7,11 @@ use kafka_protocol::messages::{
     describe_cluster_response::DescribeClusterBroker, BrokerId, DescribeClusterRequest,
     DescribeClusterResponse,
 };
-use norn_core::{
-    acl::{Operation, Resource},
-    health::Subject,
-};
+use norn_core::acl::{Operation, Resource};
 use norn_protocol::ErrorCode;
 
 use super::{access::failure, strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply, status::Board, CONTROLLERS_TAG, TROUBLES_TAG};
+use crate::{controller::Controller, health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -24,7 +21,7 @@ pub(super) async fn handle(
     call: Call,
     request: DescribeClusterRequest,
     controller: &Controller,
-    board: &Board,
+    problems: &Problems,
     cluster_id: &str,
 ) -> Reply {
     if call.version >= 1 && request.endpoint_type != BROKERS {
@@ -67,7 +64,7 @@ pub(super) async fn handle(
             .with_cluster_id(str_bytes(cluster_id))
             .with_controller_id(BrokerId(controller.node().0))
             .with_brokers(brokers.collect())
-            .with_unknown_tagged_fields(troubles(&request, controller, board))
+            .with_unknown_tagged_fields(troubles(&request, controller, problems))
             .with_cluster_authorized_operations(
                 call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER),
             ),
@@ -78,14 +75,14 @@ pub(super) async fn handle(
 fn troubles(
     request: &DescribeClusterRequest,
     controller: &Controller,
-    board: &Board,
+    problems: &Problems,
 ) -> BTreeMap<i32, Bytes> {
-    if !request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
-        return BTreeMap::new();
+    let Some(scope) = request.unknown_tagged_fields.get(&TROUBLES_TAG) else { return BTreeMap::new() };
+    let mut lines = problems.of_node();
+    if scope.is_empty() {
+        lines.extend(problems.of_cluster());
     }
-    let report = board.report();
-    let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
-    let lines: Vec<&str> = own.map(|trouble| trouble.text.as_str()).collect();
+    let lines = Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, " ")));
     let image = controller.image();
     let controllers = image.registrations().filter(|node| !node.is_broker());
     let controllers: Vec<_> =

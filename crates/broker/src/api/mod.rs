@@ -219,7 +219,7 @@ handlers! {
     AlterUserScramCredentials => alter_user_scram_credentials(controller, audit) needs security(Alter),
     DescribeQuorum => describe_quorum(controller, data_dirs, config) needs cluster(Describe),
     UpdateFeatures => update_features(controller, config) needs cluster(Alter),
-    DescribeCluster => describe_cluster(controller, board, cluster_id) needs items,
+    DescribeCluster => describe_cluster(controller, problems, cluster_id) needs items,
     DescribeProducers => describe_producers(replicas) needs items,
     UnregisterBroker => unregister_broker(controller) needs cluster(Alter),
     DescribeTransactions => describe_transactions(transactions, budgets) needs items,

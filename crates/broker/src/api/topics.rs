@@ -8,6 +8,7 @@ use norn_core::{
         Response, Wanted,
     },
     metadata::{FeatureLevel, Topic},
+    nodes::InternalFactors,
     share_state::{SHARE_STATE_SETTINGS, SHARE_STATE_TOPIC},
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
@@ -26,6 +27,7 @@ use crate::{
     groups::OFFSETS_TOPIC,
     partition::PartitionTable,
     security::quotas::{mutate, Account},
+    status::{Board, Rejected},
 };
 
 /// The minimum of `segment.bytes`. Smaller segments need `internal.segment.bytes`, which has a minimum of its own. As in
@@ -50,6 +52,8 @@ pub(crate) struct TopicCreator {
     share_state: ShareStateTopic,
     /// The partitions and replicas of topics that are created on demand.
     auto_created: (i32, i16),
+    internal_factors: InternalFactors,
+    board: Arc<Board>,
     started: Instant,
 }
 
@@ -58,6 +62,7 @@ impl TopicCreator {
         controller: Controller,
         tables: watch::Receiver<Arc<PartitionTable>>,
         config: &Config,
+        board: Arc<Board>,
     ) -> Self {
         TopicCreator {
             controller,
@@ -66,6 +71,8 @@ impl TopicCreator {
             transactions: config.transactions.clone(),
             share_state: config.group_protocols.share_state.clone(),
             auto_created: config.auto_created(),
+            internal_factors: config.internal_factors(),
+            board,
             started: clock::now(),
         }
     }
@@ -209,11 +216,13 @@ impl TopicCreator {
     /// `users` names those who need the topic, for the log.
     async fn create_internal(
         &self,
-        topic: CreatableTopic,
+        mut topic: CreatableTopic,
         users: &str,
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
         let name = topic.name.clone();
+        let wanted = self.internal_factors.wanted(&self.controller.image(), &name);
+        topic.replication_factor = topic.replication_factor.max(wanted as i16);
         let created = self.create_topics(vec![topic], None, CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
@@ -238,15 +247,30 @@ impl TopicCreator {
         if topics.is_empty() {
             return Ok(vec![]);
         }
-        let CreateOptions { validate_only, protect_internal, deadline } = options;
+        let CreateOptions { validate_only, is_on_demand, deadline } = options;
         self.wait_for_starting_brokers(deadline).await;
-        let request = Request::CreateTopics { topics, validate_only, protect_internal };
+        let request = Request::CreateTopics { topics, validate_only, protect_internal: !is_on_demand };
+        let kind = Rejected::topic(&self.controller.image());
         match mutate(quota, &self.controller, request, deadline).await? {
             Response::Topics(created) => {
                 warn_if_limited(&created);
+                if is_on_demand {
+                    self.note_rejection(kind, &created);
+                }
                 Ok(created)
             }
             other => Err(RequestError::unexpected(&other)),
+        }
+    }
+
+    /// Tells health if the cluster cannot create a topic that a client waits for. The client only sees that it has to retry.
+    fn note_rejection(&self, kind: Rejected, created: &[Result<CreatedTopic, Failure>]) {
+        let mut failures = created.iter().filter_map(|result| result.as_ref().err());
+        let of_cluster = [ErrorCode::InvalidReplicationFactor, ErrorCode::PolicyViolation];
+        if let Some(Failure { message, .. }) = failures.find(|failure| of_cluster.contains(&failure.code)) {
+            let text =
+                format!("clients wait for an internal or automatic topic that cannot be created: {message}");
+            self.board.rejections.note(kind, text);
         }
     }
 
@@ -324,15 +348,15 @@ pub(super) fn new_topic_id() -> TopicId {
 #[derive(Clone, Copy)]
 pub(super) struct CreateOptions {
     pub validate_only: bool,
-    /// Rejects settings with which internal topics would lose records.
-    pub protect_internal: bool,
+    /// False for CreateTopics, which may not give internal topics settings with which they would lose records.
+    pub is_on_demand: bool,
     pub deadline: Instant,
 }
 
 impl CreateOptions {
     /// For topics that the broker creates without a CreateTopics request.
     fn for_broker(deadline: Instant) -> CreateOptions {
-        CreateOptions { validate_only: false, protect_internal: false, deadline }
+        CreateOptions { validate_only: false, is_on_demand: true, deadline }
     }
 }
 

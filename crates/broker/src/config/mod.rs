@@ -15,6 +15,7 @@ mod findings;
 mod group_protocols;
 mod http;
 mod identity;
+mod internal_topics;
 pub mod jaas;
 mod joined;
 mod listener;

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use norn_core::health::Subject;
+use norn_core::{health::Subject, metadata::Image, nodes::InternalFactors};
 use norn_env::descriptors;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
+use tokio::sync::watch;
 
 use crate::{metrics::encode_gauges, status::Board};
 
@@ -13,6 +14,8 @@ use crate::{metrics::encode_gauges, status::Board};
 pub(super) struct Gauges {
     pub node: NodeId,
     pub board: Arc<Board>,
+    pub images: watch::Receiver<Arc<Image>>,
+    pub factors: InternalFactors,
 }
 
 impl Collector for Gauges {
@@ -32,7 +35,23 @@ impl Collector for Gauges {
                 Subject::StalledShares => shares = trouble.count,
             }
         }
+        let image = self.images.borrow().clone();
         let gauges = [
+            (
+                "norn_internal_partitions_short",
+                "Partitions of internal topics with fewer replicas than the cluster could give them",
+                self.factors.short_topics(&image).iter().map(|topic| topic.partitions).sum(),
+            ),
+            (
+                "norn_repair_blocked_partitions",
+                "Partitions led here that reject idempotent producers until a repair",
+                self.board.awaiting_repair().count,
+            ),
+            (
+                "norn_rejection_causes",
+                "Above 0 if a connection or a topic on demand was rejected in the last 10 s",
+                self.board.rejections.recent(&image).len(),
+            ),
             ("norn_quorum_unreachable", "1 while this node reaches no metadata quorum", no_quorum),
             (
                 "norn_unreachable_peers",

@@ -3,15 +3,12 @@
 use std::sync::{Arc, Weak};
 
 use norn_core::health::Obstacle;
-use norn_env::descriptors;
-use norn_log::dir::Health;
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
-use super::{Load, Questions};
+use super::{Load, Problems, Questions};
 use crate::{
-    data_dirs::UnavailableDirs,
     metrics::Metrics,
     security::tls::{NodeTls, ReloadingTls},
     status::Board,
@@ -21,10 +18,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Monitor {
     pub(crate) metrics: Arc<Metrics>,
-    /// Open data directories.
-    pub(crate) dirs: Vec<(String, watch::Receiver<Health>)>,
-    /// Data directories that could not be opened, with the reasons.
-    pub(crate) lost: UnavailableDirs,
+    pub(crate) problems: Arc<Problems>,
     /// Set if the settings ask for a protocol between nodes that is not in use.
     pub(crate) protocol_warning: Option<String>,
     pub(crate) tls: Arc<NodeTls>,
@@ -57,8 +51,7 @@ impl Monitor {
     /// All metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.metrics.active_controller(self.is_controller());
-        let offline = self.dirs.iter().filter(|(_, health)| matches!(*health.borrow(), Health::Offline(_)));
-        self.metrics.offline_dirs(offline.count() + self.lost.iter().count());
+        self.metrics.offline_dirs(self.problems.offline_dirs());
         self.metrics.render()
     }
 
@@ -72,41 +65,25 @@ impl Monitor {
         self.questions.obstacles().await
     }
 
+    /// Everything that an operator should look after, one line each.
+    pub fn problems(&self) -> Vec<String> {
+        [self.failures(), self.problems.of_clients(), self.problems.of_cluster()].concat()
+    }
+
+    /// Those [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits, and
+    /// the replicas of single partitions.
+    pub fn failures(&self) -> Vec<String> {
+        let mut failures = self.problems.of_components();
+        failures.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
+        // These two reject no client, and outlast a rolling restart that waits for `norn cluster health`. So that command omits them.
+        failures.extend(self.metrics.share_coordinators.trouble());
+        failures.extend(self.protocol_warning.clone());
+        failures
+    }
+
     /// `Ok` if everything works, or else a list of the problems.
     pub fn health(&self) -> Result<(), String> {
-        let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
-            Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
-            Health::Online | Health::Closed => None,
-        });
-        let lost = self.lost.iter().map(|(dir, reason)| format!("data directory {dir} is offline: {reason}"));
-        let mut reasons: Vec<String> = offline.chain(lost).collect();
-        let counts = [
-            (self.metrics.offline_partitions(), "partitions are offline"),
-            (self.metrics.incomplete_logs(), "replicas have lost records, and copy them from other replicas"),
-            (
-                self.metrics.transactions.late_partitions.get(),
-                "partitions have a transaction that is open for too long: read_committed consumers wait",
-            ),
-            (self.metrics.stalled_partitions(), "partitions wait for a disk that does not respond"),
-            (
-                self.metrics.low_on_space_dirs(),
-                "data directories have too little free space: producers are rejected",
-            ),
-        ];
-        reasons.extend(counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
-        if self.quorum.borrow().is_stalled {
-            reasons.push(
-                "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
-            );
-        }
-        reasons.extend(self.metrics.txn_coordinators.troubles());
-        reasons.extend(self.metrics.share_coordinators.trouble());
-        reasons.extend(self.metrics.cleaner.trouble());
-        reasons.extend(self.metrics.jwks.troubles());
-        reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
-        reasons.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
-        reasons.extend(self.protocol_warning.clone());
-        reasons.extend(self.tls.troubles());
+        let reasons = self.problems();
         if reasons.is_empty() {
             Ok(())
         } else {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use norn_core::{
     health::{Change, Facts, Trouble, Troubles},
     metadata::Image,
+    nodes::{InternalFactors, ShortTopic},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -42,6 +43,7 @@ pub(crate) struct Watched {
     pub board: Arc<Board>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,
+    pub factors: InternalFactors,
     /// `None` if this node is its whole cluster.
     pub reachability: Option<Reachability>,
     /// `broker.silence.timeout.ms`
@@ -51,7 +53,12 @@ pub(crate) struct Watched {
 /// Starts the task, and adds its gauges to the metrics.
 pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<()>) {
     let (node, board) = (watched.controller.node(), watched.board.clone());
-    metrics.register_collector(Gauges { node, board });
+    metrics.register_collector(Gauges {
+        node,
+        board,
+        images: watched.controller.images(),
+        factors: watched.factors.clone(),
+    });
     let (questions, asked) = Questions::new();
     let run = async move {
         let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);
@@ -121,7 +128,9 @@ async fn watch_cluster(
 ) {
     let (mut troubles, mut isolation) = (Troubles::default(), Isolation::default());
     let (mut frozen, mut images) = (FrozenTopics::default(), watched.controller.images());
+    let mut short = vec![];
     loop {
+        log_short_topics(&mut short, watched.factors.short_topics(&watched.controller.image()));
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
@@ -135,6 +144,16 @@ async fn watch_cluster(
             true = task::idle(|| "the next stage of a removal".into(), departed) => {}
         }
     }
+}
+
+/// Logs the internal topics that begin or cease to lack replicas.
+fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
+    let lacks = |all: &[ShortTopic], one: &ShortTopic| all.iter().all(|other| other.name != one.name);
+    present.iter().filter(|topic| lacks(logged, topic)).for_each(|topic| warn!("{topic}"));
+    for topic in logged.iter().filter(|topic| lacks(&present, topic)) {
+        info!("{} has as many replicas as the cluster can give it", topic.name);
+    }
+    *logged = present;
 }
 
 /// Logs what has changed, and returns the troubles to report.

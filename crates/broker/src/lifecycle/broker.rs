@@ -18,9 +18,9 @@ use tracing::{error, info};
 use super::{membership::Membership, recovery::quorum_ended};
 use crate::{
     component::Component,
-    data_dirs::{OpenDirs, UnavailableDirs},
+    data_dirs::OpenDirs,
     error::BrokerError,
-    health::{Load, Monitor, Questions},
+    health::{Load, Monitor, Problems, Questions},
     metrics::Metrics,
     nodes,
     partition::{CloseReport, PartitionTable},
@@ -50,6 +50,7 @@ pub struct Broker {
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub board: Arc<Board>,
+    pub problems: Arc<Problems>,
     pub questions: Questions,
     pub load: Arc<Load>,
     pub _services: [Service; 2],
@@ -69,15 +70,9 @@ impl Broker {
 
     /// A source of metrics and health for the HTTP server, which outlives this value.
     pub fn monitor(&self) -> Monitor {
-        let dirs = self.dirs.dirs.iter();
-        let dirs = dirs.map(|dir| (dir.disk().root().display().to_string(), dir.health())).collect();
         Monitor {
             metrics: self.metrics.clone(),
-            dirs,
-            lost: UnavailableDirs {
-                at_start: self.dirs.unavailable.clone(),
-                images: self.membership.controller.images(),
-            },
+            problems: self.oversight.problems.clone(),
             protocol_warning: self.membership.protocol_warning.clone(),
             tls: self.tls.clone(),
             node: self.membership.controller.node(),

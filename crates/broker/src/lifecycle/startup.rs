@@ -36,7 +36,7 @@ use crate::{
     effective_config::EffectiveConfig,
     error::BrokerError,
     handover,
-    health::{self, ClusterMetrics, Load, Progress, StartStep, Watched},
+    health::{self, ClusterMetrics, Load, Problems, Progress, StartStep, Watched},
     metrics::Metrics,
     nodes::{self, Meter},
     partition::{
@@ -288,6 +288,7 @@ fn start_oversight(
         board: ctx.board.clone(),
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
+        factors: config.internal_factors(),
         reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
         silence_timeout: config.sessions.silence_timeout,
     };
@@ -312,6 +313,7 @@ fn start_oversight(
     Oversight {
         table: partitions.table.clone(),
         board: ctx.board.clone(),
+        problems: ctx.problems.clone(),
         questions,
         load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
         _services: [
@@ -362,9 +364,23 @@ fn context(
     let shares =
         Arc::new(Shares::new(&config, &controller, partitions.board.clone(), &budgets, &partitions.metrics));
     let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
+    let problems = Problems::new(
+        &config,
+        dirs,
+        &controller,
+        partitions.metrics.clone(),
+        partitions.board.clone(),
+        tls.clone(),
+    );
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
-        topic_creator: TopicCreator::new(controller.clone(), partitions.table.clone(), &config),
+        topic_creator: TopicCreator::new(
+            controller.clone(),
+            partitions.table.clone(),
+            &config,
+            partitions.board.clone(),
+        ),
+        problems: Arc::new(problems),
         replicas: Arc::new(replicas),
         coordinators: coordination.transactions.groups.clone(),
         transactions: coordination.transactions,

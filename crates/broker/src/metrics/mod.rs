@@ -299,6 +299,10 @@ impl Metrics {
         self.offline.get()
     }
 
+    pub(crate) fn under_min_isr_partitions(&self) -> i64 {
+        self.replication.under_min_isr.get()
+    }
+
     pub(crate) fn offline_dirs(&self, offline: usize) {
         self.offline_dirs.set(offline as i64);
     }

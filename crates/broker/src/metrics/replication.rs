@@ -23,7 +23,7 @@ pub(super) struct ReplicationMetrics {
     /// The same by [`RecordSource`].
     pub bytes_from: [Counter; 3],
     under_replicated: Gauge<i64, AtomicI64>,
-    under_min_isr: Gauge<i64, AtomicI64>,
+    pub under_min_isr: Gauge<i64, AtomicI64>,
     lag: Gauge<i64, AtomicI64>,
     moving: Gauge<i64, AtomicI64>,
     move_lag: Gauge<i64, AtomicI64>,

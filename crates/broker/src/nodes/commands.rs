@@ -3,7 +3,7 @@
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
     metadata::FeatureLevel,
-    nodes::{self, Answer, Command, DefaultFactor},
+    nodes::{self, Answer, Command, DefaultFactor, Layout},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -49,9 +49,16 @@ pub(crate) async fn execute(
     // Before the reports, for which a node that has just removed itself may not live.
     let (image, roster) = (controller.image(), roster(controller));
     let usage = meter.usage(controller).await;
-    let describe =
-        if matches!(command, Command::PlanBalance {}) { nodes::describe_plan } else { nodes::describe };
-    let mut answer = task::compute(true, || describe(&image, &roster, &usage, listener));
+    let mut answer = task::compute(true, || match command {
+        Command::PlanBalance {} => {
+            let layout = Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
+            nodes::describe_plan_for(&layout, &image, &roster, &usage, listener)
+        }
+        _ => nodes::describe(&image, &roster, &usage, listener),
+    });
+    if matches!(command, Command::Add { .. }) {
+        warnings.extend(meter.internal_factors.short_topics(&image).iter().map(ToString::to_string));
+    }
     answer.warnings.extend(warnings);
     Ok(answer)
 }

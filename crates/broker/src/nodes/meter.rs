@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use norn_core::nodes::InternalFactors;
 use norn_core::{
     metadata::FeatureLevel,
     nodes::{Space, Usage, UsageReport},
@@ -34,13 +35,21 @@ pub(crate) struct Meter {
     /// `log.dir.min.free.bytes`
     min_free_bytes: u64,
     founds_alone: bool,
+    /// Each plan needs them beside the usage.
+    pub(super) internal_factors: InternalFactors,
 }
 
 impl Meter {
     pub fn new(config: &Config, tables: watch::Receiver<Arc<PartitionTable>>, dirs: Arc<DataDirs>) -> Meter {
         let founds_alone =
             config.quorum.as_ref().is_some_and(|quorum| quorum.voters.keys().eq([&config.node_id]));
-        Meter { tables, dirs, min_free_bytes: config.storage.min_free_bytes, founds_alone }
+        Meter {
+            tables,
+            dirs,
+            min_free_bytes: config.storage.min_free_bytes,
+            founds_alone,
+            internal_factors: config.internal_factors(),
+        }
     }
 
     async fn report(&self) -> UsageReport {

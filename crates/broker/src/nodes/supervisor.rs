@@ -74,7 +74,8 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
             let balance = image.node_changes().balance == Balance::Running;
-            let plan = task::compute(true, || nodes::plan(&Layout::of(&image, &usage), balance));
+            let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
+            let plan = task::compute(true, || nodes::plan(&layout(), balance));
             obstacles.set(nodes::obstacles(&image, &plan));
             mover.set_plan(plan, &image, clock::now());
         }

@@ -63,12 +63,21 @@ pub(super) struct Standing {
     isolation: Option<Arc<BTreeSet<NodeId>>>,
     service: Service,
     stuck: StuckFollowers,
+    awaits_repair: bool,
 }
 
 impl Standing {
     pub fn new(log: LogId, board: Arc<Board>) -> Standing {
         let stuck = StuckFollowers::default();
-        Standing { log, board, drains: vec![], isolation: None, service: Service::Full, stuck }
+        Standing {
+            log,
+            board,
+            drains: vec![],
+            isolation: None,
+            service: Service::Full,
+            stuck,
+            awaits_repair: false,
+        }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -115,6 +124,13 @@ impl Standing {
         }
     }
 
+    /// Reports whether producers wait for a repair.
+    pub fn set_awaits_repair(&mut self, awaits: bool) {
+        if std::mem::replace(&mut self.awaits_repair, awaits) != awaits {
+            self.board.set_awaiting_repair(&self.log, awaits);
+        }
+    }
+
     /// Returns whether the service has changed.
     pub fn update_service(&mut self, replica: &Replica, config: &TopicConfig) -> bool {
         let isolated =
@@ -152,5 +168,6 @@ impl Standing {
 impl Drop for Standing {
     fn drop(&mut self) {
         self.board.set_stuck(&self.log, vec![]);
+        self.set_awaits_repair(false);
     }
 }

@@ -387,6 +387,7 @@ impl PartitionState {
         let (context, replica) = (&self.context, &self.replica);
         self.replication.update_paces(context, replica);
         self.replication.trim_tail(replica);
+        self.standing.set_awaits_repair(self.repairs.blocks_producers() && replica.leads_in().is_some());
         self.standing.watch_followers(replica, |node, now| self.replication.paces().is_held(node, now));
         if self.standing.update_service(replica, &context.config) {
             self.publisher.invalidate();

@@ -19,6 +19,7 @@ use crate::{
     error::BrokerError,
     ports::{cannot_listen, OpenConnections},
     security::pending::LoginSlot,
+    status::Rejected,
 };
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
@@ -103,6 +104,9 @@ impl Acceptor {
                 Err(error) => {
                     ctx.logins.displace_stalled();
                     failures.log(&error);
+                    ctx.board
+                        .rejections
+                        .note(Rejected::Connection, format!("connections cannot be accepted: {error}"));
                     clock::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -112,6 +116,8 @@ impl Acceptor {
                 Ok(permit) => permit,
                 Err(setting) => {
                     warn!(%peer, "connection rejected: the limit {setting} is reached");
+                    let text = format!("connections are rejected, since {setting} is reached");
+                    ctx.board.rejections.note(Rejected::Connection, text);
                     ctx.logins.displace_stalled();
                     continue;
                 }

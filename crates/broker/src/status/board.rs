@@ -14,6 +14,8 @@ use norn_log::LogId;
 use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 
+use super::Rejections;
+
 /// The watcher's latest findings.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
@@ -31,6 +33,9 @@ pub(crate) struct Board {
     stuck: Mutex<BTreeMap<LogId, Vec<NodeId>>>,
     blocked_removals: watch::Sender<BTreeMap<NodeId, String>>,
     stalled_shares: watch::Sender<BTreeSet<String>>,
+    awaiting_repair: watch::Sender<BTreeSet<LogId>>,
+    /// Whoever rejects a client writes here.
+    pub rejections: Rejections,
     /// Set when the shutdown begins, for partitions that lead only later.
     pub shutdown: OnceLock<Handover>,
 }
@@ -61,6 +66,18 @@ impl Board {
             true => self.stuck().remove(log),
             false => self.stuck().insert(log.clone(), followers),
         };
+    }
+
+    /// Whether the partition's leader rejects idempotent producers until a corrupt batch is repaired.
+    pub fn set_awaiting_repair(&self, log: &LogId, awaits: bool) {
+        self.awaiting_repair
+            .send_if_modified(|all| if awaits { all.insert(log.clone()) } else { all.remove(log) });
+    }
+
+    pub fn awaiting_repair(&self) -> Partitions {
+        let mut partitions = Partitions::default();
+        self.awaiting_repair.borrow().iter().for_each(|log| partitions.add(log));
+        partitions
     }
 
     /// The removals of these nodes cannot go on, for these reasons.

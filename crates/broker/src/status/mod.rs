@@ -2,6 +2,8 @@
 
 mod board;
 mod reachability;
+mod rejections;
 
 pub(crate) use board::{Board, Report};
 pub(crate) use reachability::Reachability;
+pub(crate) use rejections::{Rejected, Rejections};

@@ -232,7 +232,7 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
         let balances = changes.balance == Balance::Running && present.reassignment.is_none();
         if present.target() == from && (evacuates || balances) {
             let asked = PartitionMove { topic, partition: index, target: Some(to.clone()) };
-            let record = record_of_move(image, &mut placement, &asked, false)?;
+            let record = record_of_move(image, &mut placement, &asked, to.len() > from.len())?;
             draft.write(record.as_slice())?;
             changes.moves.insert((topic, index), to);
         }

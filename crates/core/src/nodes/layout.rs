@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 
 use super::usage::{Space, Usage};
+use super::InternalFactors;
 use crate::metadata::{Broker, Image};
 
 /// What a plan may do with a broker.
@@ -50,6 +51,8 @@ pub(super) struct Placed {
 pub struct Layout {
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) partitions: Vec<Placed>,
+    /// The topics that a balance raises to so many replicas.
+    pub(super) factors: BTreeMap<TopicId, usize>,
 }
 
 impl Layout {
@@ -91,7 +94,15 @@ impl Layout {
                 partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility });
             }
         }
-        Layout { hosts, partitions }
+        Layout { hosts, partitions, factors: BTreeMap::new() }
+    }
+
+    /// Lets a balance add the replicas that internal topics lack.
+    pub fn growing(self, image: &Image, factors: &InternalFactors) -> Layout {
+        Layout {
+            factors: factors.existing(image).map(|(_, topic, wanted)| (topic.id, wanted)).collect(),
+            ..self
+        }
     }
 
     /// The layout if this node were leaving too.

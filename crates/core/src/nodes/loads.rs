@@ -137,6 +137,24 @@ impl<'a> Loads<'a> {
         if let Some(load) = self.brokers.get_mut(&from) {
             load.used = load.used.saturating_sub(partition.bytes);
         }
+        self.occupy(partition, to);
+    }
+
+    /// Gives the partition one more replica.
+    pub fn add(&mut self, partition: &mut Placed, to: NodeId) {
+        self.count(partition, -1);
+        partition.replicas.push(to);
+        self.count(partition, 1);
+        self.occupy(partition, to);
+    }
+
+    /// How many of the partition's replicas are in the rack of this broker.
+    pub fn rack_mates(&self, partition: &Placed, node: NodeId) -> usize {
+        let rack = |node: &NodeId| self.brokers.get(node).and_then(|load| load.host.rack.as_ref());
+        partition.replicas.iter().filter(|other| rack(other).is_some() && rack(other) == rack(&node)).count()
+    }
+
+    fn occupy(&mut self, partition: &Placed, to: NodeId) {
         if let Some(load) = self.brokers.get_mut(&to) {
             load.used = load.used.saturating_add(partition.bytes);
             load.spare_bytes = load.spare_bytes.saturating_sub(partition.bytes);

@@ -6,6 +6,7 @@
 
 mod api;
 mod departure;
+mod internal;
 mod layout;
 mod loads;
 mod mover;
@@ -21,10 +22,11 @@ use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 
 pub use api::{Answer, Command, MoveStatus, NodeState, NodeStatus};
 pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, Step};
+pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
 pub use planner::{plan, Plan, PlannedMove};
-pub use status::{blocked_removals, describe, describe_plan, obstacles};
+pub use status::{blocked_removals, describe, describe_plan, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 
 /// Names a partition.

@@ -101,13 +101,18 @@ impl Goal {
     }
 }
 
-/// Plans to empty the leaving brokers. With `balance`, also evens out the available ones.
+/// Plans to empty the leaving brokers. With `balance`, also adds the replicas that internal topics lack, and evens out the
+/// available brokers.
 pub fn plan(layout: &Layout, balance: bool) -> Plan {
     let before = largest_first(layout);
     let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
     let mut loads = Loads::of(layout);
     let stranded = after.iter_mut().flat_map(|partition| evacuate(&mut loads, partition)).collect();
     if balance {
+        for partition in after.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
+            let factor = layout.factors.get(&partition.topic).copied().unwrap_or(0);
+            grow(&mut loads, partition, factor);
+        }
         even_out(&mut loads, &mut after, |count| count.all, move_replica);
         even_out(&mut loads, &mut after, |count| count.preferred, move_leader);
     }
@@ -173,6 +178,18 @@ fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<Node
     let able = others.filter(|to| loads.can_take(*to, partition));
     able.min_by_key(|to| (loads.effect(partition, from, *to), loads.of_topic(partition.topic, *to).all))
         .ok_or(Obstacle::NoSpace)
+}
+
+/// Adds replicas up to `factor`, as far as brokers can take them.
+fn grow(loads: &mut Loads<'_>, partition: &mut Placed, factor: usize) {
+    while partition.replicas.len() < factor {
+        let able =
+            loads.available().filter(|to| !partition.replicas.contains(to) && loads.can_take(*to, partition));
+        let best = able
+            .min_by_key(|to| (loads.rack_mates(partition, *to), loads.of_topic(partition.topic, *to).all));
+        let Some(to) = best else { return };
+        loads.add(partition, to);
+    }
 }
 
 /// Offers each partition to `step` in each pass, until it changes none.

@@ -45,6 +45,17 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
 
 /// As [`describe`], with the moves that a balance would make instead of those under way.
 pub fn describe_plan(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
+    describe_plan_for(&Layout::of(image, usage), image, roster, usage, listener)
+}
+
+/// As [`describe_plan`], for a given layout of the image.
+pub fn describe_plan_for(
+    layout: &Layout,
+    image: &Image,
+    roster: &Roster,
+    usage: &Usage,
+    listener: &str,
+) -> Answer {
     let status = |planned: PlannedMove| {
         let topic = image.topic(planned.topic)?;
         let (id, partition) = ((planned.topic, planned.index), topic.partition(planned.index)?);
@@ -55,7 +66,7 @@ pub fn describe_plan(image: &Image, roster: &Roster, usage: &Usage, listener: &s
     let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
     let warnings = down
         .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no others", broker.node));
-    let moves = plan(&Layout::of(image, usage), true).moves.into_iter().filter_map(status).collect();
+    let moves = plan(layout, true).moves.into_iter().filter_map(status).collect();
     Answer { warnings: warnings.collect(), moves, ..describe(image, roster, usage, listener) }
 }
 

@@ -28,7 +28,7 @@ fn founded(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
             mobility: Mobility::Free,
         })
     });
-    Layout { hosts, partitions: partitions.collect() }
+    Layout { hosts, partitions: partitions.collect(), factors: BTreeMap::new() }
 }
 
 /// The layout once the moves are complete. Panics if one would overfill a broker, whatever their order.
@@ -39,7 +39,9 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
             next.partitions.iter_mut().find(|it| (it.topic, it.index) == (planned.topic, planned.index));
         let partition = partition.unwrap();
         assert_eq!(partition.replicas, planned.from);
-        assert_eq!(BTreeSet::from_iter(&planned.to).len(), planned.from.len(), "{planned:?}");
+        assert_eq!(BTreeSet::from_iter(&planned.to).len(), planned.to.len(), "{planned:?}");
+        let factor = layout.factors.get(&planned.topic).copied().unwrap_or(0).max(planned.from.len());
+        assert!((planned.from.len()..=factor).contains(&planned.to.len()), "{planned:?}");
         for node in planned.added() {
             let host = next.hosts.get_mut(&node).unwrap();
             assert_eq!(host.role, Role::Available, "{planned:?}");
@@ -115,7 +117,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
                 (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs })
             });
             let hosts = hosts.collect();
-            Layout { hosts, partitions }
+            Layout { hosts, partitions, factors: BTreeMap::new() }
         })
     })
 }
@@ -234,5 +236,20 @@ fn a_command_with_an_unknown_field_is_rejected() {
         [r#"{"command":"balance","dry_run":true}"#, r#"{"command":"remove"}"#, r#"{"command":"other"}"#]
     {
         assert_eq!(parse(text), None, "{text}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn only_a_balance_adds_replicas_and_it_adds_all_that_brokers_can_take(mut layout in layouts()) {
+        let internal = TopicId(Uuid::from_u128(1));
+        layout.factors.insert(internal, 3);
+        prop_assert!(plan(&layout, false).moves.iter().all(|it| it.to.len() == it.from.len()));
+        let next = after(&layout, &plan(&layout, true));
+        let is_unlimited = |host: &&Host| host.role == Role::Available && host.space.is_none() && host.spare_logs.is_none();
+        let least = layout.hosts.values().filter(is_unlimited).count().min(3);
+        for partition in next.partitions.iter().filter(|it| it.topic == internal && it.mobility == Mobility::Free) {
+            prop_assert!(partition.replicas.len() >= least, "{partition:?}");
+        }
     }
 }

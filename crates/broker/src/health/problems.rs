@@ -1,0 +1,139 @@
+//! Everything that is wrong on this node, for `/healthz` and for `norn cluster health`.
+
+use std::sync::Arc;
+
+use norn_core::{
+    health::Subject,
+    metadata::Image,
+    nodes::{InternalFactors, ShortTopic},
+};
+use norn_env::descriptors;
+use norn_log::dir::Health;
+use norn_quorum::Status;
+use tokio::sync::watch;
+
+use crate::{
+    config::Config,
+    controller::Controller,
+    data_dirs::{OpenDirs, UnavailableDirs},
+    metrics::Metrics,
+    security::tls::NodeTls,
+    status::Board,
+};
+
+/// Reads what the components publish, and keeps none of them alive. Each problem is one line.
+pub(crate) struct Problems {
+    metrics: Arc<Metrics>,
+    /// Open data directories.
+    dirs: Vec<(String, watch::Receiver<Health>)>,
+    /// Data directories that could not be opened, with the reasons.
+    lost: UnavailableDirs,
+    tls: Arc<NodeTls>,
+    quorum: watch::Receiver<Status>,
+    images: watch::Receiver<Arc<Image>>,
+    board: Arc<Board>,
+    factors: InternalFactors,
+}
+
+impl Problems {
+    pub fn new(
+        config: &Config,
+        dirs: &OpenDirs,
+        controller: &Controller,
+        metrics: Arc<Metrics>,
+        board: Arc<Board>,
+        tls: Arc<NodeTls>,
+    ) -> Problems {
+        Problems {
+            metrics,
+            dirs: dirs
+                .dirs
+                .iter()
+                .map(|dir| (dir.disk().root().display().to_string(), dir.health()))
+                .collect(),
+            lost: UnavailableDirs { at_start: dirs.unavailable.clone(), images: controller.images() },
+            tls,
+            quorum: controller.quorum_status(),
+            images: controller.images(),
+            board,
+            factors: config.internal_factors(),
+        }
+    }
+
+    /// What only this node knows. It omits fenced brokers, which the metadata name.
+    pub fn of_node(&self) -> Vec<String> {
+        let report = self.board.report();
+        let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
+        [self.of_components(), own.map(|trouble| trouble.text.clone()).collect(), self.of_clients()].concat()
+    }
+
+    /// What each node reads from the metadata.
+    pub fn of_cluster(&self) -> Vec<String> {
+        let image = self.images.borrow().clone();
+        let leaderless = Some(image.partition_totals().leaderless).filter(|count| *count > 0);
+        let leaderless =
+            leaderless.map(|count| format!("{count} partitions have no leader: producers are rejected"));
+        leaderless
+            .into_iter()
+            .chain(self.factors.short_topics(&image).iter().map(ShortTopic::to_string))
+            .collect()
+    }
+
+    /// Why clients are rejected although the components of this node work.
+    pub(super) fn of_clients(&self) -> Vec<String> {
+        let image = self.images.borrow().clone();
+        let mut reasons = self.board.rejections.recent(&image);
+        if let count @ 1.. = self.metrics.under_min_isr_partitions() {
+            reasons.push(format!(
+                "{count} partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected"
+            ));
+        }
+        let awaiting = self.board.awaiting_repair();
+        if awaiting.count > 0 {
+            reasons.push(format!(
+                "idempotent producers of {awaiting} are rejected until corrupt records are repaired: the other replicas must run"
+            ));
+        }
+        reasons
+    }
+
+    /// The failures of disks, logs, coordinators and keys.
+    pub(super) fn of_components(&self) -> Vec<String> {
+        let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
+            Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
+            Health::Online | Health::Closed => None,
+        });
+        let lost = self.lost.iter().map(|(dir, reason)| format!("data directory {dir} is offline: {reason}"));
+        let mut reasons: Vec<String> = offline.chain(lost).collect();
+        let counts = [
+            (self.metrics.offline_partitions(), "partitions are offline"),
+            (self.metrics.incomplete_logs(), "replicas have lost records, and copy them from other replicas"),
+            (
+                self.metrics.transactions.late_partitions.get(),
+                "partitions have a transaction that is open for too long: read_committed consumers wait",
+            ),
+            (self.metrics.stalled_partitions(), "partitions wait for a disk that does not respond"),
+            (
+                self.metrics.low_on_space_dirs(),
+                "data directories have too little free space: producers are rejected",
+            ),
+        ];
+        reasons.extend(counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
+        if self.quorum.borrow().is_stalled {
+            reasons.push(
+                "the metadata log waits for a disk that does not respond: clients are turned away".to_owned(),
+            );
+        }
+        reasons.extend(self.metrics.txn_coordinators.troubles());
+        reasons.extend(self.metrics.cleaner.trouble());
+        reasons.extend(self.metrics.jwks.troubles());
+        reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
+        reasons.extend(self.tls.troubles());
+        reasons
+    }
+
+    pub(super) fn offline_dirs(&self) -> usize {
+        let offline = self.dirs.iter().filter(|(_, health)| matches!(*health.borrow(), Health::Offline(_)));
+        offline.count() + self.lost.iter().count()
+    }
+}

@@ -1,0 +1,46 @@
+//! Limits that are a problem only while clients run into them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+use norn_core::metadata::Image;
+use norn_env::clock::{self, Duration, Instant};
+
+/// How long health shows a rejection. Clients try again sooner, so a lasting cause shows without gaps.
+const SHOWN_FOR: Duration = Duration::from_secs(10);
+
+/// What a client has not got.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Rejected {
+    Connection,
+    /// A topic that is created on demand, while so many brokers were active. The problem ends with a further one.
+    Topic {
+        brokers: usize,
+    },
+}
+
+impl Rejected {
+    pub fn topic(image: &Image) -> Rejected {
+        Rejected::Topic { brokers: image.brokers().filter(|broker| broker.is_active()).count() }
+    }
+}
+
+/// The last rejection of each kind. Never locked across an await.
+#[derive(Debug, Default)]
+pub(crate) struct Rejections(Mutex<BTreeMap<Rejected, (Instant, String)>>);
+
+impl Rejections {
+    /// `text` is a line for the operator, with advice.
+    pub fn note(&self, kind: Rejected, text: String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(kind, (clock::now(), text));
+    }
+
+    pub fn recent(&self, image: &Image) -> Vec<String> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last =
+            [Rejected::Connection, Rejected::topic(image)].into_iter().filter_map(|kind| all.get(&kind));
+        last.filter(|(at, _)| clock::now() < *at + SHOWN_FOR).map(|(_, text)| text.clone()).collect()
+    }
+}
