@@ -22,6 +22,7 @@ pub mod select;
 mod supervise;
 pub mod task;
 pub mod testing;
+pub mod text;
 pub mod tls;
 #[cfg(not(madsim))]
 mod urgent;

@@ -87,8 +87,9 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
 
 #[expect(clippy::disallowed_methods, reason = "a report is in no data directory")]
 fn read_report(path: &Path) -> Result<Report, RecoverError> {
-    let bytes = std::fs::read(path).map_err(|source| RecoverError::Read { path: path.to_owned(), source })?;
-    Report::decode(&bytes).map_err(|source| RecoverError::Report { path: path.to_owned(), source })
+    let text = std::fs::read(path).and_then(|bytes| Ok(norn_env::text::decode(&bytes)?));
+    let text = text.map_err(|source| RecoverError::Read { path: path.to_owned(), source })?;
+    Report::decode(text.as_bytes()).map_err(|source| RecoverError::Report { path: path.to_owned(), source })
 }
 
 async fn plan_and_carry_out(

@@ -6,6 +6,7 @@ use p12_keystore::error::Error;
 use p12_keystore::{Pkcs12Archive, PrivateKeyBag};
 use pkcs8::der::asn1::{Any, AnyRef, ObjectIdentifier};
 use pkcs8::der::{self, Decode, Encode, Tag, TagNumber};
+use rustls::pki_types::pem::PemObject;
 
 /// What this program adds to a broker or a client.
 pub const PLATFORM: Platform = Platform::new(&DECODERS);
@@ -108,6 +109,17 @@ fn private_key(bag: &PrivateKeyBag) -> PrivateKeyDer<'static> {
 }
 
 /// Honours `SSL_CERT_FILE` and `SSL_CERT_DIR`. Unreadable files are skipped, as by OpenSSL.
+#[allow(clippy::disallowed_methods, reason = "the simulation has no system certificates")]
 fn system_roots() -> Vec<CertificateDer<'static>> {
-    rustls_native_certs::load_native_certs().certs
+    let mut roots = rustls_native_certs::load_native_certs().certs;
+    // The library overlooks a certificate after a byte order mark, and all in UTF-16.
+    if let Some(content) = std::env::var_os("SSL_CERT_FILE").and_then(|path| std::fs::read(path).ok()) {
+        let text = norn_env::text::decode_lossy(&content).replace('\u{feff}', "");
+        for certificate in CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok) {
+            if !roots.contains(&certificate) {
+                roots.push(certificate);
+            }
+        }
+    }
+    roots
 }

@@ -212,7 +212,7 @@ async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
                 .map_err(|error| Failed::because(format!("could not read {}: {error}", path.display())))?,
         );
     } else if asked.password_stdin {
-        let input = io::stdin().take(2 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut read);
+        let input = io::stdin().take(4 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut read);
         input.map_err(|error| Failed::because(format!("could not read standard input: {error}")))?;
     } else {
         read = ask(&format!("Password for {}: ", printable(&asked.name)))?;
@@ -220,11 +220,10 @@ async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
             return Err(Failed::because("the two passwords differ"));
         }
     }
-    let line = read.strip_suffix(b"\n").unwrap_or(&read);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
-    let is_line = std::str::from_utf8(line).is_ok_and(|text| !text.contains(['\n', '\0']));
-    match is_line && (1..=PASSWORD_BYTES_MAX).contains(&line.len()) {
-        true => Ok(line.to_vec()),
+    let read = norn_env::text::decode(&read).unwrap_or_default();
+    let line = read.trim_end_matches(['\r', '\n']);
+    match !line.contains('\n') && (1..=PASSWORD_BYTES_MAX).contains(&line.len()) {
+        true => Ok(line.into()),
         false => Err(Failed::because(format!(
             "a password must be one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
         ))),

@@ -44,7 +44,8 @@ impl Entry {
     /// Reads a file and checks that its tape is valid.
     pub fn load(path: &Path) -> Result<Self> {
         let shown = path.display().to_string();
-        let parsed = serde_json::from_slice::<Self>(&fs::read(path).map_err(in_file(path))?);
+        let text = fs::read(path).and_then(|bytes| Ok(norn_env::text::decode(&bytes)?));
+        let parsed = serde_json::from_str::<Self>(&text.map_err(in_file(path))?);
         let entry = parsed.map_err(|error| anyhow!("{shown} is not a kept tape: {error}"))?;
         Tape::of_json(entry.tape.clone(), &shown)?;
         Ok(entry)

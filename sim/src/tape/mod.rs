@@ -289,8 +289,9 @@ impl Tape {
     /// run that ignored them would not match the file.
     pub fn load(path: &Path) -> Result<Self, TapeError> {
         let shown = path.display().to_string();
-        let text = std::fs::read(path).map_err(|source| TapeError::Read { path: shown.clone(), source })?;
-        let parsed = serde_json::from_slice(&text);
+        let text = std::fs::read(path).and_then(|bytes| Ok(norn_env::text::decode(&bytes)?));
+        let text = text.map_err(|source| TapeError::Read { path: shown.clone(), source })?;
+        let parsed = serde_json::from_str(&text);
         let mut json: Value = parsed.map_err(|source| TapeError::Parse { path: shown.clone(), source })?;
         // A file of the corpus contains the tape beside its expected result.
         let kept = json.get_mut("tape").map(Value::take);

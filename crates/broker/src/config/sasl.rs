@@ -246,8 +246,8 @@ fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>>
 
 /// The users of PLAIN that a JAAS file has for a listener; `None` if it has no section for it. The error is a sentence.
 pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<PlainUsers>, String> {
-    let content = std::str::from_utf8(content).map_err(|_| "it is not UTF-8")?;
-    let sections = jaas::parse_file(content).map_err(|error| error.to_string())?;
+    let content = norn_env::text::decode(content).map_err(|error| error.to_string())?;
+    let sections = jaas::parse_file(&content).map_err(|error| error.to_string())?;
     let own = format!("{}.KafkaServer", listener.to_ascii_lowercase());
     // The listener would admit the users of the general section in place of its own.
     if let Some(other) = sections.keys().find(|name| **name != own && name.eq_ignore_ascii_case(&own)) {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use norn_broker::config::jaas::JaasError;
 use norn_broker::config::{check_not_joined, shown_name, Layer, Source};
 use norn_broker::security::keys::{SettingError, StoreError};
-use norn_env::files;
 use norn_env::tls::TlsError;
+use norn_env::{files, text};
 
 use crate::settings::{self, SettingsError};
 
@@ -90,7 +90,7 @@ impl Properties {
             match java(&FILES).filter(|_| !value.is_empty()) {
                 Some(name) => {
                     let content = read_file(&format!("{} {value}", layer.key), Path::new(value)).await?;
-                    values.insert(name, String::from_utf8_lossy(&content).into_owned())
+                    values.insert(name, text::decode_lossy(&content))
                 }
                 // With this value, librdkafka searches for the system's authorities.
                 None if (layer.key.as_str(), value) == ("ssl.ca.location", "probe") => None,

@@ -7,6 +7,7 @@ use base64::Engine;
 use norn_broker::config::Secret;
 use norn_broker::security::keys::TrustStore;
 use norn_broker::security::oauth::{Endpoint, FetchError, Form};
+use norn_env::text;
 
 use crate::stores::PLATFORM;
 
@@ -66,10 +67,14 @@ impl TokenSource {
             Ok(answer) => answer,
             Err(source) => return Err(TokenError::Fetch { endpoint, source }),
         };
+        let answer = match text::decode(&answer) {
+            Ok(answer) => answer,
+            Err(error) => return Err(TokenError::Fetch { endpoint, source: FetchError::Io(error.into()) }),
+        };
         let token = match self.endpoint {
-            Endpoint::File(_) => std::str::from_utf8(&answer).ok().map(|text| text.trim().to_owned()),
+            Endpoint::File(_) => Some(answer.trim().to_owned()),
             Endpoint::Http { .. } => {
-                let document = serde_json::from_slice::<serde_json::Value>(&answer).ok();
+                let document = serde_json::from_str::<serde_json::Value>(&answer).ok();
                 document.and_then(|document| document["access_token"].as_str().map(str::to_owned))
             }
         };

@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use norn_broker::config::{property_of_env, shown_name, Layer, Source};
+use norn_env::text;
 use providers::{ProviderError, Surroundings};
 
 /// One setting in a file.
@@ -82,18 +83,12 @@ impl Format {
 
 /// The settings in a configuration file. `path` is only used for error messages and to detect the format.
 pub fn from_file(path: &str, content: &[u8]) -> Result<Vec<Layer>, SettingsError> {
-    // Editors on Windows begin a file with a byte order mark.
-    let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
-    let parsed = match std::str::from_utf8(content) {
-        Ok(text) => match Format::of(path, text) {
-            Format::Properties => properties::parse(text),
-            Format::Toml => toml_file::parse(text),
+    let parsed = match text::decode(content) {
+        Ok(text) => match Format::of(path, &text) {
+            Format::Properties => properties::parse(&text),
+            Format::Toml => toml_file::parse(&text),
         },
-        Err(error) => {
-            let before = content.get(..error.valid_up_to()).unwrap_or_default();
-            let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-            Err(SyntaxError { line, reason: "not UTF-8".to_owned() })
-        }
+        Err(error) => Err(SyntaxError { line: error.line, reason: "not UTF-8".to_owned() }),
     };
     let entries = parsed.map_err(|SyntaxError { line, reason }| SettingsError::Syntax {
         path: path.to_owned(),
@@ -161,7 +156,7 @@ struct Machine;
 #[allow(clippy::disallowed_methods, reason = "the simulation passes its settings to the broker")]
 impl Surroundings for Machine {
     fn file(&self, path: &Path) -> std::io::Result<String> {
-        std::fs::read_to_string(path)
+        Ok(text::decode(&std::fs::read(path)?)?)
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -27,11 +27,7 @@ pub(super) enum Key {
 
 /// The text of `content`, if it is PEM.
 pub(super) fn text_of(content: &[u8]) -> Option<String> {
-    let text = match content {
-        // UTF-16, as PowerShell redirects output. Everything that matters is ASCII.
-        [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => String::from_utf8_lossy(rest).replace('\0', ""),
-        _ => String::from_utf8_lossy(content).into_owned(),
-    };
+    let text = norn_env::text::decode_lossy(content);
     text.contains(BEGIN).then_some(text)
 }
 

@@ -1,7 +1,7 @@
 //! A provider's public keys (RFC 7517), and the signatures that each of them can verify.
 
 use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
-use norn_env::crypto;
+use norn_env::{crypto, text};
 use serde_json::Value;
 
 /// The keys that are tried for one token. Only a token without a key id, or a provider that repeats one, needs more than one.
@@ -67,9 +67,9 @@ pub(super) enum Signature {
 
 impl KeySet {
     pub fn parse(document: &[u8]) -> Result<KeySet, KeySetError> {
-        let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document);
+        let document = text::decode(document).map_err(|error| KeySetError::NotJson(error.to_string()))?;
         let json: Value =
-            serde_json::from_slice(document).map_err(|error| KeySetError::NotJson(error.to_string()))?;
+            serde_json::from_str(&document).map_err(|error| KeySetError::NotJson(error.to_string()))?;
         match json["keys"].as_array() {
             Some(keys) => Ok(KeySet { keys: keys.iter().filter_map(Key::parse).collect() }),
             None if json["jwks_uri"].is_string() => Err(KeySetError::Configuration),

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Read};
 
 use bytes::{Bytes, BytesMut};
 use norn_env::task::{self, Handle};
+use norn_env::text;
 use tokio::sync::mpsc;
 
 /// The most that one read returns, which is what a pipe holds.
@@ -18,13 +19,17 @@ pub struct Lines {
     chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
     /// The beginning of a line.
     rest: BytesMut,
+    /// Whether byte order marks and carriage returns belong to the lines.
+    is_raw: bool,
+    /// Whether no line has been returned yet.
+    is_at_start: bool,
     /// Whether a person types the input.
     pub is_typed: bool,
     _reader: Handle<()>,
 }
 
 impl Lines {
-    pub fn of_standard_input() -> Lines {
+    pub fn of_standard_input(is_raw: bool) -> Lines {
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         let reader = task::spawn("standard input", async move {
             loop {
@@ -34,15 +39,41 @@ impl Lines {
                 }
             }
         });
-        Lines { chunks, rest: BytesMut::new(), is_typed: io::stdin().is_terminal(), _reader: reader }
+        Lines {
+            chunks,
+            rest: BytesMut::new(),
+            is_raw,
+            is_at_start: true,
+            is_typed: io::stdin().is_terminal(),
+            _reader: reader,
+        }
     }
 
     /// All lines that have arrived, and at least one. `None` at the end.
     pub async fn next(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+        let Some(mut lines) = self.next_raw().await? else { return Ok(None) };
+        if !self.is_raw {
+            // Binary records may begin with the same two bytes, so a conversion could corrupt them.
+            if std::mem::take(&mut self.is_at_start) && text::is_utf16(&lines[0]) {
+                return Err(io::Error::other(
+                    "the input looks like UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`, or send its bytes with --raw",
+                ));
+            }
+            for line in &mut lines {
+                *line = line.slice_ref(text::trim_line(line));
+            }
+        }
+        Ok(Some(lines))
+    }
+
+    async fn next_raw(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         loop {
             let (searched, mut chunks) = (self.rest.len(), Vec::new());
             if self.chunks.recv_many(&mut chunks, CHUNKS_AHEAD).await == 0 {
-                return Ok((searched > 0).then(|| vec![self.rest.split().freeze()]));
+                let last = self.rest.split().freeze();
+                // An empty file may still have a byte order mark.
+                let content = if self.is_raw { &last[..] } else { text::trim_line(&last) };
+                return Ok((!content.is_empty()).then(|| vec![last]));
             }
             for chunk in chunks {
                 self.rest.extend_from_slice(&chunk?);

@@ -27,6 +27,7 @@ use transaction::Transaction;
 pub const HELP: &str = "\
 Each record is written once and in order, also through a failover, and acknowledged by all replicas in sync. A key selects the
 same partition as in Java's producer. A broker that creates topics automatically creates this one.
+Lines end with LF or CRLF, and a byte order mark at their start is dropped, unless --raw is given.
 
 Examples:
   echo hello | norn topic produce greetings
@@ -48,6 +49,9 @@ pub(crate) struct ProduceArgs {
     /// Each line is a record as `consume --json` prints it
     #[arg(long)]
     json: bool,
+    /// Keep all bytes between line feeds, also a byte order mark and a carriage return
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
     /// Send an empty value as null, which deletes its key from a compacted topic
     #[arg(long, conflicts_with = "json")]
     tombstones: bool,
@@ -121,7 +125,7 @@ async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> 
 async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
     let (mut input, mut meter, mut number, mut bytes) =
-        (Lines::of_standard_input(), Meter::start(), 0_u64, 0);
+        (Lines::of_standard_input(asked.raw), Meter::start(), 0_u64, 0);
     while let Some(lines) =
         input.next().await.map_err(|error| format!("could not read line {}: {error}", number + 1))?
     {
