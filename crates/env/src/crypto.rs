@@ -13,6 +13,7 @@ use crate::clock::{self, Duration};
 
 /// The length of a coordinate on the curve P-256.
 const P256_COORDINATE_LEN: usize = 32;
+const P384_COORDINATE_LEN: usize = 48;
 
 /// A hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,14 +69,40 @@ pub fn fill_random(buf: &mut [u8]) {
     crate::rand::fill(buf);
 }
 
-/// Verifies an RSASSA-PKCS1-v1_5 signature with SHA-256. Modulus and exponent are big endian. The key must have 2048 to 8192 bits.
-pub fn verify_rs256(n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    rsa_key(n, e).verify(&signature::RSA_PKCS1_2048_8192_SHA256, message, signature).is_ok()
+/// The padding and the hash of an RSA signature, by their names in a JWT: RS is RSASSA-PKCS1-v1_5, and PS is RSASSA-PSS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RsaScheme {
+    Rs256,
+    Rs384,
+    Rs512,
+    Ps256,
+    Ps384,
+    Ps512,
 }
 
-/// As [`verify_rs256`], for RSASSA-PSS.
+impl RsaScheme {
+    /// Modulus and exponent are big endian. The key must have 2048 to 8192 bits.
+    pub fn verify(self, n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
+        let parameters = match self {
+            RsaScheme::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+            RsaScheme::Rs384 => &signature::RSA_PKCS1_2048_8192_SHA384,
+            RsaScheme::Rs512 => &signature::RSA_PKCS1_2048_8192_SHA512,
+            RsaScheme::Ps256 => &signature::RSA_PSS_2048_8192_SHA256,
+            RsaScheme::Ps384 => &signature::RSA_PSS_2048_8192_SHA384,
+            RsaScheme::Ps512 => &signature::RSA_PSS_2048_8192_SHA512,
+        };
+        rsa_key(n, e).verify(parameters, message, signature).is_ok()
+    }
+}
+
+/// Verifies a signature of [`RsaScheme::Rs256`].
+pub fn verify_rs256(n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    RsaScheme::Rs256.verify(n, e, message, signature)
+}
+
+/// Verifies a signature of [`RsaScheme::Ps256`].
 pub fn verify_ps256(n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    rsa_key(n, e).verify(&signature::RSA_PSS_2048_8192_SHA256, message, signature).is_ok()
+    RsaScheme::Ps256.verify(n, e, message, signature)
 }
 
 fn rsa_key<'a>(n: &'a [u8], e: &'a [u8]) -> signature::RsaPublicKeyComponents<&'a [u8]> {
@@ -88,15 +115,38 @@ fn without_leading_zeros(number: &[u8]) -> &[u8] {
 
 /// Verifies an ECDSA signature on P-256 with SHA-256. The signature is r and s in 32 bytes each, as in a JWT.
 pub fn verify_es256(x: &[u8], y: &[u8], message: &[u8], signature: &[u8]) -> bool {
-    // The uncompressed form of SEC 1.
+    point(x, y, P256_COORDINATE_LEN)
+        .is_some_and(|key| verify(&signature::ECDSA_P256_SHA256_FIXED, &key, message, signature))
+}
+
+/// As [`verify_es256`], on P-384 with SHA-384.
+pub fn verify_es384(x: &[u8], y: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    point(x, y, P384_COORDINATE_LEN)
+        .is_some_and(|key| verify(&signature::ECDSA_P384_SHA384_FIXED, &key, message, signature))
+}
+
+/// Verifies an EdDSA signature with a public key of 32 bytes.
+pub fn verify_ed25519(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    verify(&signature::ED25519, key, message, signature)
+}
+
+fn verify(
+    algorithm: &'static dyn signature::VerificationAlgorithm,
+    key: &[u8],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    signature::UnparsedPublicKey::new(algorithm, key).verify(message, signature).is_ok()
+}
+
+/// A point in the uncompressed form of SEC 1. `None` if a coordinate is too long.
+fn point(x: &[u8], y: &[u8], coordinate_len: usize) -> Option<Vec<u8>> {
     let mut point = vec![4];
     for coordinate in [x, y].map(without_leading_zeros) {
-        let Some(padding) = P256_COORDINATE_LEN.checked_sub(coordinate.len()) else { return false };
-        point.resize(point.len() + padding, 0);
+        point.resize(point.len() + coordinate_len.checked_sub(coordinate.len())?, 0);
         point.extend_from_slice(coordinate);
     }
-    let key = signature::UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point);
-    key.verify(message, signature).is_ok()
+    Some(point)
 }
 
 /// The primitives for `rustls`. Nothing installs them as the default of the process.

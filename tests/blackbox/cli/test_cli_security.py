@@ -174,6 +174,29 @@ def test_a_token_comes_from_a_provider_or_a_file(node, attempt, tmp_path):
     assert "does not accept the token" in refused and token not in refused
 
 
+def test_a_provider_gets_the_audience_and_its_reason_is_shown_without_the_secret(node, attempt):
+    class Issuer(BaseHTTPRequestHandler):
+        def do_POST(self):
+            has_audience = self.rfile.read(int(self.headers["Content-Length"])).endswith(b"&audience=urn%3Anorn")
+            refusal = {"error": "access_denied", "error_description": "No audience\nfor hunter2" + "." * 5000}
+            self.send_response(200 if has_audience else 403)
+            self.end_headers()
+            self.wfile.write(json.dumps({"access_token": node.key.token("admin")} if has_audience else refusal).encode())
+
+        def log_message(self, *_):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Issuer) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        base = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.client.id": "tool",
+                "sasl.oauthbearer.client.secret": "hunter2", "sasl.oauthbearer.token.endpoint.url": f"http://127.0.0.1:{server.server_port}"}
+        option = {"sasl.jaas.config": jaas(f"{OAUTH}.OAuthBearerLoginModule", {"audience": "urn:norn"})}
+        refused, *accepted = (attempt("SASL_PLAINTEXT", base | more) for more in ({}, option, {"sasl.oauthbearer.audience": "urn:norn"}))
+        server.shutdown()
+    assert [(result.returncode, result.stderr) for result in accepted] == [(0, "")] * 2
+    assert "403 Forbidden: access_denied: No audience for (hidden)" in refused.stderr and len(refused.stderr) < 1000
+
+
 def test_each_denial_names_a_grant_that_ends_it(node, cli):
     user = as_user(node, cli, "newcomer")
     for topic in ("a", "b", "c"):

@@ -140,3 +140,23 @@ def test_a_node_does_not_start_without_what_a_token_is_checked_against(tmp_path,
     settings = node_of(tmp_path, "file:/keys.json").settings
     ended = norn("serve", *(f"--set={name}={value}" for name, value in settings.items() if not name.endswith(missing)))
     assert ended.returncode == 2 and f"sasl.oauthbearer.{missing}" in ended.stderr, ended.stderr
+
+
+def test_each_algorithm_verifies_only_what_its_key_has_signed(tmp_path):
+    keys = [Key(tmp_path, name) for name in ("RS384", "RS512", "PS384", "PS512", "ES384", "EdDSA", "Ed25519")]
+    with node_of(tmp_path, write_private(tmp_path / "jwks", jwks(keys)).as_uri()) as node:
+        for key in keys:
+            token = key.token()
+            changed = f"{key.token('bob').rpartition('.')[0]}.{token.rpartition('.')[2]}"
+            assert accepts(node, token) and not accepts(node, changed), key.algorithm
+        assert not accepts(node, keys[0].token(algorithm="RS512"))
+
+
+def test_a_setting_names_the_claim_with_the_audience(tmp_path):
+    key = Key(tmp_path, "ES256")
+    node = node_of(tmp_path, write_private(tmp_path / "jwks", jwks([key])).as_uri())
+    node.settings["sasl.oauthbearer.audience.claim.name"] = "client_id"
+    with node:
+        assert accepts(node, key.token(aud=None, client_id=AUDIENCE))
+        assert not accepts(node, key.token(client_id="another")) and not accepts(node, key.token())
+        node.wait_for_log("name another claim in sasl.oauthbearer.audience.claim.name")

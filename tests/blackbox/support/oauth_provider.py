@@ -5,11 +5,12 @@ import json
 import re
 import ssl
 import subprocess
+import tempfile
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from certificates import EC_KEY, RSA_KEY, openssl, write_private
+from certificates import RSA_KEY, openssl, write_private
 
 ISSUER, AUDIENCE = "https://idp.test/realms/norn", "norn"
 
@@ -21,12 +22,16 @@ def encode(data):
 class Key:
     def __init__(self, directory, algorithm, name=None):
         self.algorithm, self.id = algorithm, name or algorithm
-        is_ec = algorithm == "ES256"
-        self.path = write_private(directory / f"{self.id}.key", openssl("genpkey", *(EC_KEY if is_ec else RSA_KEY)))
+        family, bits = algorithm[:2], algorithm[2:]
+        kind = {"ES": ("-algorithm", "EC", "-pkeyopt", f"ec_paramgen_curve:P-{bits}"), "Ed": ("-algorithm", "ED25519")}.get(family, RSA_KEY)
+        self.path = write_private(directory / f"{self.id}.key", openssl("genpkey", *kind))
         self.jwk = {"kid": self.id, "use": "sig", "alg": algorithm}
-        if is_ec:
-            point = base64.b64decode("".join(openssl("pkey", "-in", self.path, "-pubout").splitlines()[1:-1]))[-64:]
-            self.jwk |= {"kty": "EC", "crv": "P-256", "x": encode(point[:32]), "y": encode(point[32:])}
+        public = base64.b64decode("".join(openssl("pkey", "-in", self.path, "-pubout").splitlines()[1:-1]))
+        if family == "ES":
+            size = int(bits) // 8
+            self.jwk |= {"kty": "EC", "crv": f"P-{bits}", "x": encode(public[-2 * size:-size]), "y": encode(public[-size:])}
+        elif family == "Ed":
+            self.jwk |= {"kty": "OKP", "crv": "Ed25519", "x": encode(public[-32:])}
         else:
             modulus = re.sub(r"Modulus=|\s", "", openssl("rsa", "-in", self.path, "-noout", "-modulus"))
             self.jwk |= {"kty": "RSA", "n": encode(bytes.fromhex(modulus)), "e": "AQAB"}
@@ -35,13 +40,18 @@ class Key:
         algorithm, now = algorithm or self.algorithm, int(time.time())
         claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": subject, "iat": now, "exp": now + 3600, **claims}
         signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": algorithm, "kid": self.id}, claims))
-        padding = ["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:32"] if algorithm == "PS256" else []
-        command = ["openssl", "dgst", "-sha256", "-sign", self.path, *padding]
-        signature = subprocess.run(command, input=signed.encode(), capture_output=True, check=True, timeout=60).stdout
-        if algorithm == "ES256":
+        family, bits = algorithm[:2], algorithm[2:]
+        digest = [] if family == "Ed" else ["-digest", f"sha{bits}"]
+        padding = ["-pkeyopt", "rsa_padding_mode:pss", "-pkeyopt", "rsa_pss_saltlen:digest"] if family == "PS" else []
+        # OpenSSL signs only files with Ed25519.
+        with tempfile.NamedTemporaryFile(buffering=0) as message:
+            message.write(signed.encode())
+            command = ["openssl", "pkeyutl", "-sign", "-rawin", "-in", message.name, "-inkey", self.path, *digest, *padding]
+            signature = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
+        if family == "ES":
             # A sequence of two integers in DER.
             numbers = signature[4:4 + signature[3]], signature[6 + signature[3]:]
-            signature = b"".join(number.rjust(32, b"\0")[-32:] for number in numbers)
+            signature = b"".join(int.from_bytes(number).to_bytes(int(bits) // 8) for number in numbers)
         return f"{signed}.{encode(signature)}"
 
 

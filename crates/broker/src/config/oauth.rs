@@ -16,12 +16,17 @@ const JAAS_CONFIG: &str = "sasl.jaas.config";
 const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
 const AUDIENCE: &str = "sasl.oauthbearer.expected.audience";
 
+/// All that a listener needs to validate tokens.
+#[derive(Clone, Debug)]
+pub(crate) struct OauthListener {
+    pub settings: OauthSettings,
+    /// The file of revocation lists for the provider's certificate.
+    pub lists: Option<PathBuf>,
+    pub audience_claim: String,
+}
+
 /// Unlike in Kafka, issuer and audience are required: a provider may sign the tokens of other services and tenants with the same keys.
-/// The path is that of the revocation lists for the provider's certificate.
-pub(super) fn settings(
-    values: &Values,
-    listener: &str,
-) -> Result<(OauthSettings, Option<PathBuf>), Box<ConfigError>> {
+pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthListener, Box<ConfigError>> {
     let values = &values.of_mechanism(listener, "OAUTHBEARER");
     let missing = |name: &str, what: &str| {
         Box::new(invalid(values, name, format!("{what}, since listener {listener} has OAUTHBEARER")))
@@ -38,11 +43,12 @@ pub(super) fn settings(
     let endpoint = values.value(URL).and_then(Endpoint::parse).ok_or_else(|| {
         missing(URL, "the https:, http: or file: URL of the keys that sign tokens, without a user (unsigned tokens are never accepted)")
     })?;
+    let audience_claim = text("sasl.oauthbearer.audience.claim.name", "the name of a claim")?;
     let audiences = values.list(AUDIENCE);
     if audiences.is_empty() {
         return Err(missing(
             AUDIENCE,
-            "a list of the names that tokens for this cluster have in their claim aud",
+            &format!("a list of the names that tokens for this cluster have in their claim {audience_claim}"),
         ));
     }
     let (trust_store, lists) = trust(values, &endpoint)?;
@@ -61,7 +67,7 @@ pub(super) fn settings(
         retry_backoff: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
         retry_backoff_max: millis("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
     };
-    Ok((settings, lists))
+    Ok(OauthListener { settings, lists, audience_claim })
 }
 
 /// As in Kafka, the options `ssl.truststore.*` of the login module say whom HTTPS to the provider trusts. The revocation

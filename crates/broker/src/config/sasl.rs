@@ -11,10 +11,9 @@ use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
 use super::jaas::{self, LoginModule};
 use super::listener::Listener;
-use super::oauth;
+use super::oauth::{self, OauthListener};
 use super::secret::Secret;
 use super::values::{Stated, Values};
-use crate::security::oauth::OauthSettings;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const JAAS_CONFIG: &str = "sasl.jaas.config";
@@ -88,8 +87,8 @@ pub(crate) struct SaslListener {
     pub failure_delay: Duration,
     /// The users in `sasl.jaas.config`; `None` if those of the JAAS file apply.
     pub plain_users: Option<PlainUsers>,
-    /// With the file of revocation lists for the provider's certificate. `None` without OAUTHBEARER.
-    pub oauth: Option<(OauthSettings, Option<PathBuf>)>,
+    /// `None` without OAUTHBEARER.
+    pub oauth: Option<OauthListener>,
 }
 
 /// The settings of SASL that all listeners share.

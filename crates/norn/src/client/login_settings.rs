@@ -78,6 +78,7 @@ fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSett
         value(properties, CLIENT_SECRET, options, "clientSecret"),
     );
     let scope = value(properties, "sasl.oauthbearer.scope", options, "scope");
+    let audience = value(properties, "sasl.oauthbearer.audience", options, "audience");
     let is_encoded = properties
         .get("sasl.oauthbearer.header.urlencode")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
@@ -85,6 +86,7 @@ fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSett
         id,
         secret: Secret::new(secret),
         scope,
+        audience,
         is_encoded,
     });
     if credentials.is_none() && !matches!(endpoint, Endpoint::File(_)) {

@@ -28,12 +28,12 @@ impl TokenError {
 }
 
 fn is_refusal(error: &FetchError) -> bool {
-    matches!(error, FetchError::Status(status) if matches!(status.as_u16(), 400 | 401 | 403))
+    matches!(error, FetchError::Status(status) | FetchError::Explained { status, .. } if matches!(status.as_u16(), 400 | 401 | 403))
 }
 
 fn advice(error: &FetchError) -> &'static str {
     if is_refusal(error) {
-        "; check the client id, its secret and the scope"
+        "; check the client id, its secret, the scope and the audience"
     } else {
         ""
     }
@@ -53,6 +53,8 @@ pub struct ClientCredentials {
     pub id: String,
     pub secret: Secret,
     pub scope: Option<String>,
+    /// The service that the token is for, which providers such as Auth0 need.
+    pub audience: Option<String>,
     /// Whether id and secret are URL-encoded in the header, which only some providers expect.
     pub is_encoded: bool,
 }
@@ -65,7 +67,14 @@ impl TokenSource {
         let (store, lists) = (self.trust_store.as_ref(), self.lists.as_deref());
         let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, PLATFORM).await {
             Ok(answer) => answer,
-            Err(source) => return Err(TokenError::Fetch { endpoint, source }),
+            Err(mut source) => {
+                if let (FetchError::Explained { reason, .. }, Some(credentials)) =
+                    (&mut source, &self.credentials)
+                {
+                    credentials.hide_in(reason);
+                }
+                return Err(TokenError::Fetch { endpoint, source });
+            }
         };
         let answer = match text::decode(&answer) {
             Ok(answer) => answer,
@@ -86,13 +95,28 @@ impl TokenSource {
 
 impl ClientCredentials {
     fn form(&self) -> Form {
+        let fields = [
+            ("grant_type", Some("client_credentials")),
+            ("scope", self.scope.as_deref()),
+            ("audience", self.audience.as_deref()),
+        ];
+        let fields =
+            fields.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", url_encoded(value?))));
+        Form { authorization: format!("Basic {}", self.basic()), body: Vec::from_iter(fields).join("&") }
+    }
+
+    fn basic(&self) -> String {
         let part = |text: &str| if self.is_encoded { url_encoded(text) } else { text.to_owned() };
-        let basic = STANDARD.encode(format!("{}:{}", part(&self.id), part(self.secret.expose())));
-        let scope =
-            self.scope.as_deref().map(|scope| format!("&scope={}", url_encoded(scope))).unwrap_or_default();
-        Form {
-            authorization: format!("Basic {basic}"),
-            body: format!("grant_type=client_credentials{scope}"),
+        STANDARD.encode(format!("{}:{}", part(&self.id), part(self.secret.expose())))
+    }
+
+    /// A provider's reason for an error may repeat the secret, in any form in which it was sent.
+    fn hide_in(&self, reason: &mut String) {
+        let secret = self.secret.expose();
+        for form in
+            [self.basic(), url_encoded(secret), secret.to_owned()].iter().filter(|form| !form.is_empty())
+        {
+            *reason = reason.replace(form, "(hidden)");
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{nullable, with_default};
 /// Intervals of up to a year.
 const INTERVAL: Allowed = Allowed::Between(1, 31_536_000_000);
 
-pub(super) const OAUTH: [ConfigDef; 9] = [
+pub(super) const OAUTH: [ConfigDef; 10] = [
     nullable(
         "sasl.oauthbearer.jwks.endpoint.url",
         String,
@@ -26,7 +26,14 @@ pub(super) const OAUTH: [ConfigDef; 9] = [
         List,
         "",
         Allowed::Any,
-        "The claim aud of each token must contain one of these names. Required for OAUTHBEARER, unlike in Kafka.",
+        "The audience of each token must contain one of these names. Required for OAUTHBEARER, unlike in Kafka.",
+    ),
+    with_default(
+        "sasl.oauthbearer.audience.claim.name",
+        String,
+        "aud",
+        Allowed::Any,
+        "The claim with the audience of a token, such as client_id for Amazon Cognito. Not a setting of Kafka.",
     ),
     with_default("sasl.oauthbearer.sub.claim.name", String, "sub", Allowed::Any, "The claim with the name of the user."),
     with_default(

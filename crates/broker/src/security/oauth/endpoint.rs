@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use norn_env::clock::{self, Duration};
 use norn_env::net::Stream;
 use norn_env::tls::{ClientTls, TlsOptions};
-use norn_env::{files, task};
+use norn_env::{files, task, text};
 
 use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, TrustStore};
 
@@ -20,6 +20,12 @@ use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, Trust
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A key with its certificate has some two kilobytes.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// An error's status is worth more than a reason that does not arrive.
+const REASON_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much of a provider's reason a message quotes.
+const REASON_CHARS_MAX: usize = 300;
+/// The fields that explain an error: those of RFC 6749, of Okta, and of most gateways.
+const REASON_FIELDS: [&str; 4] = ["error", "error_description", "errorSummary", "message"];
 
 /// `sasl.oauthbearer.jwks.endpoint.url`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +56,16 @@ pub enum FetchError {
     Status(StatusCode),
     #[error("the answer is a redirect ({0}); use the URL to which it leads")]
     Redirect(StatusCode),
+    #[error("the answer has the status {status}: {}", one_line(reason))]
+    Explained { status: StatusCode, reason: String },
+}
+
+fn one_line(reason: &str) -> String {
+    reason
+        .chars()
+        .take(REASON_CHARS_MAX)
+        .map(|c| if c.is_alphanumeric() || c.is_ascii_graphic() { c } else { ' ' })
+        .collect()
 }
 
 impl Endpoint {
@@ -181,13 +197,20 @@ async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     let exchange = async {
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        match response.status() {
-            StatusCode::OK => {
-                let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
-                Ok(body.map_err(io::Error::other)?.to_bytes())
+        let status = response.status();
+        let body = async {
+            let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX).collect().await;
+            body.map(|body| body.to_bytes()).map_err(io::Error::other)
+        };
+        match status {
+            StatusCode::OK => Ok(body.await?),
+            _ if status.is_redirection() => Err(FetchError::Redirect(status)),
+            _ => {
+                let body = clock::timeout_at(clock::now() + REASON_TIMEOUT, body).await;
+                let reason = body.ok().and_then(|body| reason_in(&body.ok()?, uri));
+                Err(reason
+                    .map_or(FetchError::Status(status), |reason| FetchError::Explained { status, reason }))
             }
-            status if status.is_redirection() => Err(FetchError::Redirect(status)),
-            status => Err(FetchError::Status(status)),
         }
     };
     let transfer = async {
@@ -199,4 +222,20 @@ async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes
         document = exchange => document,
         never = transfer => never,
     }
+}
+
+/// The reason in the JSON of an error. A field that repeats a value of the URL's query is left out, since that may be a secret.
+fn reason_in(body: &[u8], uri: &Uri) -> Option<String> {
+    let json: serde_json::Value = serde_json::from_str(&text::decode(body).ok()?).ok()?;
+    let values = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
+    let values = values.filter(|value| !value.is_empty());
+    let secrets =
+        Vec::from_iter(values.flat_map(|value| [Some(value.to_owned()), percent_decoded(value)]).flatten());
+    let fields = REASON_FIELDS.iter().filter_map(|field| json[field].as_str());
+    let shown = Vec::from_iter(fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))));
+    (!shown.is_empty()).then(|| shown.join(": "))
 }

@@ -1,26 +1,37 @@
 //! A provider's public keys (RFC 7517), and the signatures that each of them can verify.
 
 use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
-use norn_env::{crypto, text};
+use norn_env::crypto::{self, RsaScheme};
+use norn_env::text;
 use serde_json::Value;
 
 /// The keys that are tried for one token. Only a token without a key id, or a provider that repeats one, needs more than one.
 const ATTEMPTS_MAX: usize = 8;
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
+/// The accepted algorithms, for messages.
+pub(super) const ALGORITHMS: &str =
+    "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA with Ed25519";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Algorithm {
-    Rs256,
-    Ps256,
+    Rsa(RsaScheme),
     Es256,
+    Es384,
+    Ed25519,
 }
 
 impl Algorithm {
     pub fn named(name: &str) -> Option<Algorithm> {
         match name {
-            "RS256" => Some(Algorithm::Rs256),
-            "PS256" => Some(Algorithm::Ps256),
+            "RS256" => Some(Algorithm::Rsa(RsaScheme::Rs256)),
+            "RS384" => Some(Algorithm::Rsa(RsaScheme::Rs384)),
+            "RS512" => Some(Algorithm::Rsa(RsaScheme::Rs512)),
+            "PS256" => Some(Algorithm::Rsa(RsaScheme::Ps256)),
+            "PS384" => Some(Algorithm::Rsa(RsaScheme::Ps384)),
+            "PS512" => Some(Algorithm::Rsa(RsaScheme::Ps512)),
             "ES256" => Some(Algorithm::Es256),
+            "ES384" => Some(Algorithm::Es384),
+            "EdDSA" | "Ed25519" => Some(Algorithm::Ed25519),
             _ => None,
         }
     }
@@ -30,6 +41,8 @@ impl Algorithm {
 enum Material {
     Rsa { n: Vec<u8>, e: Vec<u8> },
     P256 { x: Vec<u8>, y: Vec<u8> },
+    P384 { x: Vec<u8>, y: Vec<u8> },
+    Ed25519 { x: Vec<u8> },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -118,6 +131,8 @@ impl Key {
                 Material::Rsa { n: RSA_BYTES.contains(&n.len()).then_some(n)?, e: bytes("e")? }
             }
             ("EC", Some("P-256")) => Material::P256 { x: bytes("x")?, y: bytes("y")? },
+            ("EC", Some("P-384")) => Material::P384 { x: bytes("x")?, y: bytes("y")? },
+            ("OKP", Some("Ed25519")) => Material::Ed25519 { x: bytes("x")? },
             _ => return None,
         };
         let algorithm = match json["alg"].as_str() {
@@ -130,9 +145,10 @@ impl Key {
     fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         match (&self.material, algorithm) {
             _ if self.algorithm.is_some_and(|only| only != algorithm) => false,
-            (Material::Rsa { n, e }, Algorithm::Rs256) => crypto::verify_rs256(n, e, message, signature),
-            (Material::Rsa { n, e }, Algorithm::Ps256) => crypto::verify_ps256(n, e, message, signature),
+            (Material::Rsa { n, e }, Algorithm::Rsa(scheme)) => scheme.verify(n, e, message, signature),
             (Material::P256 { x, y }, Algorithm::Es256) => crypto::verify_es256(x, y, message, signature),
+            (Material::P384 { x, y }, Algorithm::Es384) => crypto::verify_es384(x, y, message, signature),
+            (Material::Ed25519 { x }, Algorithm::Ed25519) => crypto::verify_ed25519(x, message, signature),
             _ => false,
         }
     }

@@ -2,13 +2,15 @@
 
 use serde_json::Value;
 
-use super::jwks::{decode, Algorithm, KeySet, Signature};
+use super::jwks::{decode, Algorithm, KeySet, Signature, ALGORITHMS};
 use crate::security::keys::date;
 
 /// Providers that list a user's groups issue tokens of some ten kilobytes.
 const TOKEN_BYTES_MAX: usize = 64 * 1024;
 /// How much of a token's own text a message quotes.
 const QUOTED_CHARS_MAX: usize = 100;
+/// The standard claim for the audience.
+pub(super) const AUDIENCE_CLAIM: &str = "aud";
 
 /// What a token must state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub struct Token {
 pub enum TokenError {
     #[error("the token is not a signed JWT of at most {TOKEN_BYTES_MAX} bytes")]
     Malformed,
-    #[error("the token's algorithm is {0}; only RS256, PS256 and ES256 are accepted")]
+    #[error("the token's algorithm is {0}; it must be {ALGORITHMS}")]
     Algorithm(String),
     #[error("the token has critical header parameters, which are not supported")]
     Critical,
@@ -46,7 +48,7 @@ pub enum TokenError {
     Signature(String),
     #[error("the token's issuer is {0}, not sasl.oauthbearer.expected.issuer")]
     Issuer(String),
-    #[error("the token's audience is {0}, which is not in sasl.oauthbearer.expected.audience")]
+    #[error("the token's audience is {0}, which is not in sasl.oauthbearer.expected.audience{}", audience_advice(.0))]
     Audience(String),
     #[error("the token's claim {0:?} is missing, empty or of the wrong type")]
     Claim(String),
@@ -56,14 +58,34 @@ pub enum TokenError {
     Early(i64),
 }
 
+fn audience_advice(audience: &str) -> &'static str {
+    match audience {
+        "null" => "; let the provider add one, or name another claim in sasl.oauthbearer.audience.claim.name",
+        _ => "",
+    }
+}
+
 impl Expected {
     pub fn validate(&self, token: &str, keys: &KeySet, now_ms: i64) -> Result<Token, TokenError> {
+        self.validate_by(AUDIENCE_CLAIM, token, keys, now_ms)
+    }
+
+    /// As [`Expected::validate`], with the audience in another claim.
+    pub(super) fn validate_by(
+        &self,
+        audience_claim: &str,
+        token: &str,
+        keys: &KeySet,
+        now_ms: i64,
+    ) -> Result<Token, TokenError> {
         let claims = verified_claims(token, keys)?;
         if claims["iss"].as_str() != Some(self.issuer.as_str()) {
             return Err(TokenError::Issuer(quoted(&claims["iss"])));
         }
-        if !texts(&claims["aud"]).any(|audience| self.audiences.iter().any(|expected| expected == audience)) {
-            return Err(TokenError::Audience(quoted(&claims["aud"])));
+        if !texts(&claims[audience_claim])
+            .any(|audience| self.audiences.iter().any(|expected| expected == audience))
+        {
+            return Err(TokenError::Audience(quoted(&claims[audience_claim])));
         }
         let expires_ms = time_ms(&claims, "exp")?;
         let latest_ms = expires_ms.saturating_add(self.clock_skew_ms);

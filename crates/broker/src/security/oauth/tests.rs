@@ -1,4 +1,4 @@
-//! RS256, PS256 and HTTPS are tested with `openssl`, in `tests/blackbox/security/test_oauth.py`.
+//! HTTPS and the algorithms other than ES256 are tested with `openssl`, in `tests/blackbox/security/test_oauth.py`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -8,8 +8,8 @@ use norn_env::task;
 use tokio::sync::{watch, Notify};
 
 use super::endpoint::Endpoint;
-use super::jwks::KeySet;
-use super::jwt::{Expected, Token, TokenError};
+use super::jwks::{KeySet, ALGORITHMS};
+use super::jwt::{Expected, Token, TokenError, AUDIENCE_CLAIM};
 use crate::metrics::JwksMetrics;
 use crate::security::keys::{Platform, TrustStore};
 
@@ -44,6 +44,7 @@ struct Published {
 #[derive(Clone)]
 pub struct Validator {
     expected: Arc<Expected>,
+    audience_claim: Arc<str>,
     published: watch::Receiver<Published>,
     demand: Arc<Notify>,
 }
@@ -53,8 +54,12 @@ impl Validator {
     pub fn new(settings: OauthSettings, platform: Platform) -> (Validator, Refresher) {
         let (publish, published) = watch::channel(Published::default());
         let demand = Arc::new(Notify::new());
-        let validator =
-            Validator { expected: Arc::new(settings.expected.clone()), published, demand: demand.clone() };
+        let validator = Validator {
+            expected: Arc::new(settings.expected.clone()),
+            audience_claim: AUDIENCE_CLAIM.into(),
+            published,
+            demand: demand.clone(),
+        };
         (
             validator,
             Refresher {
@@ -69,12 +74,16 @@ impl Validator {
         )
     }
 
+    pub(crate) fn with_audience_claim(self, claim: &str) -> Validator {
+        Validator { audience_claim: claim.into(), ..self }
+    }
+
     /// If the token's key is unknown, this waits for keys that were fetched after the call, for a few seconds at most.
     pub async fn validate(&self, token: &str) -> Result<Token, TokenError> {
         let (mut published, asked_at) = (self.published.clone(), clock::now());
         loop {
             let Published { keys, fetched_at } = published.borrow_and_update().clone();
-            let outcome = self.expected.validate(token, &keys, clock::wall_ms());
+            let outcome = self.expected.validate_by(&self.audience_claim, token, &keys, clock::wall_ms());
             if !matches!(outcome, Err(TokenError::UnknownKey(_)))
                 || fetched_at.is_some_and(|at| at >= asked_at)
             {
@@ -152,9 +161,7 @@ impl Refresher {
         let old = self.publish.borrow().keys.clone();
         let (keys, cause) = match fetched {
             // A provider that withdraws all its keys is believed.
-            Ok(keys) if keys.is_empty() => {
-                (Arc::new(keys), Some("it has no key for RS256, PS256 or ES256".to_owned()))
-            }
+            Ok(keys) if keys.is_empty() => (Arc::new(keys), Some(format!("it has no key for {ALGORITHMS}"))),
             Ok(keys) => (Arc::new(keys), None),
             Err(cause) => (old.clone(), Some(cause)),
         };

@@ -94,11 +94,11 @@ impl Logins {
             let (sasl, mut timeout) = (settings.0.remove(name), node.login_timeout);
             let sasl = sasl.map(|SaslListener { rules, failure_delay, plain_users, oauth }| {
                 timeout += failure_delay;
-                let tokens = oauth.map(|(settings, lists)| {
-                    let (validator, refresher) = Validator::new(settings, config.platform());
-                    let refresher = refresher.with_revocation_lists(lists);
+                let tokens = oauth.map(|oauth| {
+                    let (validator, refresher) = Validator::new(oauth.settings, config.platform());
+                    let refresher = refresher.with_revocation_lists(oauth.lists);
                     tasks.push(task::spawn("keys of tokens", refresher.reporting_to(&metrics.jwks).run()));
-                    validator
+                    validator.with_audience_claim(&oauth.audience_claim)
                 });
                 let users = plain_users.unwrap_or_default();
                 let verifier = Verifier::new(controller.clone(), &users, tokens, hashing.clone());
