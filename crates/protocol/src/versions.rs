@@ -1,5 +1,5 @@
-//! The APIs and versions that Norn implements: Kafka 4.3's ranges, limited to those of the `kafka-protocol` crate,
-//! and the versions with which clients before Kafka 0.11 produce and consume. A broker advertises only the APIs for which it has a handler.
+//! The APIs and versions that Norn implements: Kafka 4.3's ranges, and the versions with which clients before Kafka 0.11 produce and
+//! consume. A broker advertises only the APIs for which it has a handler.
 
 use kafka_protocol::messages::{self as m, ApiKey};
 use kafka_protocol::protocol::Request;
@@ -24,27 +24,12 @@ impl ApiVersionRange {
     }
 }
 
-/// Kafka 4.3's range, limited to the crate's. `ApiKey::valid_versions` does not serve: for OffsetCommit and
-/// OffsetFetch it includes version 10, which the crate's request types lack.
-const fn entry<R: Request>(key: ApiKey, kafka_min: i16, kafka_max: i16) -> ApiVersionRange {
+/// The versions that the handler serves. They do not follow the crate, so that its update advertises nothing new.
+const fn entry<R: Request>(key: ApiKey, min: i16, max: i16) -> ApiVersionRange {
     use kafka_protocol::protocol::Message;
-    let request = R::VERSIONS;
-    let response = <R::Response as Message>::VERSIONS;
-    let mut min = kafka_min;
-    let mut max = kafka_max;
-    if request.min > min {
-        min = request.min;
-    }
-    if response.min > min {
-        min = response.min;
-    }
-    if request.max < max {
-        max = request.max;
-    }
-    if response.max < max {
-        max = response.max;
-    }
-    assert!(min <= max, "an API without versions");
+    let (request, response) = (R::VERSIONS, <R::Response as Message>::VERSIONS);
+    assert!(request.min <= min && max <= request.max, "a request that the crate cannot decode");
+    assert!(response.min <= min && max <= response.max, "a response that the crate cannot encode");
     assert!(R::KEY == key as i16, "an API with another's request");
     ApiVersionRange { key, min, codec_min: min, max }
 }
@@ -119,8 +104,8 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::DescribeTopicPartitionsRequest>(ApiKey::DescribeTopicPartitions, 0, 0),
     entry::<m::ShareGroupHeartbeatRequest>(ApiKey::ShareGroupHeartbeat, 1, 1),
     entry::<m::ShareGroupDescribeRequest>(ApiKey::ShareGroupDescribe, 1, 1),
-    entry::<m::ShareFetchRequest>(ApiKey::ShareFetch, 1, 1),
-    entry::<m::ShareAcknowledgeRequest>(ApiKey::ShareAcknowledge, 1, 1),
+    entry::<m::ShareFetchRequest>(ApiKey::ShareFetch, 1, 2),
+    entry::<m::ShareAcknowledgeRequest>(ApiKey::ShareAcknowledge, 1, 2),
     entry::<m::AddRaftVoterRequest>(ApiKey::AddRaftVoter, 0, 0),
     entry::<m::RemoveRaftVoterRequest>(ApiKey::RemoveRaftVoter, 0, 0),
     entry::<m::DescribeShareGroupOffsetsRequest>(ApiKey::DescribeShareGroupOffsets, 0, 0),
@@ -155,15 +140,6 @@ mod tests {
         }
         let commit = range(ApiKey::OffsetCommit).unwrap();
         assert!(!commit.serves(0) && commit.serves(1) && commit.serves(9) && !commit.serves(10));
-    }
-
-    #[test]
-    fn the_crate_decodes_every_version_of_the_table() {
-        assert_eq!(range(ApiKey::OffsetCommit).unwrap().max, 9);
-        assert_eq!(range(ApiKey::OffsetFetch).unwrap().max, 9);
-        assert_eq!(range(ApiKey::ListOffsets).unwrap().max, 10);
-        assert_eq!(range(ApiKey::InitProducerId).unwrap().max, 5);
-        assert_eq!(range(ApiKey::DescribeLogDirs).unwrap().max, 4);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! ShareAcknowledge (key 79, KIP-932): accepts, releases or rejects records that the session holds, or closes the session.
+//! ShareAcknowledge (key 79, KIP-932): accepts, releases or rejects records that the session holds, renews their locks (KIP-1222), or
+//! closes the session.
 
 use std::sync::Arc;
 
@@ -11,13 +12,13 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use norn_core::{controller::Failure, share::Acks};
+use norn_core::controller::Failure;
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
     error_code,
     share::{
-        acknowledge::{acknowledge_all, PartitionAcks},
+        acknowledge::{acknowledge_all, parse, PartitionAcks},
         answers::{Answer, Answers, Unconfirmed},
         request::ShareRequest,
         session::ShareSessions,
@@ -44,8 +45,9 @@ pub(super) async fn handle(
         for partition in &topic.partitions {
             yielder.tick().await;
             let batches = partition.acknowledgement_batches.iter();
-            let parsed = Acks::parse(
+            let parsed = parse(
                 batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice())),
+                body.is_renew_ack,
             );
             acks.push(((TopicId(topic.topic_id), partition.partition_index), parsed));
         }
@@ -65,8 +67,8 @@ async fn acknowledge(
         let message = "Only a ShareFetch can open a share session.".to_owned();
         return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
     }
-    let (session, mut answers) = (sessions::take(request, epoch).await?, Answers::default());
-    acknowledge_all(request, &session, acks, &mut answers).await;
+    let (mut session, mut answers) = (sessions::take(request, epoch).await?, Answers::default());
+    acknowledge_all(request, &mut session, acks, &mut answers).await;
     if epoch == FINAL_EPOCH {
         session.close();
     }
@@ -83,6 +85,7 @@ async fn acknowledge(
             .with_rack(endpoint.rack.map(StrBytes::from_string))
     });
     Ok(ShareAcknowledgeResponse::default()
+        .with_acquisition_lock_timeout_ms(request.lock_timeout_ms())
         .with_responses(topics.collect())
         .with_node_endpoints(endpoints.collect()))
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{share_fetch_request::FetchPartition, ShareFetchRequest};
-use norn_core::{controller::Failure, share::Acks};
+use norn_core::controller::Failure;
 use norn_env::{
     clock::{self, Duration, Instant},
     disk::File,
@@ -18,7 +18,7 @@ use norn_protocol::{
 use super::{
     sessions::Lease,
     share::{
-        acknowledge::{acknowledge_all, PartitionAcks},
+        acknowledge::{acknowledge_all, parse, PartitionAcks},
         acquire::LongPoll,
         answers::{Answer, Answers, Unconfirmed},
         request::{invalid, ShareRequest},
@@ -40,6 +40,10 @@ const REJECTION_PAUSE: Duration = Duration::from_millis(500);
 /// The partitions of one request that do not exist, as after the deletion of a topic. Each takes six bytes of the request, and more than
 /// a kilobyte in its session and response.
 const UNKNOWN_PARTITIONS_MAX: usize = 20_000;
+
+/// The values of `share.acquire.mode` (KIP-1206).
+const BATCH_OPTIMIZED: i8 = 0;
+const RECORD_LIMIT: i8 = 1;
 
 struct Fetch {
     request: ShareRequest,
@@ -71,10 +75,10 @@ pub(super) async fn handle(
             yielder.tick().await;
             let id = (TopicId(topic.topic_id), partition.partition_index);
             added.push(id);
-            acks.extend(acks_of(id, partition));
+            acks.extend(acks_of(id, partition, body.is_renew_ack));
         }
     }
-    if let Err(failure) = check_unknown(&added, replicas) {
+    if let Err(failure) = check_modes(&body).and_then(|()| check_unknown(&added, replicas)) {
         return Reply::Ready(encode(responder, failed(failure)));
     }
     let forgotten = body.forgotten_topics_data.iter();
@@ -83,11 +87,12 @@ pub(super) async fn handle(
     let bytes_max = (body.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
     let want = Want {
         records_max: body.max_records.max(0) as usize,
+        is_record_limit: body.share_acquire_mode == RECORD_LIMIT,
         batch_size: if body.batch_size > 0 { body.batch_size as usize } else { usize::MAX },
         bytes_max,
         bytes_min: (body.min_bytes.max(0) as u64).min(bytes_max),
         at_least_one_batch: true,
-        settings: shares.settings(&replicas.controller.image(), &request.id.group),
+        settings: request.settings,
         received: call.received,
     };
     let fetch = Fetch {
@@ -100,6 +105,20 @@ pub(super) async fn handle(
         quota: call.quota.clone(),
     };
     Reply::Pending(Box::pin(async move { encode(responder, fetch.run(acks).await.unwrap_or_else(failed)) }))
+}
+
+fn check_modes(body: &ShareFetchRequest) -> Result<(), Failure> {
+    let mode = body.share_acquire_mode;
+    if ![BATCH_OPTIMIZED, RECORD_LIMIT].contains(&mode) {
+        return Err(invalid(format!(
+            "{mode} is no acquire mode: use 0 (batch_optimized) or 1 (record_limit)."
+        )));
+    }
+    // A wait for records would use up the renewed locks (KIP-1222).
+    if body.is_renew_ack && [body.max_wait_ms, body.min_bytes, body.max_bytes, body.max_records] != [0; 4] {
+        return Err(invalid("With IsRenewAck, set MaxWaitMs, MinBytes, MaxBytes and MaxRecords to 0."));
+    }
+    Ok(())
 }
 
 fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), Failure> {
@@ -118,17 +137,17 @@ fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), 
     }
 }
 
-fn acks_of(id: PartitionId, partition: &FetchPartition) -> Option<PartitionAcks> {
+fn acks_of(id: PartitionId, partition: &FetchPartition, is_renew_ack: bool) -> Option<PartitionAcks> {
     let batches = &partition.acknowledgement_batches;
     let fields = batches.iter().map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice()));
-    (!batches.is_empty()).then(|| (id, Acks::parse(fields)))
+    (!batches.is_empty()).then(|| (id, parse(fields, is_renew_ack)))
 }
 
 impl Fetch {
     async fn run(&self, acks: Vec<PartitionAcks>) -> Result<ShareFetchResponse<File>, Failure> {
         let (request, mut answers) = (&self.request, Answers::default());
         let mut session = self.session(!acks.is_empty()).await?;
-        acknowledge_all(request, &session, acks, &mut answers).await;
+        acknowledge_all(request, &mut session, acks, &mut answers).await;
         if self.epoch == FINAL_EPOCH {
             session.close();
         } else if let Err(failure) = self.update(&mut session, &mut answers).await {
@@ -145,10 +164,9 @@ impl Fetch {
             }
             shared_partition(index, answer)
         };
-        let lock_timeout = self.want.settings.share_record_lock_duration;
         Ok(ShareFetchResponse {
             error: None,
-            lock_timeout_ms: i32::try_from(lock_timeout.as_millis()).unwrap_or(i32::MAX),
+            lock_timeout_ms: request.lock_timeout_ms(),
             topics: topics
                 .into_iter()
                 .map(|(id, all)| (id, all.into_iter().map(partition).collect()))

@@ -15,6 +15,7 @@ pub(crate) struct ShareMetrics {
     pub accepted: Counter,
     pub released: Counter,
     pub rejected: Counter,
+    pub renewed: Counter,
     pub lock_timeouts: Counter,
     pub archived: Counter,
     pub rejected_sessions: Counter,
@@ -27,6 +28,11 @@ impl ShareMetrics {
             ("accepted_records", "Records that members of share groups have accepted", &self.accepted),
             ("released_records", "Records that members of share groups have released", &self.released),
             ("rejected_records", "Records that members of share groups have rejected", &self.rejected),
+            (
+                "renewed_locks",
+                "Renewals of locks by members of share groups, one for each record",
+                &self.renewed,
+            ),
             ("expired_locks", "Records whose member has not acknowledged them in time", &self.lock_timeouts),
             (
                 "exhausted_records",

@@ -177,24 +177,29 @@ impl Actor {
                 self.settings = request.want.settings;
                 self.reads.add(request);
             }
-            Message::Acknowledge { holder, acks, reply } => {
+            Message::Acknowledge { holder, acks, renewed_until, reply } => {
                 let applied = match &mut self.state {
-                    State::Loaded { records, .. } => records.acknowledge(holder, &acks),
+                    State::Loaded { records, .. } => {
+                        records.acknowledge_and_renew(holder, &acks, renewed_until)
+                    }
                     State::Loading | State::Refused { .. } => Err(acks.without_locks()),
                 };
-                match applied {
-                    Ok(()) => {
-                        self.count_acks(&acks);
-                        self.confirmations.add(self.writes.require(), reply);
-                    }
+                match applied.map(|renewed| self.count_acks(&acks, renewed)) {
+                    // Locks are not stored, so renewals alone need no write.
+                    Ok(()) if acks.iter().next().is_none() => _ = reply.send(Ok(())),
+                    Ok(()) => self.confirmations.add(self.writes.require(), reply),
                     Err(error) => _ = reply.send(Err(error)),
                 }
             }
         }
     }
 
-    fn count_acks(&self, acks: &Acks) {
+    fn count_acks(&self, acks: &Acks, renewed: usize) {
         let metrics = &self.led.context.metrics.share;
+        if renewed > 0 {
+            norn_env::sometimes!("a lock of a share group is renewed");
+            metrics.renewed.inc_by(renewed as u64);
+        }
         for (offsets, kind) in acks.iter() {
             let counter = match kind {
                 AckType::Accept => &metrics.accepted,
@@ -260,7 +265,9 @@ impl Actor {
             return Offer::Short(found.bytes);
         }
         let claim = Claim { holder: *holder, is_first: want.at_least_one_batch, batch_size: want.batch_size };
-        let (acquisition, restriction) = records.claim(claim, &found.spans, &self.settings, clock::now());
+        let limit = if want.is_record_limit { want.records_max } else { usize::MAX };
+        let (acquisition, restriction) =
+            records.claim_at_most(limit, claim, &found.spans, &self.settings, clock::now());
         if acquisition.ranges.is_empty() {
             return match restriction {
                 Restriction::Apart => Offer::Apart,

@@ -45,9 +45,14 @@ impl Link {
     }
 
     /// The receiver gets success once the acknowledgements are stored.
-    pub async fn acknowledge(&self, acks: Acks, deadline: Instant) -> Result<Acknowledged, LinkError> {
+    pub async fn acknowledge(
+        &self,
+        acks: Acks,
+        renewed_until: Instant,
+        deadline: Instant,
+    ) -> Result<Acknowledged, LinkError> {
         let (reply, acknowledged) = oneshot::channel();
-        self.send(Message::Acknowledge { holder: self.holder, acks, reply }, deadline).await?;
+        self.send(Message::Acknowledge { holder: self.holder, acks, renewed_until, reply }, deadline).await?;
         Ok(acknowledged)
     }
 

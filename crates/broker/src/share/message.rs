@@ -15,7 +15,12 @@ use crate::partition::ReadySet;
 pub(super) enum Message {
     Join(Join),
     Acquire(Acquire),
-    Acknowledge { holder: Holder, acks: Acks, reply: oneshot::Sender<Result<(), AckError>> },
+    Acknowledge {
+        holder: Holder,
+        acks: Acks,
+        renewed_until: Instant,
+        reply: oneshot::Sender<Result<(), AckError>>,
+    },
 }
 
 /// The result of acknowledgements. A closed channel means an unknown outcome.
@@ -50,8 +55,9 @@ pub(super) struct Acquire {
 /// What a ShareFetch still has space for.
 #[derive(Clone, Copy)]
 pub(crate) struct Want {
-    /// Exceeded by the rest of the last batch.
+    /// Exceeded by the rest of the last batch, unless `is_record_limit` is set.
     pub records_max: usize,
+    pub is_record_limit: bool,
     /// The client's wish for the length of acquired ranges.
     pub batch_size: usize,
     pub bytes_max: u64,

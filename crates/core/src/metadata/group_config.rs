@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::config_def::{ConfigDef, ConfigError, ConfigMap};
 use super::group_config_table::{
     CONSUMER_HEARTBEAT, CONSUMER_SESSION, DELIVERY_LIMIT, ISOLATION_LEVEL, LOCK_DURATION, OFFSET_RESET,
-    RECORD_LOCKS, SHARE_HEARTBEAT, SHARE_SESSION,
+    RECORD_LOCKS, RENEWALS, SHARE_HEARTBEAT, SHARE_SESSION,
 };
 use super::image::Image;
 
@@ -143,6 +143,12 @@ impl GroupDefaults {
             value.map_or(default, |value| value.max(min).min(max))
         })
     }
+}
+
+/// Whether the members of a share group may renew their locks.
+pub fn may_renew_locks(image: &Image, group: &str) -> bool {
+    let own = image.group_configs(group).and_then(|own| own.get(RENEWALS.name));
+    own.is_none_or(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// Where a share group starts in a partition for which it has no state.

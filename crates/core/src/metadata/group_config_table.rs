@@ -54,6 +54,12 @@ pub(super) const ISOLATION_LEVEL: ConfigDef = ConfigDef::new(
     "With read_committed, members get no records of open or aborted transactions.",
 )
 .allowed(Allowed::OneOf(&["read_committed", "read_uncommitted"]));
+pub(super) const RENEWALS: ConfigDef = ConfigDef::new(
+    "share.renew.acknowledge.enable",
+    ConfigType::Boolean,
+    Some("true"),
+    "Whether members may renew their locks.",
+);
 
 /// All settings of a group, sorted by name.
 pub const GROUP_CONFIGS: ConfigTable = ConfigTable {
@@ -71,13 +77,7 @@ pub const GROUP_CONFIGS: ConfigTable = ConfigTable {
         ISOLATION_LEVEL,
         RECORD_LOCKS,
         LOCK_DURATION,
-        ConfigDef::new(
-            "share.renew.acknowledge.enable",
-            ConfigType::Boolean,
-            Some("true"),
-            "Whether members may renew their locks.",
-        )
-        .without_effect("Norn does not renew locks"),
+        RENEWALS,
         SHARE_SESSION,
     ],
 };

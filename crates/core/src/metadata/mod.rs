@@ -40,7 +40,9 @@ pub use config_def::{
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use delta::{ImageDelta, TopicDelta};
-pub use group_config::{Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset};
+pub use group_config::{
+    may_renew_locks, Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset,
+};
 pub use group_config_table::GROUP_CONFIGS;
 pub use image::Image;
 pub use level::{FeatureLevel, LevelTooLow};

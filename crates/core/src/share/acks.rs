@@ -21,7 +21,7 @@ pub enum AckError {
     Offsets,
     #[error("A batch of acknowledgements needs one type, or one for each of its offsets.")]
     Count,
-    #[error("{0} is no type of acknowledgement: use 0 (gap), 1 (accept), 2 (release) or 3 (reject).")]
+    #[error("{0} is no type of acknowledgement: use 0 (gap), 1 (accept), 2 (release), 3 (reject), or with IsRenewAck 4 (renew).")]
     Type(i8),
     #[error(
         "This share session holds no lock on offset {0}: it has expired (share.record.lock.duration.ms), the record is \
@@ -39,13 +39,27 @@ impl AckError {
     }
 }
 
-/// Ascending ranges that do not overlap, each with its type.
+/// The type of acknowledgement that extends a lock (KIP-1222).
+const RENEW: i8 = 4;
+
+/// Ascending ranges that do not overlap. Each has the type that ends its locks, or `None` if they are renewed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Acks(Vec<(Offsets, AckType)>);
+pub struct Acks(Vec<(Offsets, Option<AckType>)>);
 
 impl Acks {
     /// Takes the batches of a request: the first offset, the last one, and the types.
     pub fn parse<'a>(batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>) -> Result<Acks, AckError> {
+        let acks = Acks::parse_with_renewals(batches)?;
+        match acks.has_renewals() {
+            true => Err(AckError::Type(RENEW)),
+            false => Ok(acks),
+        }
+    }
+
+    /// As [`parse`](Self::parse), for a request that has announced renewals.
+    pub fn parse_with_renewals<'a>(
+        batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>,
+    ) -> Result<Acks, AckError> {
         let mut acks = Acks::default();
         for (first, last, types) in batches {
             let lowest = acks.0.last().map_or(0, |(before, _)| before.end.0);
@@ -66,10 +80,11 @@ impl Acks {
 
     fn push(&mut self, offsets: Offsets, code: i8) -> Result<(), AckError> {
         let kind = match code {
-            0 => AckType::Gap,
-            1 => AckType::Accept,
-            2 => AckType::Release,
-            3 => AckType::Reject,
+            0 => Some(AckType::Gap),
+            1 => Some(AckType::Accept),
+            2 => Some(AckType::Release),
+            3 => Some(AckType::Reject),
+            RENEW => None,
             other => return Err(AckError::Type(other)),
         };
         match self.0.last_mut() {
@@ -85,8 +100,23 @@ impl Acks {
         self.0.is_empty()
     }
 
+    /// The ranges whose locks end.
     pub fn iter(&self) -> impl Iterator<Item = (Offsets, AckType)> + '_ {
-        self.0.iter().cloned()
+        self.0.iter().filter_map(|(offsets, kind)| Some((offsets.clone(), (*kind)?)))
+    }
+
+    /// The ranges whose locks are renewed.
+    pub(super) fn renewals(&self) -> impl Iterator<Item = Offsets> + '_ {
+        self.0.iter().filter(|(_, kind)| kind.is_none()).map(|(offsets, _)| offsets.clone())
+    }
+
+    pub fn has_renewals(&self) -> bool {
+        self.renewals().next().is_some()
+    }
+
+    /// The ranges of both kinds.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = &Offsets> {
+        self.0.iter().map(|(offsets, _)| offsets)
     }
 
     /// The error if the member holds no lock at all.

@@ -50,19 +50,36 @@ pub(super) struct Handout {
     claim: Claim,
     delivery_limit: i16,
     taken: usize,
+    /// The member's own limit on the offsets.
+    record_limit: usize,
     /// That of the first record. All others must have the same.
     together_max: Option<usize>,
     pub restriction: Restriction,
 }
 
 impl Handout {
-    pub fn new(claim: Claim, delivery_limit: i16) -> Self {
-        Handout { claim, delivery_limit, taken: 0, together_max: None, restriction: Restriction::None }
+    pub fn new(claim: Claim, delivery_limit: i16, record_limit: usize) -> Self {
+        Handout {
+            claim,
+            delivery_limit,
+            taken: 0,
+            record_limit,
+            together_max: None,
+            restriction: Restriction::None,
+        }
     }
 
-    /// Whether records that were never delivered may follow.
-    pub fn admits_fresh(&self) -> bool {
-        self.together_max.is_none()
+    /// How many offsets that were never delivered may follow.
+    pub fn fresh_max(&self) -> usize {
+        if self.together_max.is_none() {
+            self.record_limit - self.taken
+        } else {
+            0
+        }
+    }
+
+    pub fn add_fresh(&mut self, offsets: &Offsets) {
+        self.taken += count(offsets);
     }
 
     /// The beginning of these offsets that the member gets too. `holds_locks` says whether it has others of this partition.
@@ -87,7 +104,8 @@ impl Handout {
         if its_max != self.together_max {
             return None;
         }
-        let len = count(&offsets).min(its_max.map_or(usize::MAX, |most| most - self.taken));
+        let most = its_max.map_or(self.record_limit, |most| most.min(self.record_limit));
+        let len = count(&offsets).min(most - self.taken);
         self.taken += len;
         (len > 0).then(|| offsets.start..offsets.start.plus(len as i64))
     }

@@ -238,12 +238,24 @@ impl SharePartition {
         settings: &GroupSettings,
         now: Instant,
     ) -> (Acquisition, Restriction) {
-        let mut handout = Handout::new(claim, settings.share_delivery_count_limit);
+        self.claim_at_most(usize::MAX, claim, spans, settings, now)
+    }
+
+    /// As [`claim`](Self::claim), for a member that takes no more than `record_limit` offsets, even if that splits a batch (KIP-1206).
+    pub fn claim_at_most(
+        &mut self,
+        record_limit: usize,
+        claim: Claim,
+        spans: &[Span],
+        settings: &GroupSettings,
+        now: Instant,
+    ) -> (Acquisition, Restriction) {
+        let mut handout = Handout::new(claim, settings.share_delivery_count_limit, record_limit);
         let mut acquisition = Acquisition::default();
         let until = now + settings.share_record_lock_duration;
         'spans: for (index, span) in spans.iter().enumerate() {
             if !span.has_records {
-                let fresh = self.take_fresh(span, settings);
+                let fresh = self.take_fresh(span, usize::MAX, settings);
                 let released = self.available.take(span.offsets.clone()).into_iter().map(|(part, _)| part);
                 self.changes.extend(released.chain(fresh).map(Change::Skipped));
                 continue;
@@ -260,10 +272,9 @@ impl SharePartition {
                 self.available.take(offsets.clone());
                 lock(&mut self.locked, offsets, earlier);
             }
-            if handout.admits_fresh() {
-                if let Some(offsets) = self.take_fresh(span, settings) {
-                    lock(&mut self.locked, offsets, 0);
-                }
+            if let Some(offsets) = self.take_fresh(span, handout.fresh_max(), settings) {
+                handout.add_fresh(&offsets);
+                lock(&mut self.locked, offsets, 0);
             }
         }
         self.advance_start();
@@ -271,21 +282,39 @@ impl SharePartition {
     }
 
     /// Moves `end` over the offsets of the batch that were never delivered, as far as the limits allow.
-    fn take_fresh(&mut self, span: &Span, settings: &GroupSettings) -> Option<Offsets> {
-        if !span.offsets.contains(&self.end) || (span.has_records && self.capacity(settings) == 0) {
+    fn take_fresh(&mut self, span: &Span, most: usize, settings: &GroupSettings) -> Option<Offsets> {
+        if !span.offsets.contains(&self.end) || (span.has_records && most.min(self.capacity(settings)) == 0) {
             return None;
         }
         let mut fresh = self.end..span.offsets.end;
         if span.has_records {
-            fresh.end = fresh.end.min(self.end.plus((IN_FLIGHT_MAX - self.in_flight()) as i64));
+            fresh.end = fresh.end.min(self.end.plus(most.min(IN_FLIGHT_MAX - self.in_flight()) as i64));
         }
         self.end = fresh.end;
         Some(fresh)
     }
 
-    /// Applies all acknowledgements or none. Those of records that the log has deleted are ignored.
+    /// As [`acknowledge`](Self::acknowledge). The renewed locks then last `until` that time. Returns the number of their offsets.
+    pub fn acknowledge_and_renew(
+        &mut self,
+        holder: Holder,
+        acks: &Acks,
+        until: Instant,
+    ) -> Result<usize, AckError> {
+        self.acknowledge(holder, acks)?;
+        let mut renewed = 0;
+        for offsets in acks.renewals() {
+            for (part, lock) in self.locked.take(offsets) {
+                renewed += count(&part);
+                self.locked.insert(part, Lock { until, ..lock });
+            }
+        }
+        Ok(renewed)
+    }
+
+    /// Ends all acknowledged locks or none. Records that the log has deleted are ignored.
     pub fn acknowledge(&mut self, holder: Holder, acks: &Acks) -> Result<(), AckError> {
-        for (offsets, _) in acks.iter() {
+        for offsets in acks.ranges() {
             let mut at = offsets.start.max(self.log_start);
             for (part, lock) in self.locked.within(at..offsets.end) {
                 if part.start != at || lock.holder != holder {

@@ -1,4 +1,4 @@
-//! Encodes ShareFetch responses (version 1) as parts too, so that their records can stay in files.
+//! Encodes ShareFetch responses (versions 1 and 2) as parts too, so that their records can stay in files.
 
 use bytes::{BufMut, BytesMut};
 

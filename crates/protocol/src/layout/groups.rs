@@ -1,6 +1,6 @@
 //! As [`super::requests`], for the APIs of consumer groups (KIP-848) and share groups (KIP-932).
 
-use super::requests::{of, structs, BOOL, I32, I32S, I64, STR, STRS, UUID};
+use super::requests::{of, structs, BOOL, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::{Field, Kind};
 use crate::ApiKey;
 
@@ -56,6 +56,8 @@ static SHARE_FETCH: &[Field] = &[
     I32,                         // max_bytes
     I32,                         // max_records
     I32,                         // batch_size
+    I8.from(2),                  // share_acquire_mode
+    BOOL.from(2),                // is_renew_ack
     structs(ACKNOWLEDGED_TOPIC), // topics
     structs(TOPIC_PARTITIONS),   // forgotten_topics_data
 ];
@@ -64,6 +66,7 @@ static SHARE_ACKNOWLEDGE: &[Field] = &[
     STR,                         // group_id
     STR,                         // member_id
     I32,                         // share_session_epoch
+    BOOL.from(2),                // is_renew_ack
     structs(ACKNOWLEDGED_TOPIC), // topics
 ];
 

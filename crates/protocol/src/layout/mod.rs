@@ -1,6 +1,6 @@
 //! Checks a request's structure before the `kafka-protocol` crate decodes it. That crate reserves memory for an array
-//! by its claimed length (`Vec::with_capacity(n)`): twenty bytes can claim hundreds of gigabytes, and a failed
-//! reservation aborts the process. No error handling can prevent that afterwards.
+//! by its claimed length, which it limits only to one element for each remaining byte. So a request can claim a hundred
+//! times its length, and a failed reservation aborts the process. No error handling can prevent that afterwards.
 //!
 //! `requests.rs` contains the structure of each request as a table. [`check`] parses a body by that table and
 //! compares each length with the remaining bytes. A body that passes contains as many elements as it claims.

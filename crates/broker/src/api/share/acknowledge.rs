@@ -1,6 +1,9 @@
 //! Passes the acknowledgements of a request to their share-partitions, and waits until all are stored.
 
-use norn_core::share::{AckError, Acks};
+use norn_core::{
+    metadata::may_renew_locks,
+    share::{AckError, Acks},
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -23,9 +26,20 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
 /// The acknowledgements of one partition in a request.
 pub(in crate::api) type PartitionAcks = (PartitionId, Result<Acks, AckError>);
 
+/// Only a request with the flag `is_renew_ack` may renew locks.
+pub(in crate::api) fn parse<'a>(
+    batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
+    is_renew_ack: bool,
+) -> Result<Acks, AckError> {
+    match is_renew_ack {
+        true => Acks::parse_with_renewals(batches),
+        false => Acks::parse(batches),
+    }
+}
+
 pub(in crate::api) async fn acknowledge_all(
     request: &ShareRequest,
-    session: &Session,
+    session: &mut Session,
     all: Vec<PartitionAcks>,
     answers: &mut Answers,
 ) {
@@ -49,7 +63,7 @@ pub(in crate::api) async fn acknowledge_all(
 /// `None` if there is nothing to acknowledge.
 async fn send(
     request: &ShareRequest,
-    session: &Session,
+    session: &mut Session,
     (id, acks): PartitionAcks,
     deadline: Instant,
 ) -> Result<Option<Acknowledged>, Unconfirmed> {
@@ -58,11 +72,18 @@ async fn send(
     if acks.is_empty() {
         return Ok(None);
     }
+    let renewed_until = clock::now() + request.settings.share_record_lock_duration;
+    if acks.has_renewals() {
+        if !may_renew_locks(&request.replicas.controller.image(), &request.id.group) {
+            return Err(Unconfirmed::RenewalsDisabled);
+        }
+        session.keep_until(id, renewed_until);
+    }
     let Some(link) = session.link(id) else {
         request.led(id).map_err(Unconfirmed::Failed)?;
         return Err(Unconfirmed::Rejected(acks.without_locks()));
     };
-    link.acknowledge(acks, deadline).await.map(Some).map_err(|error| match error {
+    link.acknowledge(acks, renewed_until, deadline).await.map(Some).map_err(|error| match error {
         LinkError::Closed => Unconfirmed::Failed(ErrorCode::NotLeaderOrFollower),
         LinkError::Failed(code) => Unconfirmed::Failed(code),
     })

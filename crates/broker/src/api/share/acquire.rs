@@ -83,7 +83,7 @@ impl<'a> LongPoll<'a> {
     }
 
     pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
-        if let Some(account) = quota {
+        if let Some(account) = quota.filter(|_| self.has_space()) {
             if !self.wait_for_quota(session, account).await {
                 return;
             }

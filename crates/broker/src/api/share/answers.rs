@@ -19,6 +19,7 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(in crate::api) enum Unconfirmed {
     Rejected(AckError),
+    RenewalsDisabled,
     Failed(ErrorCode),
 }
 
@@ -26,6 +27,7 @@ impl Unconfirmed {
     pub fn code(self) -> ErrorCode {
         match self {
             Unconfirmed::Rejected(error) => error.code(),
+            Unconfirmed::RenewalsDisabled => ErrorCode::InvalidRecordState,
             Unconfirmed::Failed(code) => code,
         }
     }
@@ -33,6 +35,10 @@ impl Unconfirmed {
     pub fn message(self) -> Option<String> {
         match self {
             Unconfirmed::Rejected(error) => Some(error.to_string()),
+            Unconfirmed::RenewalsDisabled => Some(
+                "The group forbids renewing locks: set its share.renew.acknowledge.enable to true."
+                    .to_owned(),
+            ),
             Unconfirmed::Failed(_) => None,
         }
     }

@@ -6,7 +6,7 @@ use kafka_protocol::{messages::GroupId, protocol::StrBytes};
 use norn_core::{
     acl::{Operation, Resource},
     controller::Failure,
-    metadata::FeatureLevel,
+    metadata::{FeatureLevel, GroupSettings},
 };
 use norn_protocol::{types::LeaderEpoch, ErrorCode};
 
@@ -26,6 +26,8 @@ const MEMBER_ID_LEN_MAX: usize = 255;
 /// What the pending response needs.
 pub(in crate::api) struct ShareRequest {
     pub id: SessionId,
+    /// Those of the group when the request has arrived.
+    pub settings: GroupSettings,
     pub client: Arc<Client>,
     pub access: Access,
     pub replicas: Arc<Replicas>,
@@ -41,7 +43,8 @@ impl ShareRequest {
         shares: &Arc<Shares>,
         sessions: &Arc<ShareSessions>,
     ) -> Result<Self, Failure> {
-        replicas.controller.image().require_level(FeatureLevel::GROUPS, "A share group")?;
+        let image = replicas.controller.image();
+        image.require_level(FeatureLevel::GROUPS, "A share group")?;
         let group = group.as_ref().map_or("", |id| id.as_str());
         let member = member.as_ref().map_or("", |id| id.as_str());
         if group.is_empty() || group.len() > i16::MAX as usize {
@@ -52,12 +55,18 @@ impl ShareRequest {
         }
         Ok(ShareRequest {
             id: SessionId { group: group.into(), member: member.into() },
+            settings: shares.settings(&image, group),
             client: call.client.clone(),
             access: call.access.clone(),
             replicas: replicas.clone(),
             shares: shares.clone(),
             sessions: sessions.clone(),
         })
+    }
+
+    /// How long the locks last that this request acquires or renews.
+    pub fn lock_timeout_ms(&self) -> i32 {
+        i32::try_from(self.settings.share_record_lock_duration.as_millis()).unwrap_or(i32::MAX)
     }
 
     /// To fetch and to acknowledge, a member needs READ on the topic.

@@ -179,6 +179,13 @@ impl Session {
         Some((Waker { ready: self.ready.clone(), slot }, self.slots.get_mut(&slot)?))
     }
 
+    /// Keeps the session and this partition while renewed locks last, even if the member has forgotten the partition.
+    pub(super) fn keep_until(&mut self, id: PartitionId, until: Instant) {
+        if let Some(slot) = self.by_id.get(&id).and_then(|slot| self.slots.get_mut(slot)) {
+            slot.locked_until = slot.locked_until.map(|before| before.max(until));
+        }
+    }
+
     pub(super) fn link(&self, id: PartitionId) -> Option<&Link> {
         self.slots.get(self.by_id.get(&id)?)?.link.as_ref().filter(|link| !link.is_closed())
     }

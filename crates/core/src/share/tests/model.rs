@@ -26,6 +26,7 @@ enum Step {
     Fetch {
         holder: u64,
         records_max: usize,
+        is_limit: bool,
     },
     /// Of the holder's locked offsets, from the n-th on. `shift` moves them, mostly to offsets that it does not hold.
     Acknowledge {
@@ -53,12 +54,15 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let types =
-        prop::collection::vec(prop_oneof![1 => Just(0_i8), 4 => Just(1), 4 => Just(2), 1 => Just(3)], 1..8);
+    let types = prop::collection::vec(
+        prop_oneof![1 => Just(0_i8), 4 => Just(1), 4 => Just(2), 1 => Just(3), 3 => Just(4)],
+        1..8,
+    );
     let shift = prop_oneof![8 => Just(0), 1 => -3..4_i64];
     prop_oneof![
         6 => (1..7_i64, prop::bool::weighted(0.8)).prop_map(|(len, has_records)| Step::Append { len, has_records }),
-        8 => (0..3_u64, 1..9_usize).prop_map(|(holder, records_max)| Step::Fetch { holder, records_max }),
+        8 => (0..3_u64, 1..9_usize, any::<bool>())
+            .prop_map(|(holder, records_max, is_limit)| Step::Fetch { holder, records_max, is_limit }),
         10 => (0..3_u64, 0..4_usize, types, shift)
             .prop_map(|(holder, from, types, shift)| Step::Acknowledge { holder, from, types, shift }),
         2 => (1..8_u64).prop_map(|seconds| Step::Wait { seconds }),
@@ -105,7 +109,9 @@ impl World {
                 self.log.push(Span { offsets: self.end()..self.end().plus(len), has_records });
                 self.records.extend((0..len).map(|_| Record::Available { deliveries: 0 }));
             }
-            Step::Fetch { holder, records_max } => self.fetch(Holder(holder), records_max),
+            Step::Fetch { holder, records_max, is_limit } => {
+                self.fetch(Holder(holder), records_max, is_limit)
+            }
             Step::Acknowledge { holder, from, types, shift } => {
                 self.acknowledge(Holder(holder), from, &types, shift)
             }
@@ -150,7 +156,7 @@ impl World {
         spans
     }
 
-    fn fetch(&mut self, holder: Holder, records_max: usize) {
+    fn fetch(&mut self, holder: Holder, records_max: usize, is_limit: bool) {
         let plan = self.real.plan(self.end(), records_max, &self.settings);
         assert_eq!(plan.is_some(), self.real.has_records(self.end(), &self.settings));
         let first = self.records.iter().position(|record| matches!(record, Record::Available { .. }));
@@ -162,8 +168,11 @@ impl World {
         let spans = self.read(&plan);
         let is_busy = (0..self.end().0).any(|at| self.holds(holder, at));
         let claim = Claim { holder, is_first: true, batch_size: 4 };
-        let (acquisition, restriction) = self.real.claim(claim, &spans, &self.settings, self.now);
+        let limit = if is_limit { records_max } else { usize::MAX };
+        let (acquisition, restriction) =
+            self.real.claim_at_most(limit, claim, &spans, &self.settings, self.now);
         let acquired: usize = acquisition.ranges.iter().map(|(offsets, _)| count(offsets)).sum();
+        assert!(acquired <= limit);
         if acquisition.ranges.iter().any(|(_, count)| *count == self.settings.share_delivery_count_limit) {
             assert!(acquired == 1 && !is_busy, "a last delivery shares the fate of no other record");
         }
@@ -200,13 +209,16 @@ impl World {
         let held = (0..self.end().0).filter(|at| self.holds(holder, *at)).skip(from);
         let acked: Vec<(i64, &[i8])> =
             held.map(|at| at + shift).filter(|at| *at >= 0).zip(types.chunks(1)).collect();
-        let acks = Acks::parse(acked.iter().map(|(at, kind)| (*at, *at, *kind))).unwrap();
+        let acks = Acks::parse_with_renewals(acked.iter().map(|(at, kind)| (*at, *at, *kind))).unwrap();
         let kept: Vec<_> = acked.into_iter().filter(|(at, _)| *at >= self.log_start).collect();
         let foreign = kept.iter().find(|(at, _)| !self.holds(holder, *at));
         let expected = foreign.map_or(Ok(()), |(at, _)| Err(AckError::NotLocked(Offset(*at))));
-        assert_eq!(self.real.acknowledge(holder, &acks), expected);
-        if expected.is_ok() {
-            kept.into_iter().for_each(|(at, kind)| self.unlock(at as usize, kind == [2]));
+        assert_eq!(self.real.acknowledge_and_renew(holder, &acks, self.now + LOCK).map(drop), expected);
+        for (at, kind) in kept.into_iter().filter(|_| expected.is_ok()) {
+            match &mut self.records[at as usize] {
+                Record::Locked { until, .. } if kind == [4] => *until = self.now + LOCK,
+                _ => self.unlock(at as usize, kind == [2]),
+            }
         }
     }
 
@@ -270,7 +282,7 @@ proptest! {
         // A member that never acknowledges gets each record up to the limit.
         world.step(Step::Wait { seconds: LOCK.as_secs() });
         while world.real.start() < world.end() {
-            world.step(Step::Fetch { holder: 0, records_max: 8 });
+            world.step(Step::Fetch { holder: 0, records_max: 8, is_limit: false });
             world.step(Step::Wait { seconds: LOCK.as_secs() });
         }
         prop_assert_eq!(world.real.in_flight(), 0);
