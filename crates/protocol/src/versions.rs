@@ -108,7 +108,7 @@ pub const TABLE: &[ApiVersionRange] = &[
     entry::<m::ShareAcknowledgeRequest>(ApiKey::ShareAcknowledge, 1, 2),
     entry::<m::AddRaftVoterRequest>(ApiKey::AddRaftVoter, 0, 0),
     entry::<m::RemoveRaftVoterRequest>(ApiKey::RemoveRaftVoter, 0, 0),
-    entry::<m::DescribeShareGroupOffsetsRequest>(ApiKey::DescribeShareGroupOffsets, 0, 0),
+    entry::<m::DescribeShareGroupOffsetsRequest>(ApiKey::DescribeShareGroupOffsets, 0, 1),
     entry::<m::AlterShareGroupOffsetsRequest>(ApiKey::AlterShareGroupOffsets, 0, 0),
     entry::<m::DeleteShareGroupOffsetsRequest>(ApiKey::DeleteShareGroupOffsets, 0, 0),
 ];

@@ -1,5 +1,5 @@
-//! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups. The group's coordinator knows which
-//! partitions have a state, and the share coordinators know the offsets.
+//! DescribeShareGroupOffsets (key 90, KIP-932): the stored start offsets of share groups, and their lag (KIP-1226). The group's
+//! coordinator knows which partitions have a state, the share coordinators know the offsets, and the leaders know the logs.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,12 +32,18 @@ use super::{
     Access, Call, Yielder,
 };
 use crate::{
-    budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply,
-    share::state::ShareStates,
+    budgets::Budgets, controller::Controller, coordinator::Coordinators, partition::readable_offsets,
+    server::Reply, share::state::ShareStates,
 };
 
 /// How long the share coordinators may take for one group. A partition without an answer then has an error.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+const LAG_SINCE: i16 = 1;
+/// How long the leaders may take for one group. The lag of a partition without an answer stays unknown.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The whole states that are read at once. Each may have a megabyte.
+const STATES_AT_ONCE: usize = 16;
 
 pub(super) async fn handle(
     call: Call,
@@ -70,7 +76,11 @@ pub(super) async fn handle(
                     Some(topics) => named(topics, &access, &image).await,
                     None => all(&stored, &access, &image),
                 };
-                fill(&mut topics, &shared_str(&id), &stored, &states, deadline).await;
+                let group = shared_str(&id);
+                fill(&mut topics, &group, &stored, &states, deadline).await;
+                if responder.version >= LAG_SINCE {
+                    fill_lags(&mut topics, &group, &controller, &states, deadline).await;
+                }
                 response().with_topics(topics)
             };
             let refusal = || {
@@ -166,6 +176,53 @@ async fn fill(
                     partition.error_code = error.error_code().code();
                     partition.error_message = Some(str_bytes(&error.to_string()));
                 }
+            }
+        }
+    }
+}
+
+/// Sets the lag of those partitions that have a start offset.
+async fn fill_lags(
+    topics: &mut [TopicOffsets],
+    group: &Arc<str>,
+    controller: &Controller,
+    states: &ShareStates,
+    deadline: Instant,
+) {
+    let (mut started, mut yielder) =
+        (BTreeMap::<PartitionKey, &mut PartitionOffset>::new(), Yielder::default());
+    for topic in topics {
+        for partition in &mut topic.partitions {
+            yielder.tick().await;
+            if partition.start_offset >= 0 {
+                started
+                    .insert((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), partition);
+            }
+        }
+    }
+    let keys = Vec::from_iter(started.keys().copied());
+    let mut readable =
+        readable_offsets(controller, &keys, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
+    // Only the whole state says which records behind the start offset are finished.
+    let mut behind = vec![];
+    for (key, described) in started {
+        yielder.tick().await;
+        match readable.remove(&key) {
+            Some(offsets) if described.start_offset < offsets.end.0 => behind.push((key, offsets, described)),
+            Some(_) => described.lag = 0,
+            None => {}
+        }
+    }
+    let deadline = deadline.min(clock::now() + READ_TIMEOUT);
+    for chunk in behind.chunks_mut(STATES_AT_ONCE) {
+        let mut requests = Vec::with_capacity(chunk.len());
+        for &((topic_id, partition), ..) in &*chunk {
+            requests.push((ShareKey { group: group.clone(), topic_id, partition }, Request::Read));
+        }
+        let outcomes = states.ask_all(requests, deadline).await;
+        for ((_, offsets, described), outcome) in chunk.iter_mut().zip(outcomes) {
+            if let Some(lag) = outcome.ok().flatten().and_then(|state| state.progress.lag(offsets)) {
+                described.lag = lag;
             }
         }
     }

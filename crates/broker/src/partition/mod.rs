@@ -34,6 +34,7 @@ mod producer_expiry;
 mod producer_replay;
 mod publisher;
 mod read_errors;
+mod readable;
 mod readiness;
 mod ready_set;
 mod refetch;
@@ -64,6 +65,7 @@ pub(crate) use message::{
     ReceivedAppend,
 };
 pub(crate) use norn_core::replica::Acks;
+pub(crate) use readable::readable_offsets;
 pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
 pub(crate) use ready_set::ReadySet;
 pub(crate) use service::PartitionService;

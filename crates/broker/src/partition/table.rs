@@ -3,7 +3,7 @@
 //! A published table never changes. The manager publishes a changed copy, which shares all unchanged nodes with the former
 //! one.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use imbl::{ordmap::DiffItem, OrdMap, OrdSet};
 use norn_core::nodes::PartitionId;
@@ -109,10 +109,10 @@ impl PartitionTable {
     }
 
     /// The high watermarks of those of the partitions that this broker leads.
-    pub fn high_watermarks(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Offset)> {
+    pub fn readable_offsets(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Range<Offset>)> {
         let of_leader = |&(topic, index): &PartitionId| {
             let view = self.by_id.get(&(topic, index.0))?.view();
-            view.unavailable.is_none().then_some(((topic, index), view.high_watermark))
+            view.unavailable.is_none().then_some(((topic, index), view.log_start..view.high_watermark))
         };
         task::compute(partitions.len() > VIEWS_AT_ONCE, || partitions.iter().filter_map(of_leader).collect())
     }

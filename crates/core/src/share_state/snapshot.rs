@@ -1,6 +1,7 @@
 //! The stored state of a share-partition: how far one share group has consumed one partition.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -66,6 +67,16 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// How many of the `readable` offsets the group is not done with (KIP-1226). `None` without a start offset.
+    pub fn lag(&self, readable: &Range<Offset>) -> Option<i64> {
+        let within = |first: Offset, end: Offset| {
+            end.min(readable.end).0.saturating_sub(first.max(readable.start).0).max(0)
+        };
+        let finished = self.batches.iter().filter(|batch| batch.state != DeliveryState::Available);
+        let finished: i64 = finished.map(|batch| within(batch.first, batch.last.plus(1))).sum();
+        Some(within(self.start_offset?, readable.end) - finished)
+    }
+
     /// Whether the batches ascend from the start offset without overlaps, and are within [`BATCHES_MAX`].
     pub fn is_valid(&self) -> bool {
         let Some(start) = self.start_offset else { return self.batches.is_empty() };

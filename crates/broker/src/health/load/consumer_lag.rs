@@ -2,15 +2,16 @@
 //! offsets, or the start offsets of a share group. The leaders are asked for the high watermarks.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use futures::future::{join, join_all};
+use futures::future::join;
 use norn_core::{
     group::{Committed, CommittedKey},
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     nodes::PartitionId,
 };
 use norn_env::{
@@ -18,15 +19,11 @@ use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
-use norn_protocol::{
-    types::{NodeId, Offset},
-    ErrorCode,
-};
+use norn_protocol::{types::Offset, ErrorCode};
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{gauge::ConstGauge, MetricType},
 };
-use tokio::sync::watch;
 
 use super::{
     series::{largest, Family},
@@ -35,8 +32,7 @@ use super::{
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
-    partition::{PartitionService, PartitionTable},
-    rpc::{Answer, Handler, HighWatermarks, PartitionValue},
+    partition::readable_offsets,
 };
 
 /// How long the coordinators may take, and then the leaders. Prometheus waits 10 s for the page by default.
@@ -59,7 +55,6 @@ const LAG: Family<2> = Family {
 
 pub(super) struct ConsumerLag {
     controller: Controller,
-    tables: watch::Receiver<Arc<PartitionTable>>,
     groups: Arc<Coordinators>,
     series_max: usize,
     /// Permits one measurement at a time.
@@ -76,23 +71,10 @@ struct Lags {
     is_partial: bool,
 }
 
-impl Handler<HighWatermarks> for PartitionService {
-    async fn handle(&self, asked: HighWatermarks, _: Instant) -> Answer<HighWatermarks> {
-        let partitions = Vec::from_iter(asked.partitions.iter().filter_map(PartitionValue::id));
-        let ends = self.table().high_watermarks(&partitions).into_iter();
-        Ok(HighWatermarks { partitions: ends.map(|(id, end)| PartitionValue::new(id, end.0)).collect() })
-    }
-}
-
 impl ConsumerLag {
-    pub fn new(
-        controller: Controller,
-        tables: watch::Receiver<Arc<PartitionTable>>,
-        groups: Arc<Coordinators>,
-        series_max: usize,
-    ) -> ConsumerLag {
+    pub fn new(controller: Controller, groups: Arc<Coordinators>, series_max: usize) -> ConsumerLag {
         let measuring = Budget::new("the measurement of consumer lag", 1);
-        ConsumerLag { controller, tables, groups, series_max, measuring, latest: Mutex::default() }
+        ConsumerLag { controller, groups, series_max, measuring, latest: Mutex::default() }
     }
 
     /// If another measurement is under way, waits for that one instead.
@@ -110,45 +92,21 @@ impl ConsumerLag {
         };
         let starts = share_offsets::read(&self.groups, &self.controller, OFFSETS_MAX, deadline);
         let ((), (starts, has_all_starts)) = join(commits, starts).await;
+        let first_start = offsets.len();
         offsets.extend(starts);
         is_partial |= !has_all_starts;
-        let ends = self.high_watermarks(&image, &offsets).await;
+        let partitions = Vec::from_iter(offsets.iter().map(|it| (it.topic_id, it.key.partition)));
+        let readable = readable_offsets(&self.controller, &partitions, clock::now() + STEP_TIMEOUT).await;
         let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
-            is_partial |= offsets.iter().any(|it| !ends.contains_key(&(it.topic_id, it.key.partition)));
-            let (named, rest) = largest(lags(&offsets, &ends), self.series_max);
+            is_partial |= partitions.iter().any(|id| !readable.contains_key(id));
+            // A share group is done with deleted records, although its start offset moves only with its next fetch.
+            for (start, id) in offsets.iter_mut().zip(&partitions).skip(first_start) {
+                start.offset = readable.get(id).map_or(start.offset, |log| log.start.max(start.offset));
+            }
+            let (named, rest) = largest(lags(&offsets, &readable), self.series_max);
             Lags { named, rest, is_partial }
         });
         *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = lags;
-    }
-
-    /// Of those partitions whose leaders answer in time.
-    async fn high_watermarks(&self, image: &Image, offsets: &[Committed]) -> BTreeMap<PartitionId, Offset> {
-        let mut by_leader: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
-        task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
-            for (topic, index) in offsets.iter().map(|it| (it.topic_id, it.key.partition)) {
-                if let Some(leader) = image.topic(topic).and_then(|topic| topic.partition(index)?.leader) {
-                    by_leader.entry(leader).or_default().insert((topic, index));
-                }
-            }
-        });
-        let deadline = clock::now() + STEP_TIMEOUT;
-        let of_leaders = by_leader.into_iter().map(|(leader, partitions)| async move {
-            let partitions: Vec<PartitionId> = partitions.into_iter().collect();
-            if leader == self.controller.node() {
-                let table = self.tables.borrow().clone();
-                table.high_watermarks(&partitions)
-            } else if image.has_level(FeatureLevel::SECURITY) {
-                let partitions = partitions.into_iter().map(|id| PartitionValue::new(id, 0)).collect();
-                let ends =
-                    self.controller.calls().call(leader, HighWatermarks { partitions }, deadline).await;
-                let ends = ends.unwrap_or_default().partitions;
-                ends.iter().filter_map(|end| Some((end.id()?, Offset(end.value)))).collect()
-            } else {
-                vec![]
-            }
-        });
-        let of_leaders: Vec<_> = of_leaders.collect();
-        join_all(of_leaders).await.into_iter().flatten().collect()
     }
 
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
@@ -186,10 +144,10 @@ async fn read_offsets(
 }
 
 /// The lag of each group in each topic.
-fn lags(offsets: &[Committed], ends: &BTreeMap<PartitionId, Offset>) -> Vec<([String; 2], u64)> {
+fn lags(offsets: &[Committed], readable: &BTreeMap<PartitionId, Range<Offset>>) -> Vec<([String; 2], u64)> {
     let mut lags: BTreeMap<[String; 2], u64> = BTreeMap::new();
     for Committed { key, topic_id, offset } in offsets {
-        let Some(end) = ends.get(&(*topic_id, key.partition)) else { continue };
+        let Some(Range { end, .. }) = readable.get(&(*topic_id, key.partition)) else { continue };
         let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
         let group: String = key.group.chars().take(GROUP_CHARS_MAX).map(printable).collect();
         let lag = lags.entry([group, key.topic.to_string()]).or_default();

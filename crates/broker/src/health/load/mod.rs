@@ -47,7 +47,7 @@ impl Load {
         let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
         let series_max: usize = series_max.unwrap_or_default();
         let topics = TopicMetrics::new(tables.clone(), series_max);
-        let lag = ConsumerLag::new(controller, tables, groups.clone(), series_max);
+        let lag = ConsumerLag::new(controller, groups.clone(), series_max);
         let load = Arc::new(Load {
             topics,
             lag,

@@ -13,4 +13,7 @@ impl Method for HighWatermarks {
 pub(crate) struct HighWatermarks {
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<PartitionValue>,
+    /// In a response, the log start offset of each of those partitions. Nodes before version 0.4 neither send nor read them.
+    #[prost(int64, repeated, tag = "2")]
+    pub log_starts: Vec<i64>,
 }

@@ -265,6 +265,12 @@ impl World {
         assert!(self.real.in_flight() < self.settings.share_record_locks_max + 6);
         let progress = self.real.progress();
         assert!(progress.is_valid() && progress.batches.len() <= 2 * self.real.in_flight(), "{progress:?}");
+        // The log may have changed at both ends since the state was stored.
+        for margin in [0, 3] {
+            let readable = Offset(self.log_start + margin)..self.end().plus(-margin).max(Offset::ZERO);
+            let open = each(&readable).filter(|at| self.records[*at] != Record::Finished);
+            assert_eq!(progress.lag(&readable), Some(open.count() as i64));
+        }
     }
 }
 
