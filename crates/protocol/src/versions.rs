@@ -51,8 +51,8 @@ pub const TABLE: &[ApiVersionRange] = &[
     legacy_from(entry::<m::ListOffsetsRequest>(ApiKey::ListOffsets, 1, 10), 0),
     entry::<m::MetadataRequest>(ApiKey::Metadata, 0, 13),
     // Version 0 of OffsetCommit and OffsetFetch means offsets in ZooKeeper.
-    legacy_from(entry::<m::OffsetCommitRequest>(ApiKey::OffsetCommit, 2, 9), 1),
-    entry::<m::OffsetFetchRequest>(ApiKey::OffsetFetch, 1, 9),
+    legacy_from(entry::<m::OffsetCommitRequest>(ApiKey::OffsetCommit, 2, 10), 1),
+    entry::<m::OffsetFetchRequest>(ApiKey::OffsetFetch, 1, 10),
     entry::<m::FindCoordinatorRequest>(ApiKey::FindCoordinator, 0, 6),
     entry::<m::JoinGroupRequest>(ApiKey::JoinGroup, 0, 9),
     entry::<m::HeartbeatRequest>(ApiKey::Heartbeat, 0, 4),
@@ -139,7 +139,7 @@ mod tests {
             }
         }
         let commit = range(ApiKey::OffsetCommit).unwrap();
-        assert!(!commit.serves(0) && commit.serves(1) && commit.serves(9) && !commit.serves(10));
+        assert!(!commit.serves(0) && commit.serves(1) && commit.serves(10) && !commit.serves(11));
     }
 
     #[test]

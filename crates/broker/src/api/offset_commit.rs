@@ -1,18 +1,21 @@
 //! OffsetCommit (key 8). The group's coordinator gets the commits in chunks that each fit into one batch. It commits a chunk
 //! completely or not at all. Partitions that do not exist get their error here.
+//!
+//! From version 10 on a request names its topics by id, so that a late commit cannot reach a new topic of the same name.
 
 use kafka_protocol::messages::{
+    offset_commit_request::OffsetCommitRequestTopic,
     offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
-    OffsetCommitRequest, OffsetCommitResponse,
+    OffsetCommitRequest, OffsetCommitResponse, TopicName,
 };
 use norn_core::{
     acl::{Operation, Resource},
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
-    metadata::Image,
+    metadata::{Image, Topic},
 };
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex},
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
 };
 use tokio::sync::oneshot;
@@ -29,17 +32,18 @@ use crate::{
 
 /// From this version on, the error for a group that does not exist is GROUP_ID_NOT_FOUND.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
+const TOPIC_IDS_SINCE: i16 = 10;
 
 pub(super) async fn handle(
     call: Call,
-    request: OffsetCommitRequest,
+    mut request: OffsetCommitRequest,
     coordinators: &Coordinators,
     controller: &Controller,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
-    let denied =
-        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
+    let names = resolve_names(&mut request.topics, call.version, &controller.image()).await;
+    let denied = call.access.denied(&names, |name| Need::new(Operation::Read, Resource::topic(name))).await;
     let image = controller.image();
     let chunks = chunks(&request, &image, &denied).await;
     let commit = CommitRequest {
@@ -62,6 +66,30 @@ pub(super) async fn handle(
     Reply::Pending(Box::pin(async move {
         encode(responder, &request, &image, results(submitted, denied, deadline).await).await
     }))
+}
+
+/// Adds the names to topics that have only an id, and returns the names for the ACLs. An unknown id gets none.
+async fn resolve_names(
+    topics: &mut [OffsetCommitRequestTopic],
+    version: i16,
+    image: &Image,
+) -> Vec<TopicName> {
+    let (mut names, mut yielder) = (Vec::with_capacity(topics.len()), Yielder::default());
+    for requested in topics {
+        yielder.tick().await;
+        if version >= TOPIC_IDS_SINCE {
+            let Some(topic) = image.topic(TopicId(requested.topic_id)) else { continue };
+            requested.name = TopicName(strings::borrowed_str_bytes(&topic.name));
+        }
+        names.push(requested.name.clone());
+    }
+    names
+}
+
+/// The topic must still have the requested id, since it may have been replaced while the ACLs were checked.
+fn find<'a>(requested: &OffsetCommitRequestTopic, image: &'a Image) -> Option<&'a Topic> {
+    let topic: &Topic = image.topic_by_name(requested.name.as_str())?;
+    (requested.topic_id.is_nil() || requested.topic_id == topic.id.0).then_some(topic)
 }
 
 /// Waits for the coordinator's responses to all chunks.
@@ -96,7 +124,7 @@ pub(super) async fn chunks(
     let mut yielder = Yielder::default();
     for requested in &request.topics {
         yielder.tick().await;
-        let topic = image.topic_by_name(requested.name.as_str());
+        let topic = find(requested, image);
         let Some(topic) = topic.filter(|topic| !denied.contains(&topic.name)) else { continue };
         let name = strings::shared_str(&requested.name.0);
         chunks.start_topic();
@@ -139,13 +167,19 @@ async fn encode(
     for topic in &request.topics {
         yielder.tick().await;
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-        let codes = results.codes(image, topic.name.as_str(), indexes, &mut yielder).await;
+        let codes = match responder.version >= TOPIC_IDS_SINCE && find(topic, image).is_none() {
+            true => indexes.map(|index| (index, ErrorCode::UnknownTopicId.code())).collect(),
+            false => results.codes(image, topic.name.as_str(), indexes, &mut yielder).await,
+        };
         let response = |(index, code)| {
             OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)
         };
         let partitions = codes.into_iter().map(response).collect();
         topics.push(
-            OffsetCommitResponseTopic::default().with_name(topic.name.clone()).with_partitions(partitions),
+            OffsetCommitResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_topic_id(topic.topic_id)
+                .with_partitions(partitions),
         );
     }
     responder.respond(&OffsetCommitResponse::default().with_topics(topics))
@@ -154,10 +188,7 @@ async fn encode(
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use kafka_protocol::messages::{
-        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
-        ApiKey,
-    };
+    use kafka_protocol::messages::{offset_commit_request::OffsetCommitRequestPartition, ApiKey};
 
     use super::*;
 

@@ -1,4 +1,5 @@
-//! OffsetFetch (key 9): the committed offsets of one group up to version 7, of several groups from version 8 on.
+//! OffsetFetch (key 9): the committed offsets of one group up to version 7, of several groups from version 8 on. From version
+//! 10 on, requests and responses name topics by id.
 //!
 //! A coordinator returns a bounded number of offsets at a time. If a request needs several chunks, the later ones may
 //! contain commits that arrived after the request. A client that requires stable offsets (from version 7 on) gets
@@ -17,10 +18,11 @@ use kafka_protocol::messages::{
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic},
+    metadata::Image,
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex},
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
 };
 use tokio::sync::oneshot;
@@ -38,6 +40,8 @@ use crate::{
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::{self, Reply},
 };
+
+const TOPIC_IDS_SINCE: i16 = 10;
 
 type Partitions = Vec<(Arc<str>, Vec<PartitionIndex>)>;
 
@@ -58,7 +62,7 @@ pub(super) async fn handle(
         return Reply::Pending(Box::pin(async move {
             // The query starts once the earlier requests of the connection are answered: a commit among them counts.
             let (group_id, deadline) = (shared_str(&request.group_id.0), clock::now() + COORDINATOR_TIMEOUT);
-            let query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
+            let mut query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
             match query.run(&access, request.require_stable).await {
                 Ok(topics) => respond(responder, topics, 0).await,
                 Err(error) => respond(responder, without_offsets(&request).await, error.code()).await,
@@ -66,30 +70,35 @@ pub(super) async fn handle(
         }));
     }
     let require_stable = request.require_stable;
-    let mut queries = Vec::with_capacity(request.groups.len());
-    let mut yielder = Yielder::default();
-    for group in &request.groups {
-        yielder.tick().await;
-        let remaining = match &group.topics {
-            Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topics).collect()).await),
-            None => Remaining::All { after: None, ended: false },
-        };
-        let member = (group.member_id.as_ref().map_or_else(Arc::default, shared_str), group.member_epoch);
-        queries.push((group.group_id.clone(), member, remaining));
-    }
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         // The queries start only when it is time to respond. Otherwise the offsets of many groups would stay in memory until the
         // peer has read the earlier responses.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
-        for (group_id, member, remaining) in queries {
+        for group in request.groups {
+            let (group_id, mut topics, mut unknown) = (group.group_id, group.topics, vec![]);
+            let image =
+                (responder.version >= TOPIC_IDS_SINCE && topics.is_some()).then(|| controller.image());
+            if let Some((topics, image)) = topics.as_mut().zip(image.as_ref()) {
+                unknown = resolve_names(topics, image).await;
+            }
+            let remaining = match topics {
+                Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topics).collect()).await),
+                None => Remaining::All { after: None, ended: false },
+            };
+            let member =
+                Some((group.member_id.as_ref().map_or_else(Arc::default, shared_str), group.member_epoch));
             let query =
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
-            let query = GroupQuery { member: Some(member), ..query };
+            let mut query = GroupQuery { member, image, ..query };
             let response = || OffsetFetchResponseGroup::default().with_group_id(group_id.clone());
             let described = async {
                 match query.run(&access, require_stable).await {
-                    Ok(topics) => response().with_topics(group_topics(topics).await),
+                    Ok(fetched) => {
+                        let mut topics = group_topics(fetched, query.image.as_deref()).await;
+                        topics.extend(unknown);
+                        response().with_topics(topics)
+                    }
                     Err(error) => response().with_error_code(error.code()),
                 }
             };
@@ -97,6 +106,35 @@ pub(super) async fn handle(
         }
         groups.respond(OffsetFetchResponse::default(), OffsetFetchResponse::with_groups)
     }))
+}
+
+/// Adds the names to topics that have only an id. Removes the unknown ones, and returns their part of the response.
+async fn resolve_names(
+    topics: &mut Vec<OffsetFetchRequestTopics>,
+    image: &Image,
+) -> Vec<OffsetFetchResponseTopics> {
+    let (mut unknown, mut yielder) = (vec![], Yielder::default());
+    let failed = OffsetFetchResponsePartitions::default()
+        .with_committed_offset(Offset::NONE.0)
+        .with_error_code(ErrorCode::UnknownTopicId.code());
+    for requested in std::mem::take(topics) {
+        yielder.tick().await;
+        if let Some(topic) = image.topic(TopicId(requested.topic_id)) {
+            topics.push(requested.with_name(TopicName(borrowed_str_bytes(&topic.name))));
+            continue;
+        }
+        let mut partitions = Vec::with_capacity(requested.partition_indexes.len());
+        for index in requested.partition_indexes {
+            yielder.tick().await;
+            partitions.push(failed.clone().with_partition_index(index));
+        }
+        unknown.push(
+            OffsetFetchResponseTopics::default()
+                .with_topic_id(requested.topic_id)
+                .with_partitions(partitions),
+        );
+    }
+    unknown
 }
 
 fn of_topic(topic: &OffsetFetchRequestTopic) -> (&TopicName, &[i32]) {
@@ -146,7 +184,9 @@ enum Remaining {
     Named(VecDeque<Partitions>),
 }
 
-type ChunkResponse = Result<oneshot::Receiver<Result<Result<FetchedPart, ErrorCode>, ErrorCode>>, ErrorCode>;
+/// Some offsets, and the image that says to which topics they belong.
+type ChunkResult = Result<(FetchedPart, Arc<Image>), ErrorCode>;
+type ChunkResponse = Result<oneshot::Receiver<Result<ChunkResult, ErrorCode>>, ErrorCode>;
 
 /// Reads the offsets of one group from its coordinator, chunk by chunk.
 struct GroupQuery {
@@ -155,6 +195,8 @@ struct GroupQuery {
     group_id: Arc<str>,
     /// The member id and epoch, which the coordinator checks with the first chunk.
     member: Option<(Arc<str>, i32)>,
+    /// All chunks are read with one image, so that a name stands for the same topic id throughout.
+    image: Option<Arc<Image>>,
     deadline: Instant,
     remaining: Remaining,
 }
@@ -172,6 +214,7 @@ impl GroupQuery {
             controller: controller.clone(),
             group_id,
             member: None,
+            image: None,
             deadline,
             remaining,
         }
@@ -193,13 +236,13 @@ impl GroupQuery {
             Err(error) => return Some(Err(*error)),
         };
         let (controller, group_id) = (self.controller.clone(), self.group_id.clone());
-        let member = self.member.take();
-        let read = move |state: &Coordinator| -> Result<FetchedPart, ErrorCode> {
+        let (member, image) = (self.member.take(), self.image.clone());
+        let read = move |state: &Coordinator| -> ChunkResult {
             if let Some((member_id, member_epoch)) = member {
                 state.validate_fetch(&group_id, &member_id, member_epoch)?;
             }
-            let image = controller.image();
-            Ok(match chunk {
+            let image = image.unwrap_or_else(|| controller.image());
+            let part = match chunk {
                 Chunk::Named(partitions) => FetchedPart {
                     topics: state.fetch_offsets(&group_id, &partitions, require_stable, &*image),
                     last: None,
@@ -211,18 +254,20 @@ impl GroupQuery {
                     require_stable,
                     &*image,
                 ),
-            })
+            };
+            Ok((part, image))
         };
         Some(coordinator.query(self.deadline, read).await)
     }
 
     /// Queries one chunk after the other.
-    async fn run(mut self, access: &Access, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
+    async fn run(&mut self, access: &Access, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
         access.check(Operation::Describe, Resource::group(&self.group_id)).await?;
         let is_named = matches!(self.remaining, Remaining::Named(_));
         let mut topics: Vec<FetchedTopic> = vec![];
         while let Some(response) = self.send_next(require_stable).await {
-            let chunk = await_response(response?, self.deadline).await.flatten()??;
+            let (chunk, image) = await_response(response?, self.deadline).await.flatten()??;
+            self.image = Some(image);
             if let Remaining::All { after, ended } = &mut self.remaining {
                 *ended = chunk.last.is_none();
                 *after = chunk.last;
@@ -294,7 +339,7 @@ async fn respond(responder: Responder, fetched: Vec<FetchedTopic>, error: i16) -
     responder.respond(&OffsetFetchResponse::default().with_topics(topics).with_error_code(error))
 }
 
-async fn group_topics(fetched: Vec<FetchedTopic>) -> Vec<OffsetFetchResponseTopics> {
+async fn group_topics(fetched: Vec<FetchedTopic>, image: Option<&Image>) -> Vec<OffsetFetchResponseTopics> {
     let (mut topics, mut yielder) = (Vec::with_capacity(fetched.len()), Yielder::default());
     for topic in fetched {
         yielder.tick().await;
@@ -310,7 +355,13 @@ async fn group_topics(fetched: Vec<FetchedTopic>) -> Vec<OffsetFetchResponseTopi
             partitions.push(response);
         }
         let name = TopicName(str_bytes(&topic.topic));
-        topics.push(OffsetFetchResponseTopics::default().with_name(name).with_partitions(partitions));
+        let id = image.and_then(|image| image.topic_by_name(&topic.topic)).map_or(TopicId::NONE, |it| it.id);
+        topics.push(
+            OffsetFetchResponseTopics::default()
+                .with_name(name)
+                .with_topic_id(id.0)
+                .with_partitions(partitions),
+        );
     }
     topics
 }
@@ -340,7 +391,7 @@ mod tests {
             let responder =
                 Responder { key: ApiKey::OffsetFetch, version: 7, correlation: 1, bytes_max: usize::MAX };
             assert!(respond(responder, fetched.clone(), 0).now_or_never().is_none());
-            assert!(group_topics(fetched).now_or_never().is_none());
+            assert!(group_topics(fetched, None).now_or_never().is_none());
         });
     }
 }

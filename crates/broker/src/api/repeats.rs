@@ -41,11 +41,11 @@ fn unite<T>(first: &mut Option<Vec<T>>, later: Option<Vec<T>>) {
     }
 }
 
-/// Merges the topics of one name, and then their partitions. These are indexes, or structures with an `$index`.
+/// Merges the topics of one name or id, and then their partitions. These are indexes, or structures with an `$index`.
 macro_rules! merge_topics {
-    ($topics:expr, $name:ident, $partitions:ident $(. $index:ident)?) => {{
+    ($topics:expr, $($name:ident)|+, $partitions:ident $(. $index:ident)?) => {{
         let topics: &mut Vec<_> = $topics;
-        merge(topics, |topic| topic.$name.clone(), |first, later| first.$partitions.extend(later.$partitions));
+        merge(topics, |topic| ($(topic.$name.clone(),)+), |first, later| first.$partitions.extend(later.$partitions));
         for topic in topics {
             keep_last(&mut topic.$partitions, |partition| (*partition)$(.$index)?);
         }
@@ -94,7 +94,7 @@ impl Repeats for m::OffsetFetchRequest {
             |first, later| unite(&mut first.topics, later.topics),
         );
         for topics in self.groups.iter_mut().filter_map(|group| group.topics.as_mut()) {
-            merge_topics!(topics, name, partition_indexes);
+            merge_topics!(topics, name | topic_id, partition_indexes);
         }
         if let Some(topics) = &mut self.topics {
             merge_topics!(topics, name, partition_indexes);

@@ -167,7 +167,8 @@ static OFFSET_COMMIT: &[Field] = &[
     STR.from(7),       // group_instance_id
     I64.from(2).to(4), // retention_time_ms
     structs(&[
-        STR, // name
+        STR.to(9),     // name
+        UUID.from(10), // topic_id
         structs(&[
             I32,               // partition_index
             I64,               // committed_offset
@@ -209,8 +210,9 @@ static OFFSET_FETCH: &[Field] = &[
         STR.from(9), // member_id
         I32.from(9), // member_epoch
         structs(&[
-            STR,  // name
-            I32S, // partition_indexes
+            STR.to(9),     // name
+            UUID.from(10), // topic_id
+            I32S,          // partition_indexes
         ]),
     ])
     .from(8),

@@ -87,6 +87,7 @@ impl Refusable for OffsetCommitRequest {
             let partitions =
                 topic.partitions.iter().map(|it| failed.clone().with_partition_index(it.partition_index));
             OffsetCommitResponseTopic::default()
+                .with_topic_id(topic.topic_id)
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
         });

@@ -7,11 +7,13 @@ use kafka_protocol::messages::{
     *,
 };
 use norn_protocol::client::topic_name;
+use uuid::Uuid;
 
 use super::{versions_of, Run, MISSING, TOPIC};
 use crate::support::str_bytes;
 
 const GROUP_ID_NOT_FOUND: i16 = 69;
+const UNKNOWN_TOPIC_ID: i16 = 100;
 
 pub async fn all(run: &mut Run) {
     commit(run).await;
@@ -25,6 +27,14 @@ pub async fn all(run: &mut Run) {
 
 fn group() -> GroupId {
     GroupId(str_bytes("committed"))
+}
+
+fn id_of(run: &Run, topic: &str) -> Uuid {
+    if topic == TOPIC {
+        run.topic_id
+    } else {
+        Uuid::nil()
+    }
 }
 
 async fn commit(run: &mut Run) {
@@ -43,6 +53,7 @@ async fn commit(run: &mut Run) {
                 }
             };
             OffsetCommitRequestTopic::default()
+                .with_topic_id(id_of(run, name))
                 .with_name(topic_name(name))
                 .with_partitions(vec![partition(0), partition(99)])
         });
@@ -52,7 +63,12 @@ async fn commit(run: &mut Run) {
             .with_topics(topics.into());
         let response = run.ask(version, "commit", request).await.unwrap();
         let errors = |topic: usize| response.topics[topic].partitions.iter().map(|p| p.error_code);
-        assert_eq!(errors(0).chain(errors(1)).collect::<Vec<_>>(), [0, 3, 3, 3], "version {version}");
+        let missing = if version >= 10 { UNKNOWN_TOPIC_ID } else { 3 };
+        assert_eq!(
+            errors(0).chain(errors(1)).collect::<Vec<_>>(),
+            [0, 3, missing, missing],
+            "version {version}"
+        );
     }
 }
 
@@ -76,6 +92,7 @@ async fn fetch(run: &mut Run) {
         }
         let topics = [TOPIC, MISSING].map(|name| {
             OffsetFetchRequestTopics::default()
+                .with_topic_id(id_of(run, name))
                 .with_name(topic_name(name))
                 .with_partition_indexes(vec![0, 99])
         });
