@@ -1,5 +1,8 @@
 //! AddRaftVoter (key 80, KIP-853): gives a learner of the metadata quorum a vote. The request's listeners are not used: the node has
 //! stated its address itself.
+//!
+//! The response always waits for the commit. Kafka's controllers clear `ack_when_committed` since they cannot fetch during their own
+//! request (KIP-1186), which does not hold up a node here.
 
 use kafka_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use norn_core::controller::Failure;

@@ -1,4 +1,5 @@
 //! DescribeLogDirs (key 35): the data directories, the sizes of their logs, and the space on their volumes (KIP-827).
+//! No directory is cordoned (KIP-1066), since each one that is online takes new replicas.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -42,6 +42,8 @@ const LEADER_EPOCH_SINCE: i16 = 4;
 const OFFSET_NOT_AVAILABLE_SINCE: i16 = 5;
 /// The latest offset in tiered storage, which Norn does not have.
 const LATEST_TIERED: i64 = -5;
+/// The first offset that waits for its upload to tiered storage (KIP-1023).
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// How long one request waits until records with the largest timestamps are committed. In a busy partition that is the
 /// last record, which is committed within milliseconds, and then is no longer the last.
@@ -155,7 +157,7 @@ impl Lookup {
             EARLIEST | EARLIEST_LOCAL => {
                 bound(view.log_start.0, view.log.epoch_at(view.log_start).map_or(-1, |e| e.0))
             }
-            LATEST_TIERED => bound(-1, -1),
+            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => bound(-1, -1),
             MAX_TIMESTAMP => {
                 let found = self.search(partition, view.log.max_timestamp(&self.decoding)).await?;
                 if let Some(found) = &found {
@@ -270,6 +272,7 @@ fn supported_since(timestamp: i64) -> i16 {
         MAX_TIMESTAMP => 7,
         EARLIEST_LOCAL => 8,
         LATEST_TIERED => 9,
+        EARLIEST_PENDING_UPLOAD => 11,
         _ => 0,
     }
 }

@@ -74,12 +74,15 @@ impl Aborts {
             is_commit: request.transaction_result,
             coordinator_epoch: LeaderEpoch(request.coordinator_epoch),
         };
+        let cause =
+            if request.transaction_version >= 2 { Cause::OperatorWithEpochBump } else { Cause::Operator };
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
             for index in topic.partition_indexes {
                 yielder.tick().await;
-                let error = self.in_partition(topic.name.as_str(), index, marker).await.err();
+                let error =
+                    self.in_partition(topic.name.as_str(), index, Ending { marker, cause }).await.err();
                 let result = WritableTxnMarkerPartitionResult::default().with_partition_index(index);
                 partitions.push(result.with_error_code(error_code(error)));
             }
@@ -90,7 +93,8 @@ impl Aborts {
         WritableTxnMarkerResult::default().with_producer_id(request.producer_id).with_topics(topics)
     }
 
-    async fn in_partition(&self, topic: &str, index: i32, marker: EndMarker) -> Result<(), ErrorCode> {
+    async fn in_partition(&self, topic: &str, index: i32, ending: Ending) -> Result<(), ErrorCode> {
+        let marker = ending.marker;
         if !self.replicas.controller.image().has_level(FeatureLevel::EXACTLY_ONCE) {
             return Err(ErrorCode::UnsupportedVersion);
         }
@@ -104,7 +108,6 @@ impl Aborts {
             return Err(ErrorCode::RequestTimedOut);
         }
         let partition = PartitionLookup::new(&self.replicas).resolve(Some(topic), TopicId::NONE, index)?;
-        let ending = Ending { marker, cause: Cause::Operator };
         end_locally(&partition, &self.coordinators, ending, self.deadline).await?;
         warn!(%topic, partition = index, producer_id = marker.producer_id.0, "aborted a transaction on an operator's request");
         Ok(())

@@ -30,6 +30,9 @@ pub enum Cause {
     Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
     /// An operator, with WriteTxnMarkers.
     Operator,
+    /// The same under version 2 of the protocol, in which a marker raises the epoch. An open transaction with the marker's own epoch
+    /// is then a later one (KIP-1228).
+    OperatorWithEpochBump,
     /// The leader, since its coordinator had ended the transaction when its latest batch was the one at `last`.
     Hanging { last: Offset },
 }
@@ -90,12 +93,20 @@ impl Markers {
             _ if entry.is_some_and(|entry| marker.producer_epoch < entry.epoch) => {
                 ErrorCode::InvalidProducerEpoch
             }
-            (Cause::Prepared { .. } | Cause::Operator, _) if Some(marker.coordinator_epoch) < coordinator => {
+            (Cause::OperatorWithEpochBump, _)
+                if latest_batch.is_some()
+                    && entry.is_some_and(|entry| marker.producer_epoch == entry.epoch) =>
+            {
+                ErrorCode::InvalidProducerEpoch
+            }
+            (Cause::Prepared { .. } | Cause::Operator | Cause::OperatorWithEpochBump, _)
+                if Some(marker.coordinator_epoch) < coordinator =>
+            {
                 ErrorCode::TransactionCoordinatorFenced
             }
             (Cause::Prepared { .. }, _) => return MarkerVerdict::New(marker),
             // An epoch that no coordinator has reached would fence the producer's coordinator for good.
-            (Cause::Operator | Cause::Hanging { .. }, _) => {
+            (Cause::Operator | Cause::OperatorWithEpochBump | Cause::Hanging { .. }, _) => {
                 let coordinator_epoch = coordinator.unwrap_or(LeaderEpoch(0));
                 return MarkerVerdict::New(EndMarker { coordinator_epoch, ..marker });
             }

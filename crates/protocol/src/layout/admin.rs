@@ -43,7 +43,8 @@ static TXN_MARKER: &[Field] = &[
     I16,  // producer_epoch
     BOOL, // transaction_result
     structs(NAMED_PARTITIONS),
-    I32, // coordinator_epoch
+    I32,        // coordinator_epoch
+    I8.from(2), // transaction_version
 ];
 
 /// DescribeAcls, and each filter of DeleteAcls; an ACL that is created has the same fields.
@@ -167,6 +168,7 @@ static ADD_RAFT_VOTER: &[Field] = &[
         STR, // host
         I16, // port
     ]),
+    BOOL.from(1), // ack_when_committed
 ];
 
 static REMOVE_RAFT_VOTER: &[Field] = &[
