@@ -45,6 +45,14 @@ fn position(frame: &Bytes, key: ApiKey, version: i16) -> Result<usize, WireError
             skipper.array(|skipper| skipper.fixed(2 + 2 + 2))?; // api_key, min_version, max_version
         }
         ApiKey::OffsetDelete => skipper.fixed(2)?, // error_code
+        // These end with the field, before their empty tags.
+        ApiKey::CreateDelegationToken
+        | ApiKey::RenewDelegationToken
+        | ApiKey::ExpireDelegationToken
+        | ApiKey::DescribeDelegationToken => {
+            let rest = frame.len() - skipper.reader.position();
+            skipper.fixed(rest.saturating_sub(4 + usize::from(flexible)))?;
+        }
         _ => {}
     }
     let at = skipper.reader.position();
@@ -181,6 +189,10 @@ mod tests {
             OffsetDelete => OffsetDeleteResponse,
             InitProducerId => InitProducerIdResponse,
             AlterClientQuotas => AlterClientQuotasResponse,
+            CreateDelegationToken => CreateDelegationTokenResponse,
+            RenewDelegationToken => RenewDelegationTokenResponse,
+            ExpireDelegationToken => ExpireDelegationTokenResponse,
+            DescribeDelegationToken => DescribeDelegationTokenResponse,
         };
         let later = versions::TABLE.iter().filter(|api| first_version(api.key) > Some(0));
         let unchecked: Vec<ApiKey> = later.map(|api| api.key).filter(|key| !checked.contains(key)).collect();

@@ -192,8 +192,9 @@ A broker advertises these {len(rows)} APIs of Kafka's protocol in its ApiVersion
 {table(["key", "API", "versions"], rows)}
 Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/old-clients.md).
 
-A listener with [SASL](../security/sasl.md) also advertises SaslHandshake 0 to 1 and SaslAuthenticate 0 to 2. Other listeners answer
-them with ILLEGAL_SASL_STATE. A request for any other API closes the connection.
+A listener without [SASL](../security/sasl.md) answers SaslHandshake and SaslAuthenticate with ILLEGAL_SASL_STATE. Norn has no delegation
+tokens, so their four APIs get DELEGATION_TOKEN_AUTH_DISABLED, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED for an anonymous client. A request
+for an API outside the table closes the connection.
 """
 
 

@@ -23,7 +23,7 @@ pub(super) async fn handle(
     {
         return call.ready(&ApiVersionsResponse::default().with_error_code(ErrorCode::InvalidRequest.code()));
     }
-    let mut response = supported(config.protocol_of(&call.client.listener).has_sasl());
+    let mut response = supported();
     if call.version >= 3 {
         call.client.note_software(&request.client_software_name);
         let level = controller.image().feature_level();
@@ -35,19 +35,15 @@ pub(super) async fn handle(
 }
 
 /// The response to an ApiVersions request in an unsupported version.
-pub(super) fn unsupported_version(correlation: i32, has_sasl: bool) -> Reply {
-    let body = supported(has_sasl).with_error_code(ErrorCode::UnsupportedVersion.code());
+pub(super) fn unsupported_version(correlation: i32) -> Reply {
+    let body = supported().with_error_code(ErrorCode::UnsupportedVersion.code());
     let responder = Responder { key: ApiKey::ApiVersions, version: 0, correlation, bytes_max: usize::MAX };
     Reply::Ready(responder.respond(&body))
 }
 
-/// `has_sasl` says whether the client's listener has SASL.
-fn supported(has_sasl: bool) -> ApiVersionsResponse {
-    // Clients that find SaslHandshake missing name the cause themselves. The others send it anyway, and get its error.
-    let advertised = HANDLED
-        .iter()
-        .filter(|key| has_sasl || !matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate));
-    let keys = advertised.filter_map(|key| versions::range(*key)).map(|range| {
+/// As in Kafka, each listener has the same list, also with the APIs that it refuses. Tools guess a broker's release from it.
+fn supported() -> ApiVersionsResponse {
+    let keys = HANDLED.iter().filter_map(|key| versions::range(*key)).map(|range| {
         ApiVersion::default()
             .with_api_key(range.key as i16)
             .with_min_version(range.min)

@@ -33,6 +33,7 @@ mod context;
 mod create_acls;
 mod create_partitions;
 mod create_topics;
+mod delegation_tokens;
 mod delete_acls;
 mod delete_groups;
 mod delete_records;
@@ -207,6 +208,10 @@ handlers! {
     DescribeLogDirs => describe_log_dirs(replicas, data_dirs) needs cluster(Describe),
     SaslAuthenticate => sasl_authenticate() needs nothing,
     CreatePartitions => create_partitions(controller, topic_creator) needs items,
+    CreateDelegationToken => delegation_tokens() needs nothing,
+    RenewDelegationToken => delegation_tokens() needs nothing,
+    ExpireDelegationToken => delegation_tokens() needs nothing,
+    DescribeDelegationToken => delegation_tokens() needs nothing,
     DeleteGroups => delete_groups(coordinators) needs items,
     ElectLeaders => elect_leaders(controller) needs cluster(Alter),
     IncrementalAlterConfigs => incremental_alter_configs(controller, authorizer, config) needs items,
@@ -257,8 +262,7 @@ pub(crate) async fn dispatch(
         Ok(range) if HANDLED.contains(&range.key) => range.key,
         Ok(range) => return Reply::Close(format!("{:?} is not supported", range.key)),
         Err(RequestError::Version { key: ApiKey::ApiVersions, .. }) => {
-            let has_sasl = ctx.config.protocol_of(&client.listener).has_sasl();
-            return api_versions::unsupported_version(head.correlation, has_sasl);
+            return api_versions::unsupported_version(head.correlation);
         }
         Err(error) => return Reply::Close(error.to_string()),
     };

@@ -232,6 +232,14 @@ unmerged!(
 unmerged!(OffsetCommitRequest, TxnOffsetCommitRequest);
 unmerged!(AlterReplicaLogDirsRequest, DescribeQuorumRequest, ShareFetchRequest, ShareAcknowledgeRequest);
 
+// These are refused as a whole.
+unmerged!(
+    CreateDelegationTokenRequest,
+    RenewDelegationTokenRequest,
+    ExpireDelegationTokenRequest,
+    DescribeDelegationTokenRequest
+);
+
 // Its handler limits the filters, and the ACLs that they select together.
 unmerged!(DeleteAclsRequest);
 

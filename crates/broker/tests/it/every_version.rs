@@ -5,6 +5,7 @@
 mod admin;
 mod consumer_groups;
 mod groups;
+mod logins;
 mod offsets;
 mod old_clients;
 mod share_groups;
@@ -79,6 +80,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         client.produce(TOPIC, 0, batch(&["a", "b", "c"])).await;
         let mut run = Run { node, client, topic_id, answered: BTreeSet::new(), failures: vec![] };
         api_versions(&mut run).await;
+        logins::all(&mut run).await;
         metadata(&mut run).await;
         produce(&mut run).await;
         fetch(&mut run).await;
@@ -110,11 +112,6 @@ fn every_version_of_every_api_gets_a_valid_response() {
 }
 
 async fn api_versions(run: &mut Run) {
-    for version in versions_of(ApiKey::SaslHandshake) {
-        let response = run.ask(version, "plain", SaslHandshakeRequest::default()).await;
-        let response = response.unwrap_or_else(|| panic!("{:?}", run.failures));
-        assert_eq!(response.error_code, ErrorCode::IllegalSaslState.code());
-    }
     for version in versions_of(ApiKey::ApiVersions) {
         run.ask(version, "empty", ApiVersionsRequest::default()).await;
         if version >= 3 {

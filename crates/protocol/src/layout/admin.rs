@@ -11,6 +11,10 @@ pub(super) static TABLE: &[(ApiKey, &[Field])] = &[
     (ApiKey::DeleteAcls, DELETE_ACLS),
     (ApiKey::AlterReplicaLogDirs, ALTER_REPLICA_LOG_DIRS),
     (ApiKey::DescribeLogDirs, TOPIC_PARTITIONS),
+    (ApiKey::CreateDelegationToken, CREATE_DELEGATION_TOKEN),
+    (ApiKey::RenewDelegationToken, CHANGE_DELEGATION_TOKEN),
+    (ApiKey::ExpireDelegationToken, CHANGE_DELEGATION_TOKEN),
+    (ApiKey::DescribeDelegationToken, DESCRIBE_DELEGATION_TOKEN),
     (ApiKey::ElectLeaders, ELECT_LEADERS),
     (ApiKey::AlterPartitionReassignments, ALTER_PARTITION_REASSIGNMENTS),
     (ApiKey::ListPartitionReassignments, LIST_PARTITION_REASSIGNMENTS),
@@ -66,6 +70,22 @@ static ALTER_REPLICA_LOG_DIRS: &[Field] = &[structs(&[
     STR,                       // path
     structs(NAMED_PARTITIONS), // topics
 ])];
+
+static CREATE_DELEGATION_TOKEN: &[Field] = &[
+    STR.from(3),          // owner_principal_type
+    STR.from(3),          // owner_principal_name
+    structs(&[STR, STR]), // renewers: principal_type, principal_name
+    I64,                  // max_lifetime_ms
+];
+
+static CHANGE_DELEGATION_TOKEN: &[Field] = &[
+    BYTES, // hmac
+    I64,   // renew_period_ms or expiry_time_period_ms
+];
+
+static DESCRIBE_DELEGATION_TOKEN: &[Field] = &[
+    structs(&[STR, STR]), // owners: principal_type, principal_name
+];
 
 static ELECT_LEADERS: &[Field] = &[
     I8.from(1),                // election_type

@@ -61,6 +61,12 @@ with_code!(
     AddOffsetsToTxnRequest
 );
 with_code!(EndTxnRequest, DescribeLogDirsRequest, ListConfigResourcesRequest);
+with_code!(
+    CreateDelegationTokenRequest,
+    RenewDelegationTokenRequest,
+    ExpireDelegationTokenRequest,
+    DescribeDelegationTokenRequest
+);
 with_message!(ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
 with_message!(ShareFetchRequest, ShareAcknowledgeRequest);
 with_message!(

@@ -1,0 +1,16 @@
+//! The APIs of delegation tokens (keys 38 to 41, KIP-48), which are refused as by a Kafka without `delegation.token.secret.key`.
+//! They are advertised since tools guess a broker's release from its APIs.
+
+use norn_core::acl::Principal;
+use norn_protocol::ErrorCode;
+
+use super::{rules::Refusable, Call};
+use crate::server::Reply;
+
+pub(super) async fn handle(call: Call, request: impl Refusable) -> Reply {
+    let error = match call.client.principal().name() == Principal::anonymous().name() {
+        true => ErrorCode::DelegationTokenRequestNotAllowed,
+        false => ErrorCode::DelegationTokenAuthDisabled,
+    };
+    call.ready(&request.refusal(call.version, error))
+}

@@ -1,0 +1,23 @@
+//! The APIs of logins and delegation tokens, which a listener without SASL advertises and refuses.
+
+use kafka_protocol::{messages::*, protocol::Request};
+use norn_protocol::ErrorCode::{self, DelegationTokenRequestNotAllowed, IllegalSaslState};
+
+use super::{versions_of, Run};
+
+pub async fn all(run: &mut Run) {
+    refused::<SaslHandshakeRequest>(run, IllegalSaslState, |it| it.error_code).await;
+    refused::<SaslAuthenticateRequest>(run, IllegalSaslState, |it| it.error_code).await;
+    refused::<CreateDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
+    refused::<RenewDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
+    refused::<ExpireDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
+    refused::<DescribeDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code)
+        .await;
+}
+
+async fn refused<R: Request + Default>(run: &mut Run, error: ErrorCode, code: fn(R::Response) -> i16) {
+    for version in versions_of(ApiKey::try_from(R::KEY).unwrap()) {
+        let response = run.ask(version, "empty", R::default()).await;
+        assert_eq!(response.map(code), Some(error.code()), "API {} version {version}", R::KEY);
+    }
+}
