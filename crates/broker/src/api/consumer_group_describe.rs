@@ -110,7 +110,7 @@ fn describe_member(member: &DescribedConsumer, image: &Image) -> Member {
         .with_subscribed_topic_names(
             member.topic_names.iter().map(|name| TopicName(borrowed_str_bytes(name))).collect(),
         )
-        .with_subscribed_topic_regex(nullable_str_bytes(&member.pattern))
+        .with_subscribed_topic_regex(Some(nullable_str_bytes(&member.pattern).unwrap_or_default()))
         .with_assignment(named(&member.assigned, image))
         .with_target_assignment(named(&member.target, image))
 }

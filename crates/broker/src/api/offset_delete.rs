@@ -29,6 +29,10 @@ pub(super) async fn handle(
     coordinators: &Coordinators,
     controller: &Controller,
 ) -> Reply {
+    if request.group_id.is_empty() {
+        return call
+            .ready(&OffsetDeleteResponse::default().with_error_code(ErrorCode::InvalidGroupId.code()));
+    }
     let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
     let denied =
         call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;

@@ -37,7 +37,9 @@ async fn delete_before(
     before: Offset,
 ) -> Result<Offset, ErrorCode> {
     state.leader_epoch()?;
-    if !state.context.config.cleanup_policy.delete {
+    // With an empty policy nothing expires, and this is the only way to trim the log.
+    let policy = &state.context.config.cleanup_policy;
+    if policy.compact && !policy.delete {
         return Err(ErrorCode::PolicyViolation);
     }
     let start = state.replica.bounds().delete_before(before)?;
