@@ -12,6 +12,9 @@ use crate::group::topics::Topics;
 
 pub const ASSIGNOR_NAME: &str = "simple";
 
+/// The subscriptions and partitions that are assigned in about a millisecond.
+const QUICK_MAX: usize = 2000;
+
 /// The assignment that the members get with their next heartbeats.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Target {
@@ -24,6 +27,13 @@ pub struct Target {
 pub(super) type Subscriber<'a> = (Vec<TopicId>, &'a Assignment);
 
 impl Target {
+    /// Whether the group is small enough to be assigned within a step of the coordinator.
+    pub(super) fn is_quick(state: &ShareState) -> bool {
+        let subscriptions = state.members.values().map(|member| member.metadata.topic_names.len());
+        let partitions = state.stored.initialized.values().map(|of_topic| of_topic.len());
+        subscriptions.chain(partitions).try_fold(QUICK_MAX, usize::checked_sub).is_some()
+    }
+
     /// Assigns the initialized partitions. A member keeps those of the `former` target where it can, or else its own.
     pub(super) fn of(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
         let subscribers = state.members.iter().map(|(id, member)| {

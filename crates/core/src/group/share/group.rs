@@ -290,11 +290,17 @@ impl ShareGroup {
         let settings = ctx.settings(&self.id);
         let before = member.clone().unwrap_or_default();
         let metadata = updated(&before.metadata, request);
+        let has_new_topics = member.is_none()
+            || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
+        let mut records = Vec::from_iter(
+            metadata.map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) }),
+        );
+
         let current = match (&member, self.target.members.get(&id)) {
-            // Below the epoch that its join begins, so that the first target raises it.
-            (None, _) => {
+            (None, _) => self.assign_at_once(&id, &records, ctx).unwrap_or_else(|| {
+                // Below the epoch that its join begins, so that the first target raises it.
                 MemberAssignment { epoch: self.staged.head().epoch.max(1), ..MemberAssignment::default() }
-            }
+            }),
             (Some(_), Some(partitions)) if self.target.epoch > before.current.epoch => MemberAssignment {
                 epoch: self.target.epoch,
                 previous_epoch: sent_epoch,
@@ -302,12 +308,6 @@ impl ShareGroup {
             },
             (Some(_), _) => before.current.clone(),
         };
-
-        let has_new_topics = member.is_none()
-            || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
-        let mut records = Vec::from_iter(
-            metadata.map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) }),
-        );
         if current.epoch != before.current.epoch {
             records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
         }
@@ -330,6 +330,27 @@ impl ShareGroup {
         }
         let assignment = (is_full || current.epoch != sent_epoch).then_some(current.partitions);
         HeartbeatAnswer { member_id: id, member_epoch: current.epoch, interval, assignment }
+    }
+
+    /// Makes the target for the epoch that a join with these records begins, so that its answer has the member's partitions. `None`
+    /// if that would hold up other groups, or if the partitions do not fit into the join's batch.
+    fn assign_at_once(
+        &mut self,
+        id: &Arc<str>,
+        join: &[ShareRecord],
+        ctx: &mut StepContext,
+    ) -> Option<MemberAssignment> {
+        let mut records = join.to_vec();
+        records.push(self.staged.head().next_epoch(join, ctx.topics));
+        let joined = Some(self.staged.head().after(&records)).filter(Target::is_quick)?;
+        let target = Target::of(&joined, &self.target, ctx.topics);
+        let partitions = target.members.get(id)?.clone();
+        let current = MemberAssignment { epoch: target.epoch, previous_epoch: JOIN, partitions };
+        records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
+        check_fits(&records_of(&self.id, records), "the member", ctx.config).ok()?;
+        (self.target, self.assigning) = (Arc::new(target), None);
+        ctx.note(&self.id, Note::ShareAssigned);
+        Some(current)
     }
 
     /// Stages these records and a higher group epoch as one change.

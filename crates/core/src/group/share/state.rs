@@ -45,9 +45,16 @@ impl ShareState {
     /// The record that raises the epoch, for a change that consists of it and of `others`. As in Kafka, an empty group has the
     /// epoch 1.
     pub fn next_epoch(&self, others: &[ShareRecord], topics: &dyn Topics) -> ShareRecord {
+        ShareRecord::Epoch(Some((
+            self.epoch.max(1).saturating_add(1),
+            self.after(others).subscribed.hash(topics),
+        )))
+    }
+
+    pub fn after(&self, records: &[ShareRecord]) -> ShareState {
         let mut next = self.clone();
-        others.iter().for_each(|record| next.replay(record));
-        ShareRecord::Epoch(Some((self.epoch.max(1).saturating_add(1), next.subscribed.hash(topics))))
+        records.iter().for_each(|record| next.replay(record));
+        next
     }
 
     fn replay(&mut self, record: &ShareRecord) {

@@ -44,6 +44,18 @@ fn a_member_returns_soon_for_its_partitions_and_gets_a_lost_response_again() {
 }
 
 #[test]
+fn a_join_is_answered_with_partitions_unless_the_group_is_large() {
+    for (partitions, at_once) in [(4, 2), (2000, 0)] {
+        let mut rig = Rig::new();
+        rig.set_topic("jobs", partitions);
+        assert_eq!(rig.beat("a", 0, JOBS).unwrap().member_epoch, 2);
+        let joined = rig.beat("b", 0, JOBS).unwrap();
+        assert_eq!(count(&joined), Some(at_once));
+        assert_eq!(count(&rig.beat("b", joined.member_epoch, JOBS).unwrap()), Some(partitions as usize / 2));
+    }
+}
+
+#[test]
 fn rejected_requests_change_nothing() {
     let mut rig = Rig::new();
     let topic_id = rig.set_topic("jobs", 1);
@@ -179,7 +191,7 @@ fn a_partition_whose_share_coordinator_is_down_holds_up_no_other() {
     rig.end_append(Ok(()));
     rig.end_call(2);
     rig.complete();
-    let partial = rig.beat("a", 1, None).unwrap();
+    let partial = rig.beat("a", 2, None).unwrap();
     assert_eq!(count(&partial), Some(2));
     rig.pass(Duration::from_secs(1));
     rig.complete();
