@@ -154,6 +154,11 @@ impl Controller {
         self.inner.quorum.members().borrow().clone()
     }
 
+    /// A receiver of those members, now and later.
+    pub(crate) fn member_updates(&self) -> watch::Receiver<Members> {
+        self.inner.quorum.members()
+    }
+
     /// The way to other nodes; `None` if this one is its whole cluster.
     pub(super) fn remote(&self) -> Option<&Remote> {
         self.inner.sender.remote.as_ref()

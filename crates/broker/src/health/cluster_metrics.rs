@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use norn_core::metadata::{Balance, Image, PartitionTotals};
 use norn_protocol::types::NodeId;
-use norn_quorum::Status;
+use norn_quorum::{Members, Status};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -12,19 +12,20 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use crate::controller::Controller;
+use crate::{controller::Controller, metrics::encode_nodes};
 
 /// Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of all nodes.
 pub(crate) struct ClusterMetrics {
     node: NodeId,
     images: watch::Receiver<Arc<Image>>,
     quorum: watch::Receiver<Status>,
+    members: watch::Receiver<Members>,
 }
 
 impl ClusterMetrics {
     pub fn new(controller: &Controller) -> ClusterMetrics {
         let (images, quorum) = (controller.images(), controller.quorum_status());
-        ClusterMetrics { node: controller.node(), images, quorum }
+        ClusterMetrics { node: controller.node(), images, quorum, members: controller.member_updates() }
     }
 }
 
@@ -37,6 +38,8 @@ impl fmt::Debug for ClusterMetrics {
 impl Collector for ClusterMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let (image, quorum) = (self.images.borrow().clone(), *self.quorum.borrow());
+        let voters = self.members.borrow().voting_nodes();
+        encode_nodes(&mut encoder, self.node, &image, &voters)?;
         let leader = quorum.leader.map_or(-1, |leader| leader as i64);
         let is_controller = leader == i64::from(self.node.0);
         let counts = if is_controller { Counts::of(&image) } else { Counts::default() };
