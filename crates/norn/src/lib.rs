@@ -24,6 +24,8 @@ mod interrupt;
 mod log;
 #[cfg(not(madsim))]
 mod metadata;
+#[doc(hidden)]
+pub mod metric_sample;
 #[cfg(not(madsim))]
 mod node;
 pub mod output;

@@ -1,5 +1,6 @@
-//! The HTTP server: `/metrics` for Prometheus, `/healthz`, `/readyz` and `/stoppablez` for a supervisor, `/debug/waits` for an
-//! operator. It starts before the broker, so that a port in use is detected before data is changed, and a slow start can be observed.
+//! The HTTP server: `/metrics` for Prometheus, `/healthz`, `/readyz` and `/stoppablez` for a supervisor, the status page and
+//! `/debug/waits` for an operator. It starts before the broker, so that a port in use is detected before data is changed, and a slow
+//! start can be observed.
 
 use std::future::Future;
 use std::io;
@@ -8,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{header, StatusCode, Uri};
+use axum::http::{header, HeaderMap, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -22,6 +23,7 @@ use norn_env::{task, wait_report};
 use tokio::sync::watch;
 
 use super::http_listener::{self, Access, Https};
+use super::status_page::{self, Selection, StatusPage};
 
 /// Reads the state of a running broker.
 pub trait Monitor: Send + Sync + 'static {
@@ -35,6 +37,11 @@ pub trait Monitor: Send + Sync + 'static {
 
     /// `Ok` if everything works, or else the problems for the operator.
     fn health(&self) -> Result<(), String>;
+
+    /// The same problems, one in each entry.
+    fn problems(&self) -> Vec<String> {
+        Vec::from_iter(self.health().err())
+    }
 
     /// `Ok` unless clients should use another node, or else the reason.
     fn readiness(&self) -> Result<(), String> {
@@ -96,6 +103,8 @@ impl HttpServer {
 
 fn router(stage: watch::Receiver<Stage>) -> Router {
     Router::new()
+        .route("/", get(status).layer(Extension(Arc::new(StatusPage::new()))))
+        .merge(status_page::assets())
         .route("/metrics", get(metrics))
         .route("/debug/waits", get(waits))
         // Applies to the routes above.
@@ -117,6 +126,20 @@ async fn restrict(Extension(access): Extension<Access>, request: Request, next: 
 }
 
 type CurrentStage = State<watch::Receiver<Stage>>;
+
+async fn status(
+    State(stage): CurrentStage,
+    Extension(page): Extension<Arc<StatusPage>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let stage = stage.borrow().clone();
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    match Selection::parse(uri.query().unwrap_or_default(), host.unwrap_or_default()) {
+        Ok(selection) => page.respond(stage, &selection).await,
+        Err(reason) => (StatusCode::BAD_REQUEST, reason + "\n").into_response(),
+    }
+}
 
 async fn metrics(State(stage): CurrentStage) -> Response {
     const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -247,6 +270,8 @@ mod tests {
         assert_eq!(ask(address, "/healthz").await, (200, waits.to_owned()));
         assert_eq!(ask(address, "/stoppablez").await, (503, "starting\n".to_owned()));
         assert_eq!(ask(address, "/metrics").await.0, 503);
+        assert!(ask(address, "/").await.1.contains("waiting for the metadata quorum"));
+        assert_eq!(ask(address, "/?sort=colour").await.0, 400);
         progress.send_replace(StartStep::Done);
         assert_eq!(ask(address, "/readyz").await, (200, "ready\n".to_owned()));
 
@@ -261,6 +286,7 @@ mod tests {
         change.send_replace(Stage::Stopping(Arc::new(Fake(Ok(())))));
         assert_eq!(ask(address, "/readyz").await, (503, "stopping\n".to_owned()));
         assert_eq!(ask(address, "/healthz").await.0, 200);
+        assert!(ask(address, "/").await.1.contains(">Stopping<"));
         assert_eq!(ask(address, "/nothing").await.0, 404);
         task.abort();
     }

@@ -11,6 +11,7 @@ mod logging;
 mod node;
 mod panics;
 mod signals;
+mod status_page;
 
 use std::path::Path;
 use std::process::ExitCode;

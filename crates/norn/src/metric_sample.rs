@@ -1,0 +1,43 @@
+//! Reads a line of a node's own `/metrics`, for its status page.
+
+/// One value of a counter, or of a gauge that counts.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Sample<'a> {
+    pub name: &'a str,
+    labels: Vec<(&'a str, String)>,
+    pub value: u64,
+}
+
+impl Sample<'_> {
+    /// `None` for a comment, and for a value that is negative or has a fraction.
+    pub fn parse(line: &str) -> Option<Sample<'_>> {
+        let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+        let value = value.parse().ok()?;
+        let (name, mut rest) = series.split_once('{').unwrap_or((series, "}"));
+        let mut labels = Vec::new();
+        while rest != "}" {
+            let (label, quoted) = rest.split_once('=')?;
+            let (text, after) = unquote(quoted)?;
+            labels.push((label, text));
+            rest = after.strip_prefix(',').unwrap_or(after);
+        }
+        Some(Sample { name, labels, value })
+    }
+
+    /// The text of a label. As in Prometheus, a missing label equals an empty one.
+    pub fn label(&self, name: &str) -> String {
+        self.labels.iter().find(|(label, _)| *label == name).map(|(_, text)| text.clone()).unwrap_or_default()
+    }
+}
+
+/// The text between the quotes at the start of `quoted`, and what follows them.
+fn unquote(quoted: &str) -> Option<(String, &str)> {
+    let (mut chars, mut text) = (quoted.strip_prefix('"')?.chars(), String::new());
+    loop {
+        match chars.next()? {
+            '"' => return Some((text, chars.as_str())),
+            '\\' => text.push(chars.next().map(|escaped| if escaped == 'n' { '\n' } else { escaped })?),
+            plain => text.push(plain),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The status page. Its only sources are the texts of `/metrics` and `/healthz`, so it cannot reveal more than those routes, and
+//! `metrics.series.max` bounds its work. A node whose page nobody opens measures nothing.
+
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::http::{header, StatusCode};
+use axum::response::{Html, IntoResponse, Response};
+use axum::{routing::get, Router};
+use norn_env::budget::Budget;
+use norn_env::clock::{self, Duration, Instant};
+use norn_env::task;
+use snapshot::Snapshot;
+pub use view::Selection;
+use view::Templates;
+
+use super::http::{Monitor, Stage};
+
+/// All viewers share a snapshot for this long, so that many cost no more measurements than one.
+const SHARED_FOR: Duration = Duration::from_secs(1);
+/// A mean since an older snapshot would not be a current rate.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Without a recent snapshot, a request takes two that are this far apart.
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a request waits for earlier ones. A measurement takes 2 s at most.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A second defence behind the escaping: the browser runs no inline script, and loads nothing from elsewhere.
+const POLICY: &str =
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+                      form-action 'self'; base-uri 'none'";
+
+pub struct StatusPage {
+    templates: Templates,
+    /// Permits one request at a time, so that viewers take at most one core.
+    rendering: Budget,
+    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+}
+
+impl StatusPage {
+    pub fn new() -> StatusPage {
+        let rendering = Budget::new("the status page", 1);
+        StatusPage { templates: Templates::new(), rendering, latest: Mutex::default() }
+    }
+
+    pub async fn respond(&self, stage: Stage, selection: &Selection) -> Response {
+        let Ok(_permit) = clock::timeout_at(clock::now() + QUEUE_TIMEOUT, self.rendering.acquire(1)).await
+        else {
+            return (StatusCode::SERVICE_UNAVAILABLE, "too many requests for this page: try again\n")
+                .into_response();
+        };
+        let page = match &stage {
+            Stage::Starting(step) => {
+                let step = *step.borrow();
+                self.templates.starting(&step.to_string())
+            }
+            Stage::Serving(monitor) | Stage::Stopping(monitor) => {
+                let snapshot = self.snapshot(&**monitor).await;
+                let is_stopping = matches!(stage, Stage::Stopping(_));
+                task::compute(true, || {
+                    self.templates.running(&snapshot, &monitor.problems(), is_stopping, selection)
+                })
+            }
+        };
+        let headers = [(header::CONTENT_SECURITY_POLICY, POLICY), (header::CACHE_CONTROL, "no-store")];
+        match page {
+            Ok(page) => (headers, Html(page)).into_response(),
+            Err(error) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, format!("could not render the page: {error}\n"))
+                    .into_response()
+            }
+        }
+    }
+
+    async fn snapshot(&self, monitor: &dyn Monitor) -> Arc<Snapshot> {
+        let read = || task::compute(true, || (clock::now(), Snapshot::read(&monitor.metrics())));
+        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (earlier_at, earlier) = match latest {
+            Some((at, snapshot)) if clock::now() < at + SHARED_FOR => return snapshot,
+            Some((at, snapshot)) if clock::now() < at + INTERVAL_MAX => (at, snapshot),
+            _ => {
+                let (at, snapshot) = read();
+                clock::sleep_until(at + FIRST_INTERVAL).await;
+                (at, Arc::new(snapshot))
+            }
+        };
+        monitor.measure().await;
+        let (at, snapshot) = read();
+        let snapshot = Arc::new(snapshot.with_rates(&earlier, at - earlier_at));
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((at, snapshot.clone()));
+        snapshot
+    }
+}
+
+/// The page's style sheet and script.
+pub fn assets<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    let asset = |kind: &'static str, text: &'static str| {
+        get(move || async move { ([(header::CONTENT_TYPE, kind)], text) })
+    };
+    Router::new()
+        .route("/status.css", asset("text/css; charset=utf-8", include_str!("status.css")))
+        .route("/status.js", asset("text/javascript; charset=utf-8", include_str!("status.js")))
+}

@@ -1,0 +1,82 @@
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use regex_lite::Regex;
+
+use super::*;
+
+/// The page for these metrics, which were read 2 s apart.
+fn page(earlier: &str, metrics: &str, query: &str, host: &str) -> String {
+    let snapshot = Snapshot::read(metrics).with_rates(&Snapshot::read(earlier), Duration::from_secs(2));
+    Templates::new().running(&snapshot, &[], false, &Selection::parse(query, host).unwrap()).unwrap()
+}
+
+/// The words of a page, without its tags.
+fn text(page: &str) -> String {
+    Vec::from_iter(Regex::new("<[^>]*>").unwrap().replace_all(page, " ").split_whitespace()).join(" ")
+}
+
+#[test]
+fn a_rate_is_the_rise_of_a_counter_also_if_that_is_new_or_has_restarted() {
+    let records = |counts: &[(&str, u64)]| {
+        String::from_iter(
+            counts.iter().map(|(topic, n)| format!("norn_topic_records_in_total{{topic=\"{topic}\"}} {n}\n")),
+        )
+    };
+    let earlier = records(&[("busy", 10), ("idle", 7), ("again", 900)]);
+    let later = records(&[("busy", 2_469_144), ("idle", 7), ("again", 1), ("new", 400)]);
+    let shown = text(&page(&earlier, &later, "sort=records", ""));
+    assert!(shown.contains("busy 1,234,567 – – – new 200 – – – again 0.5 – – – idle 0 –"), "{shown}");
+}
+
+#[test]
+fn ten_thousand_topics_give_a_small_page_whose_total_and_filter_cover_all() {
+    let sizes =
+        String::from_iter((0..10_000).map(|n| format!("norn_topic_size_bytes{{topic=\"t{n}x\"}} {n}\n")));
+    let metrics = sizes + "norn_topic_size_bytes{topic=\"(other)\"} 10000000\n";
+    let all = page("", &metrics, "", "");
+    assert!(all.len() < 40_000, "{}", all.len());
+    let shown = text(&all);
+    for part in
+        ["Stored 60.0 MB", "Size t9999x", "metrics.series.max – – – 10.0 MB", "first 100 of the 10,000"]
+    {
+        assert!(shown.contains(part), "{part}: {shown}");
+    }
+    assert!(text(&page("", &metrics, "filter=+T17X", "")).contains("Size t17x – – – 17 B Beyond"));
+}
+
+#[test]
+fn other_nodes_are_links_only_for_a_browser_that_reaches_this_one_by_its_own_host() {
+    let hosts = ["a", "b", "a"].iter().enumerate();
+    let nodes = String::from_iter(
+        hosts.map(|(id, host)| format!("norn_cluster_node_info{{node_id=\"{id}\",host=\"{host}\"}} 1\n")),
+    );
+    let links = |host| page("", &nodes, "", host).matches("<a id=\"node-").count();
+    assert_eq!(["a:9644", "localhost:9644", "a", "<"].map(links), [1, 0, 0, 0]);
+    assert!(page("", &nodes, "", "a:9644").contains("b:9644"));
+}
+
+#[derive(Default)]
+struct Counting(AtomicUsize);
+
+impl Monitor for Counting {
+    fn metrics(&self) -> String {
+        self.0.fetch_add(1, Relaxed);
+        String::new()
+    }
+
+    fn health(&self) -> Result<(), String> {
+        Err("<b>disk".to_owned())
+    }
+}
+
+#[tokio::test]
+async fn viewers_share_measurements_and_get_problems_as_text() {
+    let (page, monitor) = (StatusPage::new(), Arc::new(Counting::default()));
+    let (selection, began) = (Selection::parse("", "").unwrap(), clock::now());
+    let requests = (0..30).map(|_| page.respond(Stage::Serving(monitor.clone()), &selection));
+    for response in futures::future::join_all(requests).await {
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(String::from_utf8_lossy(&body).contains("<li>&lt;b&gt;disk</li>"), "{body:?}");
+    }
+    assert!(monitor.0.load(Relaxed) as u64 <= 2 + (clock::now() - began).as_secs());
+}

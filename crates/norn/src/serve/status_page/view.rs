@@ -1,0 +1,174 @@
+//! Selects and orders the rows that a request asks for, and fills the template with them. Pure.
+
+use std::cmp::Reverse;
+
+use axum::http::uri::Authority;
+use minijinja::{context, value::Serde, Environment, Error, Value};
+use serde::Serialize;
+
+use super::snapshot::{Counter, Lag, Snapshot, Topic, OTHER};
+use crate::client::host_port;
+use crate::columns::count;
+use crate::output;
+
+/// The most topics, and the most lags, on the page. The filter and the order reach the others.
+const ROWS_MAX: usize = 100;
+/// No name in the metrics is longer.
+const FILTER_CHARS_MAX: usize = 249;
+/// Its extension turns on the escaping of all values.
+const TEMPLATE: &str = "status.html";
+
+/// The values of `sort` beside `name`, in the order of the table's figures.
+const COLUMNS: [&str; 4] = ["records", "in", "out", "size"];
+type Figures = [Option<f64>; COLUMNS.len()];
+
+/// What a request asks for.
+pub struct Selection {
+    filter: String,
+    sort: String,
+    /// The address by which the browser reaches this node.
+    authority: Option<Authority>,
+}
+
+impl Selection {
+    /// Ignores unknown parameters, which proxies and chat programs add to links.
+    pub fn parse(query: &str, host: &str) -> Result<Selection, String> {
+        let parameter =
+            |name: &str| form_urlencoded::parse(query.as_bytes()).find(|it| it.0 == name).map(|it| it.1);
+        let filter = parameter("filter").unwrap_or_default().trim().to_owned();
+        let sort = parameter("sort").as_deref().unwrap_or("size").to_owned();
+        if filter.chars().count() > FILTER_CHARS_MAX {
+            return Err(format!("filter may have at most {FILTER_CHARS_MAX} characters"));
+        }
+        if sort != "name" && !COLUMNS.contains(&sort.as_str()) {
+            return Err(format!("sort must be one of name, {}", COLUMNS.join(", ")));
+        }
+        Ok(Selection { filter, sort, authority: host.parse().ok() })
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.filter.is_empty() || name.to_lowercase().contains(&self.filter.to_lowercase())
+    }
+
+    /// The page of another node. Nodes do not know each other's `http.port`, so this assumes that all have the same. That is
+    /// likely only if they have different hosts, and no proxy or tunnel is in between.
+    fn link(&self, own_host: &str, host: &str) -> Option<String> {
+        let authority = self.authority.as_ref()?;
+        let is_direct = authority.host().trim_matches(['[', ']']).eq_ignore_ascii_case(own_host);
+        let port = authority.port_u16().filter(|_| is_direct && host != own_host)?;
+        Some(format!("//{}/", host_port(host, port.into())))
+    }
+}
+
+pub struct Templates(Environment<'static>);
+
+impl Templates {
+    pub fn new() -> Templates {
+        let mut environment = Environment::new();
+        environment.add_filter("number", number);
+        environment.add_filter("bytes", bytes);
+        environment.add_filter("parameter", |text: String| {
+            String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
+        });
+        environment.add_template(TEMPLATE, include_str!("status.html")).expect("the template is valid");
+        Templates(environment)
+    }
+
+    pub fn starting(&self, step: &str) -> Result<String, Error> {
+        self.0.get_template(TEMPLATE)?.render(context!(state => "starting", step => step.to_owned()))
+    }
+
+    pub fn running(
+        &self,
+        snapshot: &Snapshot,
+        problems: &[String],
+        is_stopping: bool,
+        selection: &Selection,
+    ) -> Result<String, Error> {
+        let summary = &snapshot.summary;
+        // `/healthz` is about this node, but the page must not look healthy beside these.
+        let partitions = [
+            (summary.leaderless, "without a leader"),
+            (summary.under_replicated, "led by this node with a replica out of sync"),
+        ];
+        let partitions = partitions
+            .iter()
+            .filter(|it| it.0 > 0)
+            .map(|(n, what)| format!("{} {what}", count(*n as usize, "partition")));
+        let problems: Vec<String> = problems.iter().cloned().chain(partitions).collect();
+        let state = match (is_stopping, problems.is_empty()) {
+            (true, _) => "stopping",
+            (false, true) => "healthy",
+            (false, false) => "unhealthy",
+        };
+        self.0.get_template(TEMPLATE)?.render(context! {
+            state => state,
+            problems => value(problems),
+            summary => value(summary),
+            nodes => nodes(snapshot, selection),
+            topics => topics(snapshot, selection),
+            lags => lags(snapshot, selection),
+            search => selection.filter.clone(),
+            sort => selection.sort.clone(),
+        })
+    }
+}
+
+fn value(data: impl Serialize) -> Value {
+    Serde(data).into()
+}
+
+fn nodes(snapshot: &Snapshot, selection: &Selection) -> Vec<Value> {
+    let own = snapshot.nodes.get(&snapshot.summary.node);
+    let rows = snapshot.nodes.iter().map(|(id, node)| {
+        let link = own.and_then(|own| selection.link(&own.host, &node.host));
+        context!(id => *id, link => link, info => value(node))
+    });
+    rows.collect()
+}
+
+fn figures(topic: &Topic) -> Figures {
+    let rate = |counter: Option<Counter>| counter.map(|it| it.per_second);
+    [rate(topic.records_in), rate(topic.bytes_in), rate(topic.bytes_out), topic.size.map(|size| size as f64)]
+}
+
+fn topics(snapshot: &Snapshot, selection: &Selection) -> Value {
+    let mut rows: Vec<(&str, Figures)> =
+        snapshot.topics.iter().map(|(name, it)| (name.as_str(), figures(it))).collect();
+    let total: [f64; COLUMNS.len()] =
+        std::array::from_fn(|column| rows.iter().filter_map(|row| row.1[column]).sum());
+    let other =
+        snapshot.topics.get(OTHER).map(figures).filter(|it| it.iter().flatten().any(|figure| *figure > 0.0));
+    rows.retain(|(name, _)| *name != OTHER && selection.matches(name));
+    if let Some(column) = COLUMNS.iter().position(|it| *it == selection.sort) {
+        rows.sort_by(|a, b| b.1[column].unwrap_or(-1.0).total_cmp(&a.1[column].unwrap_or(-1.0)));
+    }
+    let matching = rows.len();
+    rows.truncate(ROWS_MAX);
+    context!(rows => value(rows), matching => matching, other => value(other), total => value(total))
+}
+
+fn lags(snapshot: &Snapshot, selection: &Selection) -> Value {
+    let (other, mut rows): (Vec<&Lag>, Vec<&Lag>) = snapshot.lags.iter().partition(|lag| lag.topic == OTHER);
+    rows.retain(|lag| selection.matches(&lag.group) || selection.matches(&lag.topic));
+    rows.sort_by_key(|&lag| (Reverse(lag.records), &lag.group, &lag.topic));
+    let matching = rows.len();
+    rows.truncate(ROWS_MAX);
+    context!(rows => value(rows), matching => matching, other => other.first().map(|lag| lag.records))
+}
+
+/// With commas between thousands. A low rate keeps one decimal, so that it does not look like none.
+fn number(figure: f64) -> String {
+    if figure < 10.0 && figure.fract() != 0.0 {
+        return format!("{:.1}", figure.max(0.1));
+    }
+    let mut digits = (figure.round() as u64).to_string();
+    (1..digits.len().saturating_sub(2)).rev().step_by(3).for_each(|at| digits.insert(at, ','));
+    digits
+}
+
+fn bytes(figure: f64) -> String {
+    let mut text = output::size(figure.ceil() as u64);
+    text.insert(text.find(char::is_alphabetic).unwrap_or_default(), ' ');
+    text
+}
