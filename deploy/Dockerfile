@@ -6,13 +6,18 @@ COPY . .
 RUN cargo build --release --locked -p norn
 
 FROM debian:bookworm-slim
-RUN useradd --system norn && install -d -o norn /data
+# The authorities verify a provider of tokens.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+RUN useradd --system --uid 999 norn && install -d -o norn /data
+# A new volume inherits the mode of its directory. Compose files for Kafka mount these, and may name any user.
+COPY deploy/kafka-directories /usr/local/share/norn/
+RUN xargs install -d -m 1777 /var/lib/kafka /bitnami/kafka < /usr/local/share/norn/kafka-directories
 COPY --from=build /norn/target/release/norn /usr/local/bin/norn
-USER norn
+# It precedes the binary in PATH, so the defaults also hold for a pod whose `command` is `norn`.
+COPY deploy/entrypoint.sh /usr/local/sbin/norn
+# With a number, Kubernetes can verify runAsNonRoot.
+USER 999
 VOLUME /data
-# All interfaces, advertised under the container's host name. Clients outside its network need NORN_ADVERTISED_LISTENERS, such as
-# PLAINTEXT://localhost:9092 with -p 9092:9092.
-ENV NORN_LOG_DIRS=/data NORN_LISTENERS=PLAINTEXT://:9092
 EXPOSE 9092 9093 9644
 ENTRYPOINT ["norn"]
 CMD ["serve"]

@@ -21,7 +21,7 @@ name=norn-$version-linux-$(uname -m)
 # Lays out the files that both packages have below the prefix $1. The unit starts the program from the prefix $2.
 install_tree() {
   install -D -m 755 "$stage/norn" "$1/bin/norn"
-  install -D -m 644 -t "$1/share/doc/norn" LICENSE {README,ARCHITECTURE,BENCHMARKS,CONTRIBUTING}.md
+  install -D -m 644 -t "$1/share/doc/norn" LICENSE ./*.md
   cp -R docs "$1/share/doc/norn/"
   install -D -m 644 -t "$1/share/norn" deploy/{server,single-node}.properties deploy/{grafana-dashboard.json,prometheus-rules.yml}
   mkdir -p "$1"/{lib/systemd/system,share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}}

@@ -6,12 +6,13 @@ import subprocess
 from contextlib import ExitStack
 
 import pytest
-from broker import ROOT, Broker, free_port, get, norn, wait_until_healthy
+from broker import Broker, free_port, get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka.protocol.admin import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
 from kafka.protocol.metadata import MetadataRequest, MetadataResponse
+from packaged import defaults_of_image
 
 LEADER_NOT_AVAILABLE, LISTENER_NOT_FOUND = 5, 72
 
@@ -103,8 +104,7 @@ def test_a_leader_without_the_listener_of_a_client_is_not_named(tmp_path):
 
 
 def test_the_defaults_of_the_image_are_valid_beside_the_variables_of_kubernetes(tmp_path):
-    [line] = re.findall(r"^ENV (.*)$", (ROOT / "deploy/Dockerfile").read_text(), re.MULTILINE)
-    image = dict(variable.split("=", 1) for variable in line.split())
+    image = defaults_of_image(tmp_path)
     services = {"NORN_BOOTSTRAP_SERVICE_HOST": "10.0.0.1", "NORN_1_PORT_9092_TCP_ADDR": "10.0.0.2", "NORN_HTTP_PORT": "tcp://10.0.0.3:80"}
     # All errors are reported together. This one keeps the node from listening on all interfaces.
     refused = norn("serve", "--set", "num.partitions=0", "--set", f"log.dirs={tmp_path}", env={**image, **services})

@@ -10,6 +10,7 @@ import pytest
 import yaml
 from broker import NORN, ROOT, get, wait_until_healthy
 from cluster import wait_for
+from packaged import built_packages, defaults_of_image
 
 DEPLOY = ROOT / "deploy"
 SECONDS = 120
@@ -56,9 +57,8 @@ def serves_as_installed(root, prefix, host, directory):
         serves_a_record(command[0], f"{host}:9092")
 
 
-def test_each_package_serves_a_record(tmp_path):
-    packages = tmp_path / "packages"
-    run(DEPLOY / "package.sh", NORN, packages, timeout=10 * SECONDS)
+def test_each_package_serves_a_record(tmp_path, tmp_path_factory):
+    packages = built_packages(tmp_path_factory)
     run("sha256sum", "--check", "SHA256SUMS", cwd=packages)
     (tarball,), (deb,) = packages.glob("*.tar.gz"), packages.glob("*.deb")
 
@@ -69,17 +69,39 @@ def test_each_package_serves_a_record(tmp_path):
     serves_as_installed(root, "usr/local", "127.0.5.1", tmp_path)
 
     assert run("dpkg-deb", "--field", deb, "Version").strip() == run(NORN, "--version").split()[1]
+    assert "ca-certificates" in run("dpkg-deb", "--field", deb, "Depends")
     run("dpkg-deb", "--extract", deb, tmp_path / "deb")
     serves_as_installed(tmp_path / "deb", "usr", "127.0.5.2", tmp_path)
 
 
 @pytest.fixture(name="image")
-def image_fixture():
+def image_fixture(tmp_path):
     """The arguments and variables that the Dockerfile gives a container."""
     last_stage = (DEPLOY / "Dockerfile").read_text().split("\nFROM ")[-1]
     lines = dict(line.split(" ", 1) for line in last_stage.splitlines() if line[:1].isupper())
-    assert json.loads(lines["ENTRYPOINT"]) == ["norn"]
-    return json.loads(lines["CMD"]), dict(pair.split("=", 1) for pair in lines["ENV"].split())
+    assert json.loads(lines["ENTRYPOINT"]) == ["norn"] and "ENV" not in lines
+    return json.loads(lines["CMD"]), defaults_of_image(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("variables", "volume", "directory", "listeners"),
+    [
+        ({}, "/tmp", "/data", "PLAINTEXT://:9092"),
+        ({"KAFKA_LOG_DIRS": "/a", "KAFKA_LISTENERS": "A://:1"}, "/var/lib/kafka/data", None, None),
+        ({"KAFKA_CFG_LOG_DIRS": "/a", "NORN_LISTENERS": ""}, "", None, None),
+        ({"KAFKA_ADVERTISED_LISTENERS": "A://a:1"}, "/var/lib/kafka/data", "/var/lib/kafka/data", None),
+        ({"KAFKA_CFG_LISTENERS": "A://:1"}, "/bitnami", "/bitnami/kafka/data", None),
+        ({"NORN_LOG_DIRS": "/a", "NORN_LISTENERS": "A://:1"}, "/bitnami", "/a", "A://:1"),
+    ],
+)
+def test_the_defaults_of_the_image_give_way_to_variables_and_volumes(tmp_path, variables, volume, directory, listeners):
+    defaults = defaults_of_image(tmp_path, volume, **variables)
+    assert (defaults.get("NORN_LOG_DIRS"), defaults.get("NORN_LISTENERS")) == (directory, listeners)
+
+
+def test_a_container_with_data_keeps_its_directory(tmp_path):
+    (tmp_path / "meta.properties").touch()
+    assert defaults_of_image(tmp_path, "/bitnami", KAFKA_LOG_DIRS="/a")["NORN_LOG_DIRS"] == "/data"
 
 
 def on_loopback(env, network, number, directory):

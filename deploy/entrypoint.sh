@@ -1,0 +1,35 @@
+#!/bin/sh
+# Runs Norn with the image's defaults. As ENV of the image, they would override the KAFKA_* variables of a Compose file.
+set -e
+
+# Prints the default for log.dirs, or nothing if one of Kafka's variables applies.
+data_directory() {
+  # A node that has its data here must not start empty elsewhere.
+  if [ -e /data/meta.properties ]; then
+    echo /data
+  elif [ -z "$KAFKA_LOG_DIRS$KAFKA_LOG_DIR$KAFKA_CFG_LOG_DIRS$KAFKA_CFG_LOG_DIR" ]; then
+    mounted_directory || echo /data
+  fi
+}
+
+# A Compose file for Kafka often mounts a volume at or above its image's default directory, and sets no variable for it.
+mounted_directory() {
+  for directory in $(cat /usr/local/share/norn/kafka-directories); do
+    mount=$directory
+    while [ -n "$mount" ] && [ "$mount" != /tmp ]; do
+      if mountpoint -q "$mount"; then
+        echo "$directory"
+        return
+      fi
+      mount=${mount%/*}
+    done
+  done
+  return 1
+}
+
+# Norn ignores an empty variable, so NORN_LOG_DIRS= or NORN_LISTENERS= leaves the setting to a file.
+export NORN_LOG_DIRS="${NORN_LOG_DIRS-$(data_directory)}"
+if [ -z "$KAFKA_LISTENERS$KAFKA_CFG_LISTENERS$KAFKA_ADVERTISED_LISTENERS$KAFKA_CFG_ADVERTISED_LISTENERS" ]; then
+  export NORN_LISTENERS="${NORN_LISTENERS-PLAINTEXT://:9092}"
+fi
+exec /usr/local/bin/norn "$@"
