@@ -27,8 +27,9 @@ pub(super) async fn handle(
     );
     let (responder, controller) = (call.responder(), controller.clone());
     let deadline = call.deadline(request.timeout_ms);
+    let change = super::Change::new(&call.client, format_args!("give node {} a vote", request.voter_id));
     Reply::Pending(Box::pin(async move {
-        let failure = add(&controller, key, deadline).await.err();
+        let failure = change.end_with(add(&controller, key, deadline).await).err();
         let response = AddRaftVoterResponse::default()
             .with_error_code(super::error_code(failure.as_ref().map(|failure| failure.code)))
             .with_error_message(failure.map(|failure| str_bytes(&failure.message)));

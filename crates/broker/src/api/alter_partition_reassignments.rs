@@ -9,10 +9,11 @@ use kafka_protocol::messages::{
 use norn_core::{
     controller::{ControllerError, Failure, PartitionMove, ReassignmentError, Request, ITEMS_MAX},
     metadata::{FeatureLevel, Image},
+    nodes::listed,
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Yielder};
+use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Change, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(
@@ -54,10 +55,11 @@ pub(super) async fn handle(
         topics.push(ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     for (moves, places) in moves.chunks(ITEMS_MAX).zip(places.chunks(ITEMS_MAX)) {
+        let changes = Vec::from_iter(moves.iter().map(|asked| change(&call, &image, asked)));
         let reassign = Request::Reassign { moves: moves.to_vec(), may_change_factor };
         let mut results = ItemResults::from(controller.request(reassign, deadline).await);
-        for &(topic, partition) in places {
-            if let Err(failure) = results.next() {
+        for (&(topic, partition), change) in places.iter().zip(changes) {
+            if let Err(failure) = change.end_with(results.next()) {
                 fail(&mut topics[topic].partitions[partition], &failure, &mut messages);
             }
         }
@@ -84,6 +86,15 @@ fn to_forward(
         asked.check(image, may_change_factor)?;
     }
     Ok(image.has_level(FeatureLevel::NODE_CHANGES).then_some(asked))
+}
+
+fn change(call: &Call, image: &Image, asked: &PartitionMove) -> Change {
+    let (topic, index) = (image.topic(asked.topic).map_or("", |topic| &*topic.name), asked.partition);
+    let what = match &asked.target {
+        Some(target) => format!("move {topic}-{index} to the brokers {}", listed(target.iter().copied())),
+        None => format!("cancel the move of {topic}-{index}"),
+    };
+    Change::new(&call.client, what)
 }
 
 fn fail(result: &mut ReassignablePartitionResponse, failure: &Failure, messages: &mut Messages) {

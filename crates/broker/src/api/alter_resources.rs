@@ -11,8 +11,9 @@ use norn_protocol::{types::NodeId, ErrorCode};
 use super::{
     access::{failure, Need},
     acl_fields::no_authorizer,
+    change::{end_next, word},
     item_results::{duplicates, ItemResults},
-    Call, Yielder, REQUEST_TIMEOUT,
+    Call, Change, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{config::Config, controller::Controller, security::authorizer::Authorizer};
 
@@ -54,7 +55,7 @@ pub(super) async fn alter_resources(
     let key = |resource: &Resource| (resource.kind, resource.name.clone());
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
     let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
-    let mut edits = vec![];
+    let (mut edits, mut changes) = (vec![], vec![]);
     let mut yielder = Yielder::default();
     for resource in resources {
         yielder.tick().await;
@@ -66,6 +67,7 @@ pub(super) async fn alter_resources(
         } else {
             let (kind, mode_change) = (resource.kind, resource.mode_change());
             resource.into_edits(controller, config).map(|resource_edits| {
+                changes.extend((!validate_only).then(|| change(call, &resource_edits)));
                 edits.push(resource_edits);
                 (kind, mode_change)
             })
@@ -76,15 +78,46 @@ pub(super) async fn alter_resources(
     }
     let request = Request::AlterConfigs { resources: edits, validate_only };
     let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
-    let mut results = ItemResults::from(response);
+    let (mut results, mut changes) = (ItemResults::from(response), changes.into_iter());
     let mut result = |(kind, mode_change): (i8, Option<String>)| {
-        let result: Result<(), Failure> = results.next();
+        let result: Result<(), Failure> = end_next(&mut changes, results.next());
         if let Some(what) = mode_change.filter(|_| !validate_only) {
             call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
         }
         result.map_err(|failure| of_resource(kind, failure))
     };
     checked.into_iter().map(|checked| checked.and_then(&mut result)).collect()
+}
+
+fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Change {
+    let target = match target {
+        ConfigTarget::Topic(name) => format!("topic {}", word(name)),
+        ConfigTarget::Group(name) => format!("group {}", word(name)),
+        ConfigTarget::Broker(node) => format!("broker {node}"),
+        ConfigTarget::ClusterDefault => "all brokers".to_owned(),
+    };
+    let verb = if matches!(wanted, Wanted::Edited(_)) { "alter" } else { "replace" };
+    let mut change = Change::new(&call.client, format_args!("{verb} the settings of {target}"));
+    match wanted {
+        Wanted::Exactly(all) => {
+            all.iter().for_each(|(name, value)| change.add_setting("set", name, value.as_deref()))
+        }
+        Wanted::Edited(edits) => {
+            for edit in edits {
+                let verb = match edit.op {
+                    ConfigOp::Set | ConfigOp::Delete => "set",
+                    ConfigOp::Append => "append",
+                    ConfigOp::Subtract => "subtract",
+                };
+                change.add_setting(
+                    verb,
+                    &edit.name,
+                    edit.value.as_deref().filter(|_| edit.op != ConfigOp::Delete),
+                );
+            }
+        }
+    }
+    change
 }
 
 /// Kafka answers an invalid setting of a broker with another code than one of a topic (KAFKA-13609).

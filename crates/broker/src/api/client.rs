@@ -8,11 +8,14 @@ use std::{
 
 use norn_core::acl::Principal;
 use norn_env::{
-    clock::Instant,
+    clock::{self, Duration, Instant},
     task::{self, Shutdown, ShutdownTrigger},
 };
 
-use crate::security::quotas::Throttle;
+use crate::security::{audit::Audit, quotas::Throttle};
+
+/// Commits that follow each other within this time are the progress of a consumer.
+const COMMIT_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// What the handlers know about a connection. It lives as long as the connection.
 pub(crate) struct Client {
@@ -29,10 +32,13 @@ pub(crate) struct Client {
     pub throttle: Arc<Throttle>,
     /// Of its session of SASL.
     session_end: Mutex<Option<Instant>>,
+    pub audit: Arc<Audit>,
+    /// The group and the time of its last commit without a membership.
+    last_commit: Mutex<Option<(Arc<str>, Instant)>>,
 }
 
 impl Client {
-    pub fn new(peer: SocketAddr, listener: Arc<str>) -> Self {
+    pub fn new(peer: SocketAddr, listener: Arc<str>, audit: Arc<Audit>) -> Self {
         Client {
             peer,
             listener,
@@ -43,6 +49,8 @@ impl Client {
             closing: task::shutdown().0,
             throttle: Arc::default(),
             session_end: Mutex::default(),
+            audit,
+            last_commit: Mutex::default(),
         }
     }
 
@@ -66,6 +74,18 @@ impl Client {
 
     pub fn set_session_end(&self, end: Option<Instant>) {
         *self.session_end.lock().unwrap_or_else(PoisonError::into_inner) = end;
+    }
+
+    /// Whether a commit without a membership continues a series. A consumer that assigns its own partitions sends the same request
+    /// as a tool that resets offsets, but again and again.
+    pub fn keeps_committing(&self, group: &str) -> bool {
+        let last = self.last_commit.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().is_some_and(|(of, at)| **of == *group && clock::now() < *at + COMMIT_PAUSE_MAX)
+    }
+
+    /// Such a commit has taken effect.
+    pub fn note_commit(&self, group: Arc<str>) {
+        *self.last_commit.lock().unwrap_or_else(PoisonError::into_inner) = Some((group, clock::now()));
     }
 
     pub fn is_java(&self) -> bool {

@@ -13,10 +13,11 @@ use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
     access::{failure, Need},
+    change::{end_next, word},
     item_results::{duplicates, ItemResults},
     strings::str_bytes,
     topics::{open_deadline, warn_if_limited},
-    Call, TopicCreator, Yielder,
+    Call, Change, TopicCreator, Yielder,
 };
 use crate::{controller::Controller, security::quotas::mutate, server::Reply};
 
@@ -38,6 +39,11 @@ pub(super) async fn handle(
         yielder.tick().await;
         topics.extend((!denied.contains(&topic.name)).then(|| partitions_to_create(topic)));
     }
+    let change = |PartitionsToCreate { name, total, .. }: &PartitionsToCreate| {
+        Change::new(&call.client, format_args!("grow topic {} to {total} partitions", word(name)))
+    };
+    let mut changes =
+        Vec::from_iter(topics.iter().filter(|_| !request.validate_only).map(change)).into_iter();
     let mut item_results = match topics.is_empty() {
         true => ItemResults::Each(vec![].into_iter()),
         false => {
@@ -54,7 +60,7 @@ pub(super) async fn handle(
                 Err(Failure { code: ErrorCode::InvalidRequest, message })
             }
             false if denied.contains(&topic.name) => Err(failure(ErrorCode::TopicAuthorizationFailed)),
-            false => item_results.next(),
+            false => end_next(&mut changes, item_results.next()),
         })
         .collect();
     warn_if_limited(&results);

@@ -17,11 +17,12 @@ use norn_protocol::{
 
 use super::{
     access::{Alternative, Need},
+    change::{end_next, word},
     item_results::{duplicates, ItemResults},
     listing::{Listing, RESPONSE_FULL},
     strings::str_bytes,
     topics::{new_topic_id, open_deadline, CreateOptions},
-    Call, TopicCreator, Yielder,
+    Call, Change, TopicCreator, Yielder,
 };
 use crate::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig, server::Reply};
 
@@ -37,11 +38,15 @@ pub(super) async fn handle(
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let denied = call.access.denied(&request.topics, need).await;
     let mut topics = Vec::with_capacity(request.topics.len());
-    let mut yielder = Yielder::default();
+    let (mut changes, mut yielder) = (vec![], Yielder::default());
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
-        topics.extend((!denied.contains(&topic.name)).then(|| creatable(topic)));
+        if !denied.contains(&topic.name) {
+            topics.push(creatable(topic));
+            changes.extend((!request.validate_only).then(|| change(&call, topic)));
+        }
     }
+    let mut changes = changes.into_iter();
     let options = CreateOptions { validate_only: request.validate_only, is_on_demand: false, deadline };
     let mut item_results =
         ItemResults::from(creator.create_topics(topics, call.quota.as_ref(), options).await);
@@ -58,7 +63,7 @@ pub(super) async fn handle(
                 code: ErrorCode::TopicAuthorizationFailed,
                 message: "Authorization failed.".to_owned(),
             }),
-            false => item_results.next(),
+            false => end_next(&mut changes, item_results.next()),
         });
     }
     if !request.validate_only {
@@ -98,6 +103,14 @@ async fn respond(
         }
     }
     Reply::Ready(responses.respond(CreateTopicsResponse::default(), CreateTopicsResponse::with_topics))
+}
+
+fn change(call: &Call, topic: &CreatableTopic) -> Change {
+    let mut change = Change::new(&call.client, format_args!("create topic {}", word(&topic.name)));
+    for config in &topic.configs {
+        change.add_setting("set", &config.name, config.value.as_deref());
+    }
+    change
 }
 
 fn need(topic: &CreatableTopic) -> Need<'_> {

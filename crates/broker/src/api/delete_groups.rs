@@ -9,7 +9,9 @@ use norn_core::{
 };
 use norn_protocol::ErrorCode;
 
-use super::{error_code, group::COORDINATOR_TIMEOUT, strings::shared_str, Call, Yielder};
+use super::{
+    change::word, error_code, group::COORDINATOR_TIMEOUT, strings::shared_str, Call, Change, Yielder,
+};
 use crate::{
     coordinator::{await_response, Coordinators},
     server::Reply,
@@ -29,11 +31,13 @@ pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinator
             }
             Err(error) => Err(error),
         };
-        submitted.push((name, response));
+        let change =
+            response.is_ok().then(|| Change::new(&call.client, format_args!("delete group {}", word(&name))));
+        submitted.push((name, response, change));
     }
     Reply::Pending(Box::pin(async move {
         let mut results = Vec::with_capacity(submitted.len());
-        for (name, response) in submitted {
+        for (name, response, change) in submitted {
             yielder.tick().await;
             let response = match response {
                 Ok(response) => await_response(response, deadline).await,
@@ -44,6 +48,9 @@ pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinator
                 Ok(_) => Err(ErrorCode::UnknownServerError),
                 Err(error) => Err(error),
             };
+            if let Some(change) = change {
+                change.end(result.err());
+            }
             let code = error_code(result.err());
             results.push(DeletableGroupResult::default().with_group_id(name).with_error_code(code));
         }

@@ -11,7 +11,7 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{access::Need, partition_lookup::PartitionLookup, Call, Replicas};
+use super::{access::Need, partition_lookup::PartitionLookup, Call, Change, Replicas};
 use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: &Replicas) -> Reply {
@@ -32,7 +32,18 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
                 Ok(partition) => partition.delete_records(Offset(requested.offset), deadline).await,
                 Err(error) => Err(error),
             };
-            partitions.push((index, submitted));
+            let change = || {
+                let end = if requested.offset == -1 {
+                    "the end".to_owned()
+                } else {
+                    format!("offset {}", requested.offset)
+                };
+                Change::new(
+                    &call.client,
+                    format_args!("delete the records of {}-{index} before {end}", topic.name.as_str()),
+                )
+            };
+            partitions.push((index, submitted.map(|response| (response, change()))));
         }
         topics.push((topic.name, partitions));
     }
@@ -44,11 +55,15 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
             for (index, submitted) in partitions {
                 let result = match submitted {
                     Err(error) => Err(error),
-                    Ok(response) => match clock::timeout_at(deadline, response).await {
-                        Ok(Ok(result)) => result,
-                        Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
-                        Err(_) => Err(ErrorCode::RequestTimedOut),
-                    },
+                    Ok((response, change)) => {
+                        let result = match clock::timeout_at(deadline, response).await {
+                            Ok(Ok(result)) => result,
+                            Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
+                            Err(_) => Err(ErrorCode::RequestTimedOut),
+                        };
+                        change.end(result.err());
+                        result
+                    }
                 };
                 let response = DeleteRecordsPartitionResult::default().with_partition_index(index);
                 deleted.push(match result {

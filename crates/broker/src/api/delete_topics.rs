@@ -18,9 +18,10 @@ use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
     access::{failure, Alternative, Need},
+    change::end_next,
     item_results::ItemResults,
     strings::str_bytes,
-    Call, Yielder,
+    Call, Change, Yielder,
 };
 use crate::{config::Config, controller::Controller, security::quotas::mutate, server::Reply};
 
@@ -57,6 +58,8 @@ pub(super) async fn handle(
         })
         .collect();
     let ids: Vec<TopicId> = topics.iter().flatten().map(|topic| topic.id).collect();
+    let change = |topic: &Arc<Topic>| Change::new(&call.client, format_args!("delete topic {}", topic.name));
+    let mut changes = Vec::from_iter(topics.iter().flatten().map(change)).into_iter();
     let mut deleted = delete(&call, controller, config, ids, deadline).await;
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
@@ -66,7 +69,7 @@ pub(super) async fn handle(
                 let is_named = name.is_some();
                 let name = TopicName(str_bytes(&topic.name));
                 let response = response.with_name(Some(name)).with_topic_id(topic.id.0);
-                match deleted.next() {
+                match end_next(&mut changes, deleted.next()) {
                     Ok(()) => response,
                     Err(Failure { code, message }) => {
                         let code = match code {

@@ -14,7 +14,9 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Yielder};
+use super::{
+    change::end_next, item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Change, Yielder,
+};
 use crate::{controller::Controller, handover, server::Reply};
 
 /// The partitions of one topic. The id is missing if there is no such topic.
@@ -47,15 +49,21 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some())
     };
     let partitions: Vec<(TopicId, PartitionIndex)> = partitions.filter(exists).collect();
+    let kind = if election == Election::Preferred { "the preferred" } else { "an unclean" };
+    let change = |(id, index): &(TopicId, PartitionIndex)| {
+        let topic = image.topic(*id).map_or("", |topic| &*topic.name);
+        Change::new(&call.client, format_args!("elect {kind} leader of {topic}-{index}"))
+    };
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
-        if election == Election::Preferred {
-            elected.extend(handover::elect_preferred(controller, partitions, deadline).await);
-            continue;
-        }
-        let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
-        let mut results = ItemResults::from(controller.request(request, deadline).await);
-        elected.extend(partitions.iter().map(|_| results.next()));
+        let mut changes = Vec::from_iter(partitions.iter().map(change)).into_iter();
+        let mut results = if election == Election::Preferred {
+            ItemResults::Each(handover::elect_preferred(controller, partitions, deadline).await.into_iter())
+        } else {
+            let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
+            ItemResults::from(controller.request(request, deadline).await)
+        };
+        elected.extend(partitions.iter().map(|_| end_next(&mut changes, results.next())));
     }
     let (mut elected, mut messages) = (elected.into_iter(), Messages::default());
     let results = topics.into_iter().map(|(topic, id, partitions)| {

@@ -179,6 +179,21 @@ impl PartitionResults {
         }
     }
 
+    /// Whether the coordinator has accepted any partition.
+    pub fn has_success(&self) -> bool {
+        self.by_topic.values().flat_map(BTreeMap::values).any(Option::is_none)
+    }
+
+    /// Ends a change of offsets with these results.
+    pub fn audit(&self, change: super::Change) {
+        let answered = self.by_topic.iter().flat_map(|(topic, all)| {
+            all.iter().map(move |(index, error)| (format!("{topic}-{index}"), *error))
+        });
+        change.end_parts(
+            answered.chain(self.chunk_error.map(|error| ("without an answer".to_owned(), Some(error)))),
+        );
+    }
+
     /// The error codes for these partitions of a topic, in their order. Partitions that do not exist were not sent to the
     /// coordinator, and get their code here.
     pub async fn codes(

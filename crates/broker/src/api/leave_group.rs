@@ -4,8 +4,11 @@ use kafka_protocol::messages::{leave_group_response::MemberResponse, LeaveGroupR
 use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
-use super::{error_code, group, strings, Call};
+use super::{change::word, error_code, group, strings, Call, Change};
 use crate::{coordinator::Coordinators, server::Reply};
+
+/// The reason that Kafka's admin client gives by default (KIP-800).
+const REMOVED_BY_ADMIN: &str = "member was removed by an admin";
 
 pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators: &Coordinators) -> Reply {
     let responder = call.responder();
@@ -20,6 +23,14 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators:
     };
     let leave = LeaveRequest { group_id: strings::shared_str(&request.group_id.0), members };
     let group_id = leave.group_id.clone();
+    // A member that leaves by itself names its own id, and no other.
+    let is_removal = request.members.len() > 1
+        || request
+            .members
+            .iter()
+            .any(|it| it.member_id.is_empty() || it.reason.as_deref() == Some(REMOVED_BY_ADMIN));
+    let change = is_removal
+        .then(|| Change::new(&call.client, format_args!("remove members of group {}", word(&group_id))));
     let event = |slot| Event::Leave { slot, request: leave };
     group::ask_coordinator(
         &call,
@@ -33,6 +44,13 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators:
                 Ok(_) => Err(ErrorCode::UnknownServerError),
                 Err(error) => Err(error),
             };
+            match (change, &result) {
+                (Some(change), Ok(left)) => change.end_parts(
+                    left.iter().map(|it| (word(it.instance_id.as_ref().unwrap_or(&it.member_id)), it.error)),
+                ),
+                (Some(change), Err(error)) => change.end(Some(*error)),
+                (None, _) => {}
+            }
             let response =
                 LeaveGroupResponse::default().with_error_code(error_code(result.as_ref().err().copied()));
             let left = result.unwrap_or_default();

@@ -59,8 +59,11 @@ pub(super) async fn handle(
     let (denied, missing) = check_names(&call, controller, &requested, may_create).await;
     let mut failed: BTreeMap<String, ErrorCode> = BTreeMap::new();
     if !missing.is_empty() {
-        failed
-            .extend(creator.auto_create(missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT).await);
+        failed.extend(
+            creator
+                .auto_create(&call.client, missing, call.quota.as_ref(), call.received + CREATE_TIMEOUT)
+                .await,
+        );
     }
     let image = board.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };

@@ -7,6 +7,8 @@
 //! No handler has to guard against a request that multiplies: [`large`] bounds its entries and names, and [`repeats`] merges what it
 //! names twice. A handler whose entries grow with the broker's state builds its response in a [`listing`].
 //!
+//! A handler that makes an administrative change tells the audit log through a [`change`].
+//!
 //! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
@@ -25,6 +27,7 @@ mod alter_share_group_offsets;
 mod alter_user_scram_credentials;
 mod api_versions;
 mod call;
+mod change;
 mod charged;
 mod client;
 mod consumer_group_describe;
@@ -121,6 +124,7 @@ use norn_protocol::{
 
 pub(crate) use access::Access;
 pub(crate) use call::{Call, FrameMemory, Responder};
+use change::Change;
 pub(crate) use client::Client;
 pub(crate) use context::Context;
 pub(crate) use replicas::Replicas;

@@ -22,7 +22,8 @@ use tokio::sync::oneshot;
 
 use super::{
     access::{Denied, Need},
-    group, strings, Call, Responder, Yielder,
+    change::word,
+    group, strings, Call, Change, Responder, Yielder,
 };
 use crate::{
     controller::Controller,
@@ -62,9 +63,21 @@ pub(super) async fn handle(
         move |slot| Event::CommitOffsets { slot, request }
     };
     let events = chunks.into_iter().map(event).collect();
+    let (group_id, outsider) =
+        (commit.group_id.clone(), (commit.generation < 0).then(|| call.client.clone()));
+    let resetter = outsider.as_ref().filter(|client| !client.keeps_committing(&group_id));
+    let change =
+        resetter.map(|client| Change::new(client, format_args!("set offsets of group {}", word(&group_id))));
     let submitted = group::submit_chunks(&call, coordinators, &commit.group_id, events).await;
     Reply::Pending(Box::pin(async move {
-        encode(responder, &request, &image, results(submitted, denied, deadline).await).await
+        let results = results(submitted, denied, deadline).await;
+        if let Some(change) = change {
+            results.audit(change);
+        }
+        if let Some(client) = outsider.filter(|_| results.has_success()) {
+            client.note_commit(group_id);
+        }
+        encode(responder, &request, &image, results).await
     }))
 }
 

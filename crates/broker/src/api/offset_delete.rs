@@ -15,7 +15,8 @@ use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
     access::{Denied, Need},
-    group, strings, Call, Responder, Yielder,
+    change::word,
+    group, strings, Call, Change, Responder, Yielder,
 };
 use crate::{
     controller::Controller,
@@ -43,6 +44,7 @@ pub(super) async fn handle(
         move |slot| Event::DeleteOffsets { slot, request }
     };
     let events = chunks(&request, &image, &denied).await.into_iter().map(event).collect();
+    let change = Change::new(&call.client, format_args!("delete offsets of group {}", word(&group_id)));
     let submitted = group::submit_chunks(&call, coordinators, &group_id, events).await;
     Reply::Pending(Box::pin(async move {
         let mut results = group::PartitionResults::without(denied);
@@ -60,9 +62,12 @@ pub(super) async fn handle(
                 Ok(_) => ErrorCode::UnknownServerError,
                 Err(error) => error,
             };
+            results.chunk_error = Some(error);
+            results.audit(change);
             // As in Kafka, an error of the whole group is returned without partitions.
             return responder.respond(&OffsetDeleteResponse::default().with_error_code(error.code()));
         }
+        results.audit(change);
         encode(responder, &request, &image, results).await
     }))
 }

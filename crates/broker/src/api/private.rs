@@ -1,5 +1,7 @@
 //! Norn's private API (key 30000): the commands for nodes and `norn acl check`, as JSON.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use norn_core::{
     acl::{self, Operation, Principal, Resource},
@@ -11,7 +13,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
-use super::{access::failure, recheck, Access, Client, Context};
+use super::{access::failure, change::end_next, recheck, Access, Change, Client, Context};
 use crate::{
     config::Config,
     groups::OFFSETS_TOPIC,
@@ -48,7 +50,7 @@ impl AnyCommand {
     }
 }
 
-pub(super) async fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Reply {
+pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -> Reply {
     let head = match private::parse_request(frame) {
         Ok(head) => head,
         Err(error) => return Reply::Close(error.to_string()),
@@ -82,15 +84,26 @@ pub(super) async fn handle(frame: &Bytes, client: &Client, ctx: &Context) -> Rep
     }
 }
 
-fn execute_for_nodes(correlation: i32, command: Command, client: &Client, ctx: &Context) -> Reply {
+fn execute_for_nodes(correlation: i32, command: Command, client: &Arc<Client>, ctx: &Context) -> Reply {
     let (controller, meter, listener) = (ctx.controller.clone(), ctx.meter.clone(), client.listener.clone());
     let (factors, deadline) = (default_factors(&ctx.config), clock::now() + COMMAND_TIMEOUT);
+    let change = described(command).map(|what| Change::new(client, what));
     Reply::Pending(Box::pin(async move {
-        respond(
-            correlation,
-            nodes::execute(command, &controller, &meter, &factors, &listener, deadline).await,
-        )
+        let outcome = nodes::execute(command, &controller, &meter, &factors, &listener, deadline).await;
+        respond(correlation, end_next(&mut change.into_iter(), outcome))
     }))
+}
+
+/// What the command changes, for the audit log.
+fn described(command: Command) -> Option<String> {
+    Some(match command {
+        Command::List {} | Command::PlanBalance {} => return None,
+        Command::Add { node } => format!("give node {node} a vote"),
+        Command::Remove { node } => format!("remove node {node}"),
+        Command::CancelRemoval { node } => format!("cancel the removal of node {node}"),
+        Command::Balance {} => "balance the replicas".to_owned(),
+        Command::CancelBalance {} => "cancel the balance".to_owned(),
+    })
 }
 
 fn default_factors(config: &Config) -> [DefaultFactor; 4] {

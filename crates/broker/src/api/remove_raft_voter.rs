@@ -23,8 +23,9 @@ pub(super) async fn handle(
     );
     let (responder, controller) = (call.responder(), controller.clone());
     let deadline = call.received + REQUEST_TIMEOUT;
+    let change = super::Change::new(&call.client, format_args!("take the vote of node {}", request.voter_id));
     Reply::Pending(Box::pin(async move {
-        let failure = remove(&controller, key, deadline).await.err();
+        let failure = change.end_with(remove(&controller, key, deadline).await).err();
         let response = RemoveRaftVoterResponse::default()
             .with_error_code(super::error_code(failure.as_ref().map(|failure| failure.code)))
             .with_error_message(failure.map(|failure| str_bytes(&failure.message)));

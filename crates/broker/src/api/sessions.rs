@@ -329,7 +329,7 @@ mod tests {
     }
 
     fn client(user: &str) -> Arc<Client> {
-        let client = Client::new(([127, 0, 0, 1], 1).into(), "L".into());
+        let client = Client::new(([127, 0, 0, 1], 1).into(), "L".into(), Arc::default());
         client.set_principal(Principal::user(user));
         Arc::new(client)
     }

@@ -10,8 +10,9 @@ use norn_protocol::ErrorCode;
 
 use super::{
     access,
+    change::word,
     group::{ask_coordinator, COORDINATOR_TIMEOUT},
-    Call, TopicCreator,
+    Call, Change, TopicCreator,
 };
 use crate::{
     controller::Controller,
@@ -55,12 +56,16 @@ pub(super) async fn change_offsets(
 ) -> Reply {
     coordinators.await_loaded(group_id).await;
     let deadline = call.received + COORDINATOR_TIMEOUT;
+    let verb = if call.key == super::ApiKey::DeleteShareGroupOffsets { "delete" } else { "set" };
+    let change = Change::new(&call.client, format_args!("{verb} offsets of share group {}", word(group_id)));
     let encode = |response: Result<Response, ErrorCode>| {
-        encode(match response {
+        let outcome = match response {
             Ok(Response::Share(ShareResponse::Offsets(outcome))) => outcome,
             Ok(_) => Err(ErrorCode::UnknownServerError.into()),
             Err(error) => Err(error.into()),
-        })
+        };
+        change.end(outcome.as_ref().err().map(|refusal| refusal.code));
+        encode(outcome)
     };
     ask_coordinator(call, coordinators, group_id, deadline, |slot| Event::Share(event(slot)), encode).await
 }

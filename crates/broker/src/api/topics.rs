@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;
 
+use super::{change::word, Change, Client};
 use crate::{
     config::{Config, Offsets, ShareStateTopic, Transactions},
     controller::{Controller, RequestError},
@@ -81,6 +82,7 @@ impl TopicCreator {
     /// created in the meantime counts as created.
     pub(super) async fn auto_create(
         &self,
+        client: &Arc<Client>,
         names: Vec<String>,
         quota: Option<&Account>,
         deadline: Instant,
@@ -92,6 +94,9 @@ impl TopicCreator {
                 || has_transactions && name == TRANSACTION_STATE_TOPIC
                 || has_shares && name == SHARE_STATE_TOPIC
         };
+        let change =
+            |name: &String| Change::new(client, format_args!("create topic {} on demand", word(name)));
+        let changes = Vec::from_iter(names.iter().filter(|name| !is_internal(name)).map(change));
         let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(is_internal);
         let (partitions, factor) = self.auto_created;
         let topics =
@@ -105,6 +110,7 @@ impl TopicCreator {
                     .collect(),
                 Err(error) => names.into_iter().map(|name| (name, Err(error.code()))).collect(),
             };
+        changes.into_iter().zip(&results).for_each(|(change, (_, created))| change.end(created.err()));
         for name in internal {
             let created = match name.as_str() {
                 OFFSETS_TOPIC => self.create_offsets_topic(deadline).await,

@@ -4,14 +4,16 @@
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use norn_protocol::types::NodeId;
 
-use super::{strings::str_bytes, Call, REQUEST_TIMEOUT};
+use super::{strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
 use crate::{controller::Controller, nodes, server::Reply};
 
 pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {
     let (responder, controller, deadline) =
         (call.responder(), controller.clone(), call.received + REQUEST_TIMEOUT);
+    let node = NodeId(request.broker_id.0);
+    let change = Change::new(&call.client, format_args!("unregister broker {node}"));
     Reply::Pending(Box::pin(async move {
-        let failure = nodes::unregister(&controller, NodeId(request.broker_id.0), deadline).await.err();
+        let failure = change.end_with(nodes::unregister(&controller, node, deadline).await).err();
         let response = UnregisterBrokerResponse::default()
             .with_error_code(failure.as_ref().map_or(0, |failure| failure.code.code()))
             .with_error_message(failure.map(|failure| str_bytes(&failure.message)));

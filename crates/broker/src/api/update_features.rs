@@ -1,6 +1,9 @@
 //! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards. `transaction.version` follows it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey, update_features_response::UpdatableFeatureResult,
@@ -15,7 +18,7 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::info;
 
-use super::{strings::str_bytes, Call};
+use super::{change::end_next, strings::str_bytes, Call, Change, Client};
 use crate::{config::Config, controller::Controller, server::Reply, EXEMPT_TAG};
 
 /// From this version on, the response has one result for all features.
@@ -28,10 +31,10 @@ pub(super) async fn handle(
     config: &Config,
 ) -> Reply {
     let (responder, deadline) = (call.responder(), call.deadline_of_replicas(request.timeout_ms));
-    let (controller, highest) = (controller.clone(), config.feature_level_max);
+    let (client, controller, highest) = (call.client.clone(), controller.clone(), config.feature_level_max);
     Reply::Pending(Box::pin(async move {
         let response = UpdateFeaturesResponse::default().with_error_message(None);
-        responder.respond(&match update(&request, &controller, highest, deadline).await {
+        responder.respond(&match update(&client, &request, &controller, highest, deadline).await {
             Ok(()) if responder.version < WITHOUT_RESULTS_SINCE => {
                 let result = |update: &FeatureUpdateKey| {
                     UpdatableFeatureResult::default().with_feature(update.feature.clone()).with_error_message(None)
@@ -53,6 +56,7 @@ pub(super) async fn handle(
 }
 
 async fn update(
+    client: &Arc<Client>,
     request: &UpdateFeaturesRequest,
     controller: &Controller,
     highest: FeatureLevel,
@@ -88,7 +92,10 @@ async fn update(
     checked.map_err(|error| {
         invalid(format!("Invalid update version {level} for feature {NORN_VERSION}. {error}"))
     })?;
-    controller.upgrade(upgrade, deadline).await?;
+    let change = (!request.validate_only)
+        .then(|| Change::new(client, format_args!("raise the feature level to {level}")));
+    let raised = controller.upgrade(upgrade, deadline).await;
+    end_next(&mut change.into_iter(), raised.map_err(Failure::from))?;
     if !request.validate_only {
         info!("raised the cluster's feature level from {current} to {level}");
     }

@@ -29,7 +29,7 @@ use super::{
     error_code,
     partition_lookup::PartitionLookup,
     rules::refuse_without,
-    Call, Replicas, Yielder, REQUEST_TIMEOUT,
+    Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{coordinator::Coordinators, server::Reply, transactions::end_locally};
 
@@ -45,8 +45,9 @@ pub(super) async fn handle(
         return denial;
     }
     let (responder, replicas, coordinators) = (call.responder(), replicas.clone(), coordinators.clone());
+    let client = call.client.clone();
     Reply::Pending(Box::pin(async move {
-        let aborts = Aborts { replicas, coordinators, deadline: clock::now() + REQUEST_TIMEOUT };
+        let aborts = Aborts { client, replicas, coordinators, deadline: clock::now() + REQUEST_TIMEOUT };
         let (mut results, mut yielder) = (Vec::with_capacity(request.markers.len()), Yielder::default());
         for marker in request.markers {
             results.push(aborts.of_producer(marker, &mut yielder).await);
@@ -57,6 +58,7 @@ pub(super) async fn handle(
 
 /// The aborts of one request.
 struct Aborts {
+    client: Arc<Client>,
     replicas: Arc<Replicas>,
     coordinators: Arc<Coordinators>,
     deadline: Instant,
@@ -108,7 +110,14 @@ impl Aborts {
             return Err(ErrorCode::RequestTimedOut);
         }
         let partition = PartitionLookup::new(&self.replicas).resolve(Some(topic), TopicId::NONE, index)?;
-        end_locally(&partition, &self.coordinators, ending, self.deadline).await?;
+        let producer = marker.producer_id.0;
+        let change = Change::new(
+            &self.client,
+            format_args!("abort the transaction of producer {producer} in {topic}-{index}"),
+        );
+        let ended = end_locally(&partition, &self.coordinators, ending, self.deadline).await;
+        change.end(ended.as_ref().err().copied());
+        ended?;
         warn!(%topic, partition = index, producer_id = marker.producer_id.0, "aborted a transaction on an operator's request");
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The audit log: logins, denials, and changes of users, ACLs and quotas, as lines of the broker's log with their own target.
+//! The audit log: logins, denials, and administrative changes, as lines of the broker's log with their own target.
 //!
 //! Clients cause these lines, so their number is bounded. Each kind has its own bound: a flood of denials hides no change. Texts of
 //! clients are values of fields, which the log escapes.
@@ -19,7 +19,7 @@ use norn_protocol::ErrorCode;
 use prometheus_client::metrics::counter::Counter;
 use tracing::{info, warn};
 
-const TARGET: &str = "norn_broker::audit";
+pub(crate) const TARGET: &str = "norn_broker::audit";
 
 /// The period to which the bounds on lines apply.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -27,6 +27,8 @@ const WINDOW: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 2000;
 /// One request may change 10,000 ACLs.
 const CHANGES_MAX: usize = 20_000;
+/// Other changes than those of security, by all principals. One may have [`CHANGES_MAX`], so that it cannot hide those of others.
+const ADMIN_CHANGES_MAX: usize = 3 * CHANGES_MAX;
 /// Denials of one principal in one window, so that it cannot hide those of others.
 const DENIALS_OF_ONE_MAX: usize = 200;
 /// The longest text of a client in a line, in bytes.
@@ -39,6 +41,7 @@ pub(crate) struct Audit {
     failed_logins: Mutex<Window>,
     denials: Mutex<Window>,
     changes: Mutex<Window>,
+    admin_changes: Mutex<Window>,
     pub counts: AuditCounts,
 }
 
@@ -114,6 +117,17 @@ impl Audit {
         }
     }
 
+    /// A change of topics, settings, groups or nodes. The caller bounds its text.
+    pub fn admin_change(&self, principal: &Principal, peer: SocketAddr, change: &str, is_certain: bool) {
+        if self.admits(&self.admin_changes, "administrative changes", |window| {
+            window.add_change(hash(principal))
+        }) {
+            let (principal, outcome) =
+                (clipped(principal.as_str()), if is_certain { "done" } else { "unknown" });
+            info!(target: TARGET, principal, %peer, outcome, change, "administrative change");
+        }
+    }
+
     /// Equal denials for one address share a line in each window.
     pub fn denial(&self, denial: &Denial<'_>) {
         let Denial { principal, peer, client_id, api, operation, resource, is_enforced, .. } = *denial;
@@ -170,6 +184,8 @@ struct Window {
     has_dropped: bool,
     /// The hashes of the logged denials, by the hash of their principal.
     denials: BTreeMap<u64, BTreeSet<u64>>,
+    /// The number of logged changes, by the hash of their principal.
+    changes: BTreeMap<u64, usize>,
 }
 
 impl Window {
@@ -185,6 +201,15 @@ impl Window {
         }
         self.lines += 1;
         Line::Written
+    }
+
+    fn add_change(&mut self, who: u64) -> Line {
+        let has_share = self.changes.get(&who).is_none_or(|lines| *lines < CHANGES_MAX);
+        let line = if has_share { self.add(ADMIN_CHANGES_MAX) } else { Line::Dropped };
+        if line == Line::Written {
+            *self.changes.entry(who).or_default() += 1;
+        }
+        line
     }
 
     fn add_denial(&mut self, who: u64, what: u64) -> Line {
@@ -227,6 +252,13 @@ mod tests {
             window.advance(start + WINDOW);
             assert_eq!(window.add_denial(1, 0), Line::Written);
         });
+    }
+
+    #[test]
+    fn one_principal_does_not_hide_the_changes_of_another() {
+        let mut window = Window::default();
+        let written = (0..ADMIN_CHANGES_MAX).filter(|_| window.add_change(1) == Line::Written).count();
+        assert_eq!((written, window.add_change(2)), (CHANGES_MAX, Line::Written));
     }
 
     #[test]

@@ -100,7 +100,7 @@ async fn open(
             return Err(LoginEnd::Failed);
         }
     };
-    let client = Arc::new(Client::new(peer, listener));
+    let client = Arc::new(Client::new(peer, listener, ctx.audit.clone()));
     let (mut rd, mut wr) = stream.split();
     let (mut frames, mut sasl) =
         (FrameReader::new(0), Authenticator::new(logins, peer, &ctx.audit).map(Box::new));
@@ -185,7 +185,7 @@ impl Exchange<'_> {
 
 /// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
 async fn api_versions(frame: Bytes, peer: SocketAddr, listener: &Arc<str>, ctx: &Context) -> Reply {
-    let client = Arc::new(Client::new(peer, listener.clone()));
+    let client = Arc::new(Client::new(peer, listener.clone(), ctx.audit.clone()));
     Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
 }
 
