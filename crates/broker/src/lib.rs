@@ -35,11 +35,12 @@ mod share;
 mod status;
 mod transactions;
 
+pub use api::Loggers;
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::{BrokerError, MigrationError};
 pub use health::{Monitor, StartStep, CONTROLLERS_TAG, TROUBLES_TAG};
 pub use levels::EXEMPT_TAG;
-pub use lifecycle::{start, Broker};
+pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ReplicaObservation,

@@ -36,7 +36,7 @@ pub(super) async fn handle(
     };
     let resources = request.resources.iter().map(resource).collect();
     let results =
-        alter_resources(&call, controller, authorizer, config, resources, request.validate_only).await;
+        alter_resources(&call, controller, authorizer, config, None, resources, request.validate_only).await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

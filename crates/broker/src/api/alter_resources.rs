@@ -1,4 +1,4 @@
-//! Changes the settings of topics, brokers and groups, for IncrementalAlterConfigs and AlterConfigs.
+//! Changes the settings of topics, brokers, groups and loggers, for IncrementalAlterConfigs and AlterConfigs.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,15 @@ use super::{
     acl_fields::no_authorizer,
     change::{end_next, word},
     item_results::{duplicates, ItemResults},
-    Call, Change, Yielder, REQUEST_TIMEOUT,
+    loggers::check_broker,
+    Call, Change, Loggers, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{config::Config, controller::Controller, security::authorizer::Authorizer};
 
 /// Resource types of Kafka's `ConfigResource.Type`.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+pub(super) const BROKER_LOGGER: i8 = 8;
 pub(super) const GROUP: i8 = 32;
 
 /// The resource whose ACLs guard the settings of this type and name.
@@ -33,7 +35,7 @@ pub(super) fn acl_resource(kind: i8, name: &str) -> acl::Resource<'_> {
 
 /// The changes for one topic, broker or group.
 pub(super) struct Resource {
-    /// [`TOPIC`], [`BROKER`], [`GROUP`], or a type that is not supported.
+    /// [`TOPIC`], [`BROKER`], [`BROKER_LOGGER`], [`GROUP`], or a type that is not supported.
     pub kind: i8,
     pub name: String,
     pub changes: Result<Wanted, Failure>,
@@ -46,6 +48,7 @@ pub(super) async fn alter_resources(
     controller: &Controller,
     authorizer: &Authorizer,
     config: &Config,
+    loggers: Option<&Loggers>,
     resources: Vec<Resource>,
     validate_only: bool,
 ) -> Vec<Result<(), Failure>> {
@@ -64,6 +67,10 @@ pub(super) async fn alter_resources(
             Err(Failure { code: ErrorCode::InvalidRequest, message })
         } else if let Err(denial) = resource.authorize(call, authorizer).await {
             Err(denial)
+        } else if resource.kind == BROKER_LOGGER {
+            resource
+                .alter_loggers(call, controller.node(), loggers, validate_only)
+                .map(|()| (BROKER_LOGGER, None))
         } else {
             let (kind, mode_change) = (resource.kind, resource.mode_change());
             resource.into_edits(controller, config).map(|resource_edits| {
@@ -80,6 +87,10 @@ pub(super) async fn alter_resources(
     let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
     let (mut results, mut changes) = (ItemResults::from(response), changes.into_iter());
     let mut result = |(kind, mode_change): (i8, Option<String>)| {
+        // The controller has no part in a change of loggers.
+        if kind == BROKER_LOGGER {
+            return Ok(());
+        }
         let result: Result<(), Failure> = end_next(&mut changes, results.next());
         if let Some(what) = mode_change.filter(|_| !validate_only) {
             call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
@@ -160,6 +171,22 @@ impl Resource {
                 |value| format!("set {MODE_SETTING}={value}"),
             ),
         )
+    }
+
+    fn alter_loggers(
+        self,
+        call: &Call,
+        node: NodeId,
+        loggers: Option<&Loggers>,
+        validate_only: bool,
+    ) -> Result<(), Failure> {
+        check_broker(&self.name, node)?;
+        let message = match (self.changes?, loggers) {
+            (Wanted::Edited(edits), Some(loggers)) => return loggers.alter(call, &edits, validate_only),
+            (Wanted::Edited(_), None) => "The program that embeds this broker sets the log levels.",
+            (Wanted::Exactly(_), _) => "Only IncrementalAlterConfigs changes log levels.",
+        };
+        Err(Failure { code: ErrorCode::InvalidRequest, message: message.to_owned() })
     }
 
     fn into_edits(self, controller: &Controller, config: &Config) -> Result<ResourceEdits, Failure> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_env::task::Shutdown;
 
-use super::{fetch::sessions::FetchSessions, share::session::ShareSessions, Replicas, TopicCreator};
+use super::{fetch::sessions::FetchSessions, share::session::ShareSessions, Loggers, Replicas, TopicCreator};
 use crate::{
     budgets::Budgets,
     config::Config,
@@ -45,6 +45,8 @@ pub(crate) struct Context {
     pub producer_ids: Arc<ProducerIds>,
     pub authorizer: Arc<Authorizer>,
     pub audit: Arc<Audit>,
+    /// `None` if the program keeps its log to itself.
+    pub loggers: Option<Loggers>,
     /// The memory for requests and responses.
     pub budgets: Budgets,
 

@@ -1,4 +1,4 @@
-//! DescribeConfigs (key 32) for topics, groups and this broker: each setting with its value, source, synonyms and documentation.
+//! DescribeConfigs (key 32) for topics, groups, this broker and its loggers: each setting with its value, source, synonyms and documentation.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,11 @@ use norn_protocol::ErrorCode;
 
 use super::{
     access::failure,
-    alter_resources::{acl_resource, BROKER, GROUP, TOPIC},
+    alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
     listing::{response_full_message, Listing, RESPONSE_FULL},
+    loggers::check_broker,
     strings::str_bytes,
-    Call,
+    Call, Loggers,
 };
 use crate::{
     budgets::Budgets,
@@ -30,9 +31,10 @@ use crate::{
     server::Reply,
 };
 
-/// Types of resources (Kafka's `ConfigResource.Type`).
-const BROKER_LOGGER: i8 = 8;
+/// A type of resources (Kafka's `ConfigResource.Type`).
 const CLIENT_METRICS: i8 = 16;
+/// Kafka's `ConfigSource.DYNAMIC_BROKER_LOGGER_CONFIG`.
+const LOGGER_SOURCE: i8 = 6;
 
 pub(super) async fn handle(
     call: Call,
@@ -41,6 +43,7 @@ pub(super) async fn handle(
     config: &Config,
     effective_config: &EffectiveConfig,
     budgets: &Budgets,
+    loggers: &Option<Loggers>,
 ) -> Reply {
     controller.refresh().await;
     let mut results = Listing::new(call.responder(), budgets);
@@ -63,7 +66,9 @@ pub(super) async fn handle(
                     let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
                     let requested = settings.into_iter().filter(|setting| is_requested(setting.name));
                     let configs = requested.map(|setting| config_result(setting, &request, call.version));
-                    result().with_configs(configs.collect())
+                    let loggers = loggers.iter().filter(|_| resource.resource_type == BROKER_LOGGER);
+                    let levels = loggers.flat_map(Loggers::describe).filter(|(name, _)| is_requested(name));
+                    result().with_configs(configs.chain(levels.map(logger_result)).collect())
                 }
                 Err((error, message)) => {
                     result().with_error_code(error.code()).with_error_message(Some(str_bytes(&message)))
@@ -122,8 +127,10 @@ fn settings_of(
                 format!("Unexpected broker id, expected {node} or empty string, but received {name}");
             Err((ErrorCode::InvalidRequest, message))
         }
+        // The caller adds the loggers, which have no definitions.
+        BROKER_LOGGER => check_broker(name, node).map(|()| vec![]).map_err(|it| (it.code, it.message)),
         // Norn has no settings of these, so that there are none to list.
-        BROKER_LOGGER | CLIENT_METRICS => Ok(vec![]),
+        CLIENT_METRICS => Ok(vec![]),
         other => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
     }
 }
@@ -146,6 +153,14 @@ fn inheriting(table: &ConfigTable, layers: &ConfigLayers<'_>, own: ConfigSource)
         }
     });
     described.collect()
+}
+
+fn logger_result((name, level): (String, &str)) -> DescribeConfigsResourceResult {
+    DescribeConfigsResourceResult::default()
+        .with_name(str_bytes(&name))
+        .with_value(Some(str_bytes(level)))
+        .with_config_source(LOGGER_SOURCE)
+        .with_documentation(None)
 }
 
 fn config_result(

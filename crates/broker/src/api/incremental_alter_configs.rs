@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs (key 44, KIP-339) for topics, brokers and groups: changes only the settings in the request.
+//! IncrementalAlterConfigs (key 44, KIP-339) for topics, brokers, groups and loggers: changes only the settings in the request.
 
 use kafka_protocol::messages::{
     incremental_alter_configs_request::AlterConfigsResource,
@@ -11,7 +11,7 @@ use super::{
     alter_resources::{alter_resources, Resource},
     error_code,
     strings::str_bytes,
-    Call,
+    Call, Loggers,
 };
 use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
 
@@ -21,6 +21,7 @@ pub(super) async fn handle(
     controller: &Controller,
     authorizer: &Authorizer,
     config: &Config,
+    loggers: &Option<Loggers>,
 ) -> Reply {
     let resource = |resource: &AlterConfigsResource| Resource {
         kind: resource.resource_type,
@@ -28,8 +29,16 @@ pub(super) async fn handle(
         changes: edits(resource).map(Wanted::Edited),
     };
     let resources = request.resources.iter().map(resource).collect();
-    let results =
-        alter_resources(&call, controller, authorizer, config, resources, request.validate_only).await;
+    let results = alter_resources(
+        &call,
+        controller,
+        authorizer,
+        config,
+        loggers.as_ref(),
+        resources,
+        request.validate_only,
+    )
+    .await;
     let responses = request.resources.into_iter().zip(results).map(|(resource, result)| {
         AlterConfigsResourceResponse::default()
             .with_resource_type(resource.resource_type)

@@ -1,5 +1,5 @@
-//! ListConfigResources (key 74, KIP-1142): the resources with settings. Those are topics, brokers and groups; Norn has no
-//! settings of loggers or client metrics.
+//! ListConfigResources (key 74, KIP-1142): the resources with settings. Those are topics, brokers, their loggers, and groups; Norn has no
+//! settings of client metrics.
 
 use kafka_protocol::messages::{
     list_config_resources_response::ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
@@ -34,7 +34,7 @@ pub(super) async fn handle(
                     resources.push(resource(&topic.name));
                 }
             }
-            ConfigResourceType::Broker => {
+            ConfigResourceType::Broker | ConfigResourceType::BrokerLogger => {
                 let alive = image.brokers().filter(|broker| !broker.fenced);
                 resources.extend(alive.map(|broker| resource(&broker.node.to_string())));
             }
@@ -44,7 +44,7 @@ pub(super) async fn handle(
                     resources.push(resource(group));
                 }
             }
-            ConfigResourceType::BrokerLogger | ConfigResourceType::ClientMetrics => {}
+            ConfigResourceType::ClientMetrics => {}
         }
     }
     call.ready(&ListConfigResourcesResponse::default().with_config_resources(resources))

@@ -73,6 +73,7 @@ mod list_partition_reassignments;
 mod list_transactions;
 mod listener_view;
 mod listing;
+mod loggers;
 mod metadata;
 mod new_leader;
 mod offset_commit;
@@ -127,6 +128,7 @@ pub(crate) use call::{Call, FrameMemory, Responder};
 use change::Change;
 pub(crate) use client::Client;
 pub(crate) use context::Context;
+pub use loggers::Loggers;
 pub(crate) use replicas::Replicas;
 pub(crate) use sessions::Sessions;
 pub(crate) use topics::TopicCreator;
@@ -206,7 +208,7 @@ handlers! {
     DescribeAcls => describe_acls(authorizer) needs cluster(Describe),
     CreateAcls => create_acls(authorizer) needs security(Alter),
     DeleteAcls => delete_acls(authorizer) needs security(Alter),
-    DescribeConfigs => describe_configs(controller, config, effective_config, budgets) needs items,
+    DescribeConfigs => describe_configs(controller, config, effective_config, budgets, loggers) needs items,
     AlterConfigs => alter_configs(controller, authorizer, config) needs items,
     AlterReplicaLogDirs => alter_replica_log_dirs(replicas, data_dirs) needs cluster(Alter),
     DescribeLogDirs => describe_log_dirs(replicas, data_dirs) needs cluster(Describe),
@@ -218,7 +220,7 @@ handlers! {
     DescribeDelegationToken => delegation_tokens() needs nothing,
     DeleteGroups => delete_groups(coordinators) needs items,
     ElectLeaders => elect_leaders(controller) needs cluster(Alter),
-    IncrementalAlterConfigs => incremental_alter_configs(controller, authorizer, config) needs items,
+    IncrementalAlterConfigs => incremental_alter_configs(controller, authorizer, config, loggers) needs items,
     AlterPartitionReassignments => alter_partition_reassignments(controller) needs cluster(Alter),
     ListPartitionReassignments => list_partition_reassignments(controller) needs cluster(Describe),
     OffsetDelete => offset_delete(coordinators, controller) needs group(Delete) and items,

@@ -12,4 +12,4 @@ mod shutdown;
 mod startup;
 
 pub use broker::Broker;
-pub use startup::start;
+pub use startup::{start, start_with_loggers};

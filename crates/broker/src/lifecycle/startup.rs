@@ -26,7 +26,7 @@ use super::{
     membership::{self, Membership},
 };
 use crate::{
-    api::{Context, Replicas, Sessions, TopicCreator, API_NAMES},
+    api::{Context, Loggers, Replicas, Sessions, TopicCreator, API_NAMES},
     budgets::Budgets,
     cleaner::{self, CleanerSetup},
     component::Component,
@@ -71,8 +71,19 @@ pub fn start(
     shutdown: Shutdown,
     progress: watch::Sender<StartStep>,
 ) -> BoxFuture<'static, Result<Broker, BrokerError>> {
+    start_with_loggers(config, shutdown, progress, None)
+}
+
+/// As [`start`], for a program whose log levels clients may change.
+pub fn start_with_loggers(
+    config: Config,
+    shutdown: Shutdown,
+    progress: watch::Sender<StartStep>,
+    loggers: Option<Loggers>,
+) -> BoxFuture<'static, Result<Broker, BrokerError>> {
     async move {
-        let (broker, listening) = start_in_order(config, Progress { step: progress, shutdown }).await?;
+        let (broker, listening) =
+            start_in_order(config, Progress { step: progress, shutdown }, loggers).await?;
         let Err(error) = listening else { return Ok(broker) };
         // All logs are open by now. The next start need not recover them.
         if let Err(unclean) = broker.close().await {
@@ -101,6 +112,7 @@ async fn open_dirs(config: &Config, progress: &Progress) -> Result<OpenDirs, Bro
 async fn start_in_order(
     mut config: Config,
     progress: Progress,
+    loggers: Option<Loggers>,
 ) -> Result<(Broker, Result<(), BrokerError>), BrokerError> {
     let began = clock::now();
     let (tls, key_reloads) = NodeTls::load(&mut config).await?;
@@ -132,7 +144,8 @@ async fn start_in_order(
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
     partitions.metrics.register_collector(peers.map(|peers| peers.strangers.clone()).unwrap_or_default());
     let security = (tls.clone(), logins);
-    let ctx = Arc::new(context(config, &dirs, controller, &partitions, coordination, security, stopping));
+    let ctx = context(config, &dirs, controller, &partitions, coordination, security, stopping);
+    let ctx = Arc::new(Context { loggers, ..ctx });
     let (servers, listening) = match server::listen(&ctx.config.listeners, bound) {
         Ok(servers) => (servers, Ok(())),
         Err(error) => (vec![], Err(error)),
@@ -392,6 +405,7 @@ fn context(
         quotas: Quotas::new(&config, controller.images(), stopping.clone(), &partitions.metrics),
         authorizer,
         audit,
+        loggers: None,
         controller,
         board: partitions.board.clone(),
         metrics: partitions.metrics.clone(),

@@ -1,9 +1,11 @@
-//! The log on standard error, as text or JSON. `NORN_LOG` filters it.
+//! The log on standard error, as text or JSON. `NORN_LOG` filters it, until a client changes the levels.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use tracing_subscriber::EnvFilter;
+use norn_broker::Loggers;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload, EnvFilter};
 
 use super::log_queue::LogQueue;
 
@@ -33,20 +35,33 @@ pub enum LogError {
 }
 
 /// Starts to write log lines to standard error.
-pub fn start(format: LogFormat) -> Result<(), LogError> {
+pub fn start(format: LogFormat) -> Result<Loggers, LogError> {
     let value = std::env::var(FILTER_VARIABLE).ok().filter(|value| !value.is_empty());
     let value = value.unwrap_or_else(|| DEFAULT_FILTER.to_owned());
-    let filter = filter(&value)?;
+    let (layer, handle) = reload::Layer::new(filter(&value)?);
     let writer = std::thread::Builder::new().name("norn-log".into());
     writer.spawn(|| QUEUE.write_to(&mut io::stderr(), log_lost_lines)).map_err(LogError::Thread)?;
     // The queue counts lost lines, so the subscriber need not report errors.
-    let subscriber =
-        tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false).with_writer(&QUEUE);
+    let lines = fmt::layer().log_internal_errors(false).with_writer(&QUEUE);
+    let subscriber = tracing_subscriber::registry().with(layer);
     match format {
-        LogFormat::Text => subscriber.with_ansi(io::stderr().is_terminal()).init(),
-        LogFormat::Json => subscriber.json().flatten_event(true).init(),
+        LogFormat::Text => subscriber.with(lines.with_ansi(io::stderr().is_terminal())).init(),
+        LogFormat::Json => subscriber.with(lines.json().flatten_event(true)).init(),
     }
-    Ok(())
+    Ok(Loggers::new(levels(&value), move |levels| {
+        // Of two directives for one target, the later one counts. A reload fails only once the subscriber is gone.
+        let _ = handle.reload(EnvFilter::new(format!("{value},{levels}")));
+    }))
+}
+
+/// The levels of a filter by target, without its directives for spans and fields.
+fn levels(filter: &str) -> Vec<(String, LevelFilter)> {
+    let plain =
+        filter.split(',').filter(|directive| !directive.is_empty() && !directive.contains(['[', ']']));
+    let of_one = |targets: Targets| {
+        targets.default_level().map(|level| (String::new(), level)).into_iter().chain(targets)
+    };
+    plain.filter_map(|directive| directive.trim().parse().ok()).flat_map(of_one).collect()
 }
 
 /// Waits until all previous lines are written, or for a short time if nobody reads them. Call it before the process ends.

@@ -20,6 +20,7 @@ use std::time::Duration;
 pub use logging::LogFormat;
 use node::NodeError;
 use norn_broker::config::{review_variables, Config, Layer};
+use norn_broker::Loggers;
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
@@ -34,11 +35,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the settings and runs a broker until a signal stops it.
 pub fn run(args: &ServeArgs) -> ExitCode {
-    with_settings(args, serve)
+    in_process(args, serve)
 }
 
 /// Reads a node's settings, and runs a command with them in a process that logs, and may open all segments.
 pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode) -> ExitCode {
+    in_process(args, |config, _| command(config))
+}
+
+fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCode) -> ExitCode {
     let (config, warnings) = match load(args) {
         Ok(loaded) => loaded,
         Err(errors) => {
@@ -48,21 +53,24 @@ pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode)
             return ExitCode::from(INVALID_CONFIG);
         }
     };
-    if let Err(error) = logging::start(args.log_format) {
-        print_error(&error.to_string());
-        return ExitCode::from(INVALID_CONFIG);
-    }
+    let loggers = match logging::start(args.log_format) {
+        Ok(loggers) => loggers,
+        Err(error) => {
+            print_error(&error.to_string());
+            return ExitCode::from(INVALID_CONFIG);
+        }
+    };
     panics::abort_on_panic();
     for warning in warnings {
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
-    let status = command(config);
+    let status = command(config, loggers);
     logging::flush();
     status
 }
 
-fn serve(config: Config) -> ExitCode {
+fn serve(config: Config, loggers: Loggers) -> ExitCode {
     start_watchdog();
     let threads = config.threads().workers;
     if threads < task::threads() {
@@ -76,7 +84,7 @@ fn serve(config: Config) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let ended = match runtime {
         Ok(runtime) => {
-            let ended = runtime.block_on(task::supervised("node", node::run(config)));
+            let ended = runtime.block_on(task::supervised("node", node::run(config, loggers)));
             // A name that is still being looked up must not delay the end.
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             ended

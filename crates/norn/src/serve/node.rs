@@ -7,7 +7,7 @@ use std::sync::Arc;
 use norn_broker::config::{Config, HttpTls};
 use norn_broker::security::pending::PendingLogins;
 use norn_broker::security::tls::{KeysError, ReloadingTls};
-use norn_broker::{Broker, BrokerError, StartStep};
+use norn_broker::{Broker, BrokerError, Loggers, StartStep};
 use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
@@ -35,7 +35,7 @@ pub enum NodeError {
 }
 
 /// Runs a node until a signal or a fatal error ends it.
-pub async fn run(mut config: Config) -> Result<(), NodeError> {
+pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> {
     let signals = Signals::catch().map_err(NodeError::Signals)?;
     let (trigger, mut shutdown) = task::shutdown();
     let _signals = task::spawn("signals", task::idle(|| "a signal".into(), signals.watch(trigger)));
@@ -62,13 +62,14 @@ pub async fn run(mut config: Config) -> Result<(), NodeError> {
         data = data.join(","),
         "starting"
     );
-    let broker = match norn_broker::start(config, shutdown.clone(), progress).await {
-        Err(stopped @ BrokerError::StartCancelled) => {
-            tracing::info!("{stopped}");
-            return Ok(());
-        }
-        started => started?,
-    };
+    let broker =
+        match norn_broker::start_with_loggers(config, shutdown.clone(), progress, Some(loggers)).await {
+            Err(stopped @ BrokerError::StartCancelled) => {
+                tracing::info!("{stopped}");
+                return Ok(());
+            }
+            started => started?,
+        };
     let monitor = Arc::new(broker.monitor());
     if let Some(https) = &https {
         monitor.report_http_keys(https.keys.clone());
