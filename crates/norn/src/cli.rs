@@ -46,6 +46,7 @@ Examples:
 const SERVE_HELP: &str = "\
 Settings have Kafka's names. Their sources, lowest precedence first:
   --config FILE       TOML, or Kafka's server.properties without changes
+  KAFKA_* variables   as in Apache's, Confluent's and Bitnami's images of Kafka
   NORN_* variables    log.retention.ms is NORN_LOG_RETENTION_MS
   --set KEY=VALUE     may be repeated
 `norn settings` lists all settings with their defaults. The most common ones:

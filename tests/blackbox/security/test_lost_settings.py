@@ -21,7 +21,7 @@ def refusal(node):
     return node.log()
 
 
-@pytest.mark.parametrize("prefix", ["KAFKA_", "KAFKA_CFG_", "norn_", "\ufeffNORN_"], ids=["apache", "bitnami", "case", "mark"])
+@pytest.mark.parametrize("prefix", ["kafka_", "norn_", "\ufeffNORN_"], ids=["kafka", "case", "mark"])
 def test_unread_variables_that_ask_for_protection_prevent_the_start_until_the_advice_is_followed(tmp_path, prefix):
     node = Broker(tmp_path)
     asked = {"LISTENERS": f"SASL_PLAINTEXT://{node.bootstrap}", "SASL_ENABLED_MECHANISMS": "PLAIN", "AUTHORIZER_CLASS_NAME": AUTHORIZER,
@@ -36,8 +36,20 @@ def test_unread_variables_that_ask_for_protection_prevent_the_start_until_the_ad
         assert "SASL" in norn("topic", "list", "-b", node.bootstrap).stderr
 
 
+@pytest.mark.parametrize("prefix", ["KAFKA_", "KAFKA_CFG_"])
+def test_a_secured_listener_of_kafkas_variables_is_not_overridden_by_an_open_one(tmp_path, prefix):
+    node = Broker(tmp_path)
+    asked = {"LISTENERS": f"SASL_PLAINTEXT://{node.bootstrap}", "SASL_ENABLED_MECHANISMS": "PLAIN",
+             "LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG": USERS}
+    node.env = {prefix + name: value for name, value in asked.items()}
+    assert "remove --set listeners" in refusal(node)
+    del node.settings["listeners"]
+    with node:
+        assert "SASL" in norn("topic", "list", "-b", node.bootstrap).stderr
+
+
 def test_other_variables_are_named_without_their_values(tmp_path):
-    named = {"KAFKA_HEAP_OPTS": "-Xmx1G", "KAFKA_NUM_PARTITIONS": "3", "KAFKA_SSL_KEY_PASSWORD": SECRET,
+    named = {"KAFKA_HEAP_OPTS": "-Xmx1G", "KAFKA_JMX_PORT": "9101", "KAFKA_ZOOKEEPER_PASSWORD": SECRET,
              "KAFKA_OPTS": f"-Djavax.net.ssl.trustStorePassword={SECRET}"}
     of_services = {"KAFKA_PORT": "tcp://127.0.0.1:9092", "KAFKA_SERVICE_HOST": "127.0.0.1", "KAFKA_SSL_SERVICE_PORT": "9093"}
     with Broker(tmp_path, named | of_services) as node:

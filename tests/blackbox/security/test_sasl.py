@@ -236,7 +236,7 @@ def test_users_survive_a_recovery_and_are_not_in_its_reports(tmp_path):
     report = norn(*recover, "--report").stdout
     chunks = json.loads(report)["metadata"]["state"]
     assert chunks and not any(b"admin" in base64.b64decode(chunk) for chunk in chunks)
-    (tmp_path / "report").write_text(report)
+    (tmp_path / "report").write_text(report, encoding="utf-16", newline="\r\n")  # as PowerShell redirects it
     recovered = norn(*recover, "--survivor", tmp_path / "report", timeout=TIMEOUT)
     assert recovered.returncode == 0, recovered.stderr
     cluster.nodes = [survivor]

@@ -1,7 +1,7 @@
 //! Properties of configuration files.
 
 use norn::settings::from_file;
-use norn_broker::config::Config;
+use norn_broker::config::{review_variables, with_image_variables, Config};
 use norn_core::throttle::ThrottledReplicas;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
@@ -10,6 +10,7 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 pub fn config_file(input: &[u8]) {
     let listed = ThrottledReplicas::parse(&format!("{},3:4", String::from_utf8_lossy(input)));
     assert!(listed.contains(PartitionIndex(3), NodeId(4)));
+    image_variables(input);
     for path in ["server.properties", "norn.toml", "norn.conf"] {
         let layers = match from_file(path, input) {
             Ok(layers) => layers,
@@ -20,6 +21,21 @@ pub fn config_file(input: &[u8]) {
         };
         if let Err(errors) = Config::from_layers(layers) {
             assert!(!errors.is_empty(), "a refusal has a reason");
+        }
+    }
+}
+
+/// The same lines as the variables of Kafka's images, where each file has the input as its content.
+fn image_variables(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    let variable = |(name, value): (&str, &str)| {
+        (format!("KAFKA_{}", name.trim().to_uppercase().replace('.', "_")), value.to_owned())
+    };
+    let variables = Vec::from_iter(text.lines().filter_map(|line| line.split_once('=')).map(variable));
+    let layers = with_image_variables(vec![], &variables, &|_| Ok(input.to_vec()));
+    if let Ok(Ok((config, _))) = layers.map(Config::from_layers) {
+        for error in review_variables(&config, &variables).err().unwrap_or_default() {
+            assert!(error.contains("KAFKA_"), "a message names its variable: {error}");
         }
     }
 }

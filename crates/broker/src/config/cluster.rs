@@ -2,12 +2,13 @@
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
-use super::identity::{has_role, node_id};
+use super::identity::{has_role, node_id, CLUSTER_ID};
 use super::listener::{self, Listener, NamedEndpoint};
 use super::quorum::{self, Quorum};
 use super::values::{Stated, Values};
 
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
+const CLUSTER_ID_BYTES_MAX: usize = 128;
 const AT_LEAST_ONE: &str = "a list with at least one listener that is not for controllers";
 
 /// The listeners to open, with their advertised endpoints.
@@ -143,6 +144,7 @@ pub(super) fn check(
         ));
     }
     errors.extend(check_ids(values));
+    errors.extend(check_cluster_id(values));
     errors.extend(check_protocol_map(values));
     note_unopened(values, warnings);
 }
@@ -174,6 +176,20 @@ fn note_unopened(values: &Values, warnings: &mut Vec<Warning>) {
             reason,
         });
     }
+}
+
+/// The id is written into `meta.properties` and into the headers of calls, which allow few characters.
+fn check_cluster_id(values: &Values) -> Option<ConfigError> {
+    let id = values.value(CLUSTER_ID)?;
+    let is_valid = id.len() <= CLUSTER_ID_BYTES_MAX
+        && id.chars().all(|c| c.is_ascii_alphanumeric() || "-_.+/=".contains(c));
+    (!is_valid).then(|| {
+        invalid(
+            values,
+            CLUSTER_ID,
+            format!("at most {CLUSTER_ID_BYTES_MAX} letters, digits and signs among -_.+/="),
+        )
+    })
 }
 
 fn check_ids(values: &Values) -> Option<ConfigError> {

@@ -1,6 +1,8 @@
-//! The node's id and roles.
+//! The node's id and roles, and its cluster's id.
 
 use super::values::Values;
+
+pub(super) const CLUSTER_ID: &str = "cluster.id";
 
 /// `node.id`, or `broker.id` if only that is set.
 pub(super) fn node_id(values: &Values) -> i32 {

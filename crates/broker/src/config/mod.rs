@@ -53,7 +53,7 @@ pub(crate) use threads::LANES_MAX;
 pub use tls::TlsSettings;
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
 pub use values::{Stated, Values};
-pub use variables::review_variables;
+pub use variables::{review_overridden, review_variables, with_image_variables};
 
 #[cfg(test)]
 mod quorum_tests;

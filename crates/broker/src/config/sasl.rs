@@ -15,17 +15,18 @@ use super::oauth::{self, OauthListener};
 use super::secret::Secret;
 use super::values::{Stated, Values};
 
-const MECHANISMS: &str = "sasl.enabled.mechanisms";
-const JAAS_CONFIG: &str = "sasl.jaas.config";
+pub(super) const MECHANISMS: &str = "sasl.enabled.mechanisms";
+pub(super) const JAAS_CONFIG: &str = "sasl.jaas.config";
 const HANDLER: &str = "sasl.server.callback.handler.class";
-const FIRST_USER: &str = "sasl.bootstrap.user";
-const FIRST_PASSWORD: &str = "sasl.bootstrap.password";
+pub(super) const FIRST_USER: &str = "sasl.bootstrap.user";
+pub(super) const FIRST_PASSWORD: &str = "sasl.bootstrap.password";
+pub(super) const MORE_USERS: &str = "internal.bootstrap.users.jaas.config";
 /// The setting that names the JAAS file.
 pub const JAAS_FILE: &str = "sasl.jaas.file";
 
 /// The package of Kafka's built-in classes, which the names below continue.
-const PACKAGE: &str = "org.apache.kafka.common.security.";
-const PLAIN_MODULE: &str = "plain.PlainLoginModule";
+pub(super) const PACKAGE: &str = "org.apache.kafka.common.security.";
+pub(super) const PLAIN_MODULE: &str = "plain.PlainLoginModule";
 const OTHER_MODULES: [&str; 2] = ["scram.ScramLoginModule", "oauthbearer.OAuthBearerLoginModule"];
 /// The callback handlers that do what Norn does.
 const HANDLERS: [&str; 4] = [
@@ -111,6 +112,14 @@ pub(crate) fn node(values: &Values) -> SaslNode {
         login_timeout: Duration::from_millis(unsigned(values, "internal.login.timeout.ms")),
         pending_logins_max: unsigned(values, "internal.login.connections.max") as usize,
     }
+}
+
+/// The users that are created together with the first one.
+pub(crate) fn more_first_users(values: &Values) -> PlainUsers {
+    let modules = text(values, MORE_USERS).and_then(|text| jaas::parse_modules(text).ok());
+    let mut users = modules.and_then(|modules| users_of(&modules).ok()).unwrap_or_default();
+    users.remove(text(values, FIRST_USER).unwrap_or_default());
+    users
 }
 
 /// The settings of a listener; `None` if it has no SASL.

@@ -24,15 +24,21 @@ pub enum Source {
 }
 
 impl Source {
-    /// Rank of the layer: file < environment < flag < dynamic.
+    /// Rank of the layer: file < variables of Kafka's images < other variables < flag < dynamic.
     pub(super) fn rank(&self) -> u8 {
         match self {
             Source::Default => 0,
             Source::File { .. } => 1,
-            Source::Env { .. } => 2,
-            Source::Flag { .. } => 3,
-            Source::Dynamic => 4,
+            Source::Env { .. } if self.is_of_image() => 2,
+            Source::Env { .. } => 3,
+            Source::Flag { .. } => 4,
+            Source::Dynamic => 5,
         }
+    }
+
+    /// Whether this is a variable of Kafka's images.
+    pub(super) fn is_of_image(&self) -> bool {
+        matches!(self, Source::Env { var } if var.starts_with("KAFKA_"))
     }
 }
 

@@ -112,6 +112,12 @@ impl Values {
         })
     }
 
+    /// All stated values with their full names, also those for one listener or mechanism.
+    pub(super) fn all_stated(&self) -> impl Iterator<Item = (&str, &Stated)> {
+        let of_node = self.stated.iter().map(|(name, stated)| (*name, stated));
+        of_node.chain(self.scoped().map(|(_, name, stated)| (name, stated)))
+    }
+
     /// All values for one listener or mechanism, with their full names.
     pub(super) fn scoped(&self) -> impl Iterator<Item = (&Scope, &str, &Stated)> {
         self.scoped.iter().map(|((scope, _), (name, stated))| (scope, name.as_str(), stated))

@@ -96,7 +96,7 @@ pub(super) async fn recover(
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
     // Below that level, a dedicated controller could not even stay up for the upgrade.
     let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
-    let cluster_id = form_cluster(&sender, &image, level.min(config.feature_level_max)).await?;
+    let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, node);
     let logs = progress.step(StartStep::FindLogs, found).await?;
@@ -295,22 +295,34 @@ pub(super) fn quorum_ended(exit: Result<QuorumExit, Stopped>) -> BrokerError {
     }
 }
 
-/// Returns the id of the cluster. A new cluster gets a random one, and begins at `level`.
+/// Returns the id of the cluster. A new cluster gets that of the settings or a random one, and begins at `level`.
 async fn form_cluster(
+    config: &Config,
     sender: &RequestSender,
     image: &watch::Receiver<Arc<Image>>,
     level: FeatureLevel,
 ) -> Result<String, BrokerError> {
-    if let Some(cluster_id) = image.borrow().cluster_id() {
-        return Ok(cluster_id.to_owned());
+    let wanted = config.values().value("cluster.id").filter(|id| !id.is_empty());
+    let known = image.borrow().cluster_id().map(str::to_owned);
+    let cluster_id = match known {
+        Some(cluster_id) => cluster_id,
+        None => {
+            let cluster_id =
+                wanted.map_or_else(|| format_uuid(Uuid::from_bytes(rand::uuid_bytes())), str::to_owned);
+            let form = Request::FormCluster { cluster_id, feature_level: level.0 };
+            match sender.request_until_answered(form).await {
+                Ok(Response::ClusterFormed { cluster_id }) => cluster_id,
+                Ok(other) => return Err(BrokerError::Register(RequestError::unexpected(&other).to_string())),
+                Err(error) => return Err(BrokerError::Register(error.to_string())),
+            }
+        }
+    };
+    if let Some(wanted) = wanted.filter(|wanted| *wanted != cluster_id) {
+        tracing::warn!(
+            "cluster.id (CLUSTER_ID) = {wanted} has no effect: the cluster already has the id {cluster_id}"
+        );
     }
-    let cluster_id = format_uuid(Uuid::from_bytes(rand::uuid_bytes()));
-    let form = Request::FormCluster { cluster_id, feature_level: level.0 };
-    match sender.request_until_answered(form).await {
-        Ok(Response::ClusterFormed { cluster_id }) => Ok(cluster_id),
-        Ok(other) => Err(BrokerError::Register(RequestError::unexpected(&other).to_string())),
-        Err(error) => Err(BrokerError::Register(error.to_string())),
-    }
+    Ok(cluster_id)
 }
 
 fn controller_config(config: &Config) -> ControllerConfig {

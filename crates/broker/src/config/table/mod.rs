@@ -54,7 +54,7 @@ const fn synonym(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }
 
-const NODE: [ConfigDef; 7] = [
+const NODE: [ConfigDef; 8] = [
     with_default("node.id", Int, "1", Allowed::AtLeast(0), "Id of this node, unique in its cluster.")
         .synonyms(&[synonym("broker.id", 1)]),
     with_default(
@@ -95,6 +95,13 @@ const NODE: [ConfigDef; 7] = [
         Allowed::Any,
         "The listener to which other nodes connect, for everything between nodes. Without one, a voter listens at its address in \
          controller.quorum.voters, and another node on a free port. With controller.quorum.bootstrap.servers the default is CONTROLLER.",
+    ),
+    nullable(
+        "cluster.id",
+        String,
+        Allowed::Any,
+        "Id of a new cluster, in place of a random one. No other cluster may have it. An existing cluster keeps its id. Kafka takes it \
+         when a node is formatted.",
     ),
     nullable("broker.rack", String, Allowed::Any, "Rack of this node. New replicas go to different racks first."),
 ];

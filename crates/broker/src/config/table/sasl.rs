@@ -5,7 +5,7 @@ use norn_core::metadata::{Allowed, ConfigDef};
 
 use super::{nullable, with_default};
 
-pub(super) const SASL: [ConfigDef; 13] = [
+pub(super) const SASL: [ConfigDef; 14] = [
     with_default(
         "sasl.enabled.mechanisms",
         List,
@@ -41,6 +41,13 @@ pub(super) const SASL: [ConfigDef; 13] = [
         "The first user, which is created with both SCRAM mechanisms if the cluster has never had one. Norn's own setting.",
     ),
     nullable("sasl.bootstrap.password", Password, Allowed::Any, "The first password of sasl.bootstrap.user."),
+    nullable(
+        "internal.bootstrap.users.jaas.config",
+        Password,
+        Allowed::Any,
+        "A PlainLoginModule with further users that are created with sasl.bootstrap.user, for Bitnami's KAFKA_CLIENT_USERS.",
+    )
+    .hidden(),
     with_default(
         "sasl.server.max.receive.size",
         Int,

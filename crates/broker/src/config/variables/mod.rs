@@ -1,28 +1,35 @@
-//! Reviews the environment variables that look like settings, but that Norn does not read: those of Kafka's images (`KAFKA_*`, and
-//! Bitnami's `KAFKA_CFG_*`), misspelt `NORN_*` ones, and Java's options in `KAFKA_OPTS`.
+//! The environment variables of Kafka's images: `KAFKA_*`, and Bitnami's `KAFKA_CFG_*`. `images` turns them into settings.
 //!
-//! One that asks for protection which the node lacks prevents the start. The others are named. No message has a value.
+//! This file reviews the variables that remain without effect: unknown and overridden ones, misspelt `NORN_*` ones, and Java's options in
+//! `KAFKA_OPTS`. One that asks for protection which the node lacks prevents the start. The others are named. No message has a value.
 
+mod bitnami;
+mod images;
+#[cfg(test)]
+mod images_tests;
 mod java;
 mod protection;
 #[cfg(test)]
 mod tests;
+mod translation;
 
 use std::collections::BTreeMap;
 
 use super::joined::is_for_security;
-use super::source::{env_of_property, Source};
+use super::source::{env_of_property, Layer, Source};
 use super::typed::Config;
 use super::unsupported::unsupported;
 use super::values::nearest;
 use super::{scoped, setting};
+pub use images::with_image_variables;
 use protection::Node;
 
 const JAVA_OPTIONS: &str = "KAFKA_OPTS";
 const PREFIXES: [&str; 3] = ["KAFKA_CFG_", "KAFKA_", "NORN_"];
 
 /// The names that only the scripts of Apache's, Confluent's and Bitnami's images know, and the settings that they stand for.
-const OF_IMAGES: [(&str, &str); 5] = [
+const OF_IMAGES: [(&str, &str); 6] = [
+    ("client.users.file", "sasl.bootstrap.user"),
     ("client.users", "sasl.bootstrap.user"),
     ("ssl.keystore.filename", "ssl.keystore.location"),
     ("ssl.truststore.filename", "ssl.truststore.location"),
@@ -33,7 +40,7 @@ const OF_IMAGES: [(&str, &str); 5] = [
 /// A name counts as that of a setting for security if it differs by at most so many characters.
 const TYPOS_MAX: usize = 2;
 
-/// Reviews the names and values of a process's `variables`. Returns a warning about those that are not read, or else the errors.
+/// Reviews the names and values of a process's `variables`. Returns a warning about those without effect, or else the errors.
 pub fn review_variables(
     config: &Config,
     variables: &[(String, String)],
@@ -47,14 +54,14 @@ pub fn review_variables(
     }
     let node = Node::new(config, unread.values().map(|(name, value)| (name.as_str(), *value)).collect());
     let (mut errors, mut others) = (vec![], vec![]);
-    for (var, (name, value)) in &unread {
+    for (var, (name, value)) in unread.iter().filter(|(var, (name, _))| !has_effect(config, var, name)) {
         // The file that a misspelt `NORN_CONFIG` names may ask for anything.
         let is_lost_file = name == "config" && var.to_ascii_uppercase().contains("NORN_");
         if name == "opts" {
             errors.extend(java::errors(&node, var, value));
         } else if is_lost_file || !node.gives(name, value) {
             errors.push(format!(
-                "{var} asks for protection that this node would lack, since Norn does not read it: {}",
+                "{var} asks for protection that this node would lack, since the variable has no effect: {}",
                 advice(config, name)
             ));
             continue;
@@ -67,7 +74,7 @@ pub fn review_variables(
     }
     let warning = (!others.is_empty()).then(|| {
         format!(
-            "Norn takes no settings from {}. For a setting among them, begin the variable's name with NORN_",
+            "Norn takes no settings from {}: it has no such setting, or another source overrides it",
             others.join(", ")
         )
     });
@@ -78,7 +85,47 @@ pub fn review_variables(
     Err(errors)
 }
 
-/// The setting that a variable stands for, unless Norn reads the variable or it belongs to another program.
+/// Reviews the settings of a file, among the `layers`, that variables of Kafka's images override. Such a variable may be a leftover.
+/// Returns a warning for each, or else the errors for lost protection.
+pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String>, Vec<String>> {
+    let of_file = layers.iter().filter(|layer| matches!(layer.source, Source::File { .. }));
+    let of_file = BTreeMap::from_iter(of_file.map(|layer| (layer.key.as_str(), layer)));
+    let node = Node::new(config, of_file.iter().map(|(name, layer)| (*name, layer.value.trim())).collect());
+    let dotted = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
+    let (mut warnings, mut errors) = (vec![], vec![]);
+    for (name, used) in config.values().all_stated().filter(|(_, used)| used.source.is_of_image()) {
+        let is_overridden =
+            |layer: &&&Layer| dotted(&layer.key) == dotted(name) && layer.value.trim() != used.value;
+        let Some(Layer { source, key, value }) = of_file.values().find(is_overridden) else { continue };
+        let fact = format!("{} overrides {key} of {source}", used.source);
+        if value.trim().is_empty() || node.gives(key, value.trim()) {
+            warnings.push(fact);
+        } else {
+            errors.push(format!(
+                "{fact}, which asks for protection that this node would lack: remove one of the two"
+            ));
+        }
+    }
+    if errors.is_empty() {
+        Ok(warnings)
+    } else {
+        Err(errors)
+    }
+}
+
+/// Whether the configuration has a value from the variable, which stands for the setting `name`.
+fn has_effect(config: &Config, var: &str, name: &str) -> bool {
+    let (source, values) = (Source::Env { var: var.to_owned() }, config.values());
+    // The settings of providers have done their work before the configuration is built.
+    let is_of_provider = source.is_of_image() && name.starts_with("config.providers.");
+    let yields_to_synonym = values.stated(name).is_some() && !values.effective().contains_key(name);
+    is_of_provider
+        || (var != JAVA_OPTIONS
+            && !yields_to_synonym
+            && values.all_stated().any(|(_, used)| used.source == source))
+}
+
+/// The setting that a variable stands for, unless it is a correctly spelt `NORN_*` variable or belongs to another program.
 fn setting_of(var: &str) -> Option<String> {
     // A file of variables may begin with a byte order mark.
     let plain = var.trim_start_matches(|c: char| c == '\u{feff}' || c.is_whitespace()).to_ascii_uppercase();
@@ -92,6 +139,9 @@ fn setting_of(var: &str) -> Option<String> {
     if let Some((_, known)) = OF_IMAGES.iter().find(|(own, _)| *own == name) {
         return Some((*known).to_owned());
     }
+    if let Some(listener) = name.strip_prefix("tls.").and_then(|rest| rest.strip_suffix(".client.auth")) {
+        return Some(format!("listener.name.{listener}.ssl.client.auth"));
+    }
     let is_meant = |known: &&str| {
         (is_for_security(known) || *known == "listeners")
             && strsim::damerau_levenshtein(known, &name) <= TYPOS_MAX
@@ -104,6 +154,9 @@ fn advice(config: &Config, name: &str) -> String {
         scoped::endings(name).chain([name]).find_map(unsupported).filter(|_| setting(name).is_none())
     {
         return format!("{}; unset the variable to start without it", unsupported.reason);
+    }
+    if name == super::sasl::FIRST_USER {
+        return "give a listener the protocol SASL_SSL or SASL_PLAINTEXT, or unset the variable to start without logins".to_owned();
     }
     let is_flag =
         config.values().stated(name).is_some_and(|stated| matches!(stated.source, Source::Flag { .. }));

@@ -2,7 +2,7 @@
 //! never had a credential, so every node may ask at every start.
 
 use norn_core::{
-    controller::{Request, UserChange, UserRequest},
+    controller::{Request, Response, UserChange, UserRequest},
     metadata::{FeatureLevel, ScramCredential, ScramMechanism},
 };
 use norn_env::{
@@ -21,8 +21,9 @@ use crate::{
 /// returns at once, with a task that waits for that level.
 pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<Handle<()>> {
     let (user, password) = sasl::node(config.values()).first_user?;
+    let more = sasl::more_first_users(config.values());
     let Err(too_low) = controller.image().require_level(FeatureLevel::SECURITY, "sasl.bootstrap.user") else {
-        create(controller, user, password).await;
+        create(controller, user, password, more).await;
         return None;
     };
     warn!("the first user is created later: {too_low}");
@@ -32,15 +33,47 @@ pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<H
         let raised = images.wait_for(|image| image.has_level(FeatureLevel::SECURITY));
         let is_raised = task::idle(|| "the feature level for users".into(), raised).await.is_ok();
         if is_raised {
-            create(&controller, user, password).await;
+            create(&controller, user, password, more).await;
         }
     }))
 }
 
-async fn create(controller: &Controller, user: String, password: Secret) {
+async fn create(controller: &Controller, user: String, password: Secret, more: sasl::PlainUsers) {
     if controller.image().users().created() > 0 {
         return;
     }
+    let first = UserRequest::CreateFirst(with_credentials(user.clone(), password).await);
+    // All keys are derived beforehand, so that the second request follows the first at once.
+    let mut changes = vec![];
+    for (user, password) in more {
+        changes.push(with_credentials(user, password).await);
+    }
+    match controller.request_until_answered(Request::ChangeUsers(first)).await {
+        Ok(_) => {
+            info!(?user, "created the cluster's first user");
+            create_more(controller, changes).await;
+        }
+        Err(error) if controller.image().users().created() > 0 => debug!("another node was first: {error}"),
+        Err(error) => {
+            warn!(?user, "could not create the cluster's first user; the next start tries again: {error}")
+        }
+    }
+}
+
+async fn create_more(controller: &Controller, changes: Vec<UserChange>) {
+    if changes.is_empty() {
+        return;
+    }
+    let users = Vec::from_iter(changes.iter().map(|change| change.user.clone()));
+    match controller.request_until_answered(Request::ChangeUsers(UserRequest::Alter(changes))).await {
+        Ok(Response::Items(items)) if items.iter().all(Result::is_ok) => {
+            info!(?users, "created further users")
+        }
+        _ => warn!(?users, "could not create all further users; add the missing ones with `norn user set`"),
+    }
+}
+
+async fn with_credentials(user: String, password: Secret) -> UserChange {
     let salts = ScramMechanism::ALL.map(|mechanism| {
         let mut salt = [0; scram::SALT_BYTES];
         crypto::fill_random(&mut salt);
@@ -54,12 +87,5 @@ async fn create(controller: &Controller, user: String, password: Secret) {
         })
     };
     let credentials = task::blocking("keys of the first user", derive).await.to_vec();
-    let request = UserRequest::CreateFirst(UserChange { user: user.clone(), credentials });
-    match controller.request_until_answered(Request::ChangeUsers(request)).await {
-        Ok(_) => info!(?user, "created the cluster's first user"),
-        Err(error) if controller.image().users().created() > 0 => debug!("another node was first: {error}"),
-        Err(error) => {
-            warn!(?user, "could not create the cluster's first user; the next start tries again: {error}")
-        }
-    }
+    UserChange { user, credentials }
 }

@@ -1,0 +1,141 @@
+//! Turns the variables of Kafka's images into settings. Apache's and Confluent's images share their rules, and `bitnami` has the rest.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use super::bitnami;
+use super::translation::Translation;
+use crate::config::identity::{node_id, CLUSTER_ID};
+use crate::config::listener::parse_list;
+use crate::config::quorum::{BOOTSTRAP_SERVERS, VOTERS};
+use crate::config::unsupported::unsupported;
+use crate::config::{scoped, setting, Layer, Source};
+
+/// Where the images expect key stores and the files with their passwords.
+const SECRETS: &str = "/etc/kafka/secrets";
+/// Variables that name a store there, with the setting for its path and the one for its content.
+const STORES: [(&str, &str, &str); 2] = [
+    ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location", "ssl.keystore.key"),
+    ("KAFKA_SSL_TRUSTSTORE_FILENAME", "ssl.truststore.location", "ssl.truststore.certificates"),
+];
+/// Variables that name a file with a password there.
+const CREDENTIALS: [(&str, &str); 3] = [
+    ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "ssl.keystore.password"),
+    ("KAFKA_SSL_KEY_CREDENTIALS", "ssl.key.password"),
+    ("KAFKA_SSL_TRUSTSTORE_CREDENTIALS", "ssl.truststore.password"),
+];
+/// The only setting for which an empty variable is a usual value. Other empty ones come from templates, and count as unset.
+const HOST_CHECK: &str = "ssl.endpoint.identification.algorithm";
+const IDS: [&str; 2] = ["node.id", "broker.id"];
+
+/// Adds the settings in the `variables` of Kafka's images to the `layers` of all other sources. `read` returns the content of a file.
+pub fn with_image_variables(
+    layers: Vec<Layer>,
+    variables: &[(String, String)],
+    read: &dyn Fn(&Path) -> io::Result<Vec<u8>>,
+) -> Result<Vec<Layer>, String> {
+    let variables = variables.iter().map(|(var, value)| (var.as_str(), value.as_str())).collect();
+    let mut translation = Translation { variables, layers, read };
+    add_settings(&mut translation)?;
+    add_stores(&mut translation)?;
+    add_listeners(&mut translation);
+    bitnami::add_all(&mut translation)?;
+    // Other programs use this name too, so it counts only beside Kafka's variables.
+    if translation.layers.iter().any(|layer| layer.source.is_of_image()) {
+        translation.fill(CLUSTER_ID, translation.get("CLUSTER_ID")?);
+    }
+    check_zookeeper(&translation)?;
+    translation.layers.sort_by_key(|layer| layer.source.rank());
+    Ok(translation.layers)
+}
+
+/// The setting of Norn or Kafka that a variable spells: `_` is a dot, `__` an underscore, and `___` a dash.
+fn name_of(var: &str) -> Option<String> {
+    let rest = var.strip_prefix(bitnami::PREFIX).or_else(|| var.strip_prefix("KAFKA_"))?;
+    let name = rest.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
+    let is_known =
+        setting(&name).is_some() || unsupported(&name).is_some() || scoped::endings(&name).next().is_some();
+    is_known.then_some(name)
+}
+
+fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
+    let is_bitnami = bitnami::is_used(translation);
+    let stems = translation
+        .variables
+        .keys()
+        .map(|&var| var.strip_suffix("_FILE").filter(|stem| name_of(stem).is_some()).unwrap_or(var));
+    // Bitnami's spelling comes last, and so takes precedence.
+    for (_, var) in BTreeSet::from_iter(stems.map(|var| (var.starts_with(bitnami::PREFIX), var))) {
+        // In Bitnami's image this is the directory of the server's own log.
+        let Some(name) = name_of(var).filter(|_| !is_bitnami || var != "KAFKA_LOG_DIR") else { continue };
+        match translation.get(var)? {
+            Some(given) => translation.layers.push(Layer::new(given.source, name, given.value)),
+            None if name.ends_with(HOST_CHECK) && translation.variables.contains_key(var) => {
+                translation.layers.push(Layer::new(Source::Env { var: var.to_owned() }, name, ""));
+            }
+            None => {}
+        }
+    }
+    // The id has two names that must agree, so a higher source replaces both.
+    let is_id = |layer: &Layer| IDS.contains(&layer.key.as_str());
+    let highest =
+        translation.layers.iter().filter(|layer| is_id(layer)).map(|layer| layer.source.rank()).max();
+    translation
+        .layers
+        .retain(|layer| !is_id(layer) || !layer.source.is_of_image() || Some(layer.source.rank()) == highest);
+    Ok(())
+}
+
+fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {
+    let path = |file: &str| Path::new(SECRETS).join(file).display().to_string();
+    for (var, name, inline) in STORES {
+        let file = translation.get(var)?.filter(|_| !translation.is_set(inline));
+        translation.fill(name, file.map(|file| file.with(path(&file.value))));
+    }
+    for (var, name) in CREDENTIALS {
+        if let Some(file) = translation.get(var)?.filter(|_| !translation.is_set(name)) {
+            let password = translation.content(&file.with(path(&file.value)));
+            translation.fill(
+                name,
+                password.map_err(|error| {
+                    format!("{error}; it must name a file in {SECRETS} with the password")
+                })?,
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Without listeners, the images open the advertised ones on all interfaces.
+fn add_listeners(translation: &mut Translation<'_>) {
+    let is_advertised = |layer: &&Layer| layer.key == "advertised.listeners" && layer.source.is_of_image();
+    let advertised =
+        translation.layers.iter().rfind(is_advertised).filter(|_| !translation.is_set("listeners"));
+    let listeners = advertised.and_then(|Layer { source, value, .. }| {
+        let open = parse_list(value)?.into_iter().map(|it| format!("{}://:{}", it.name, it.endpoint.port));
+        Some(Layer::new(source.clone(), "listeners", Vec::from_iter(open).join(",")))
+    });
+    translation.layers.extend(listeners);
+}
+
+/// A single broker can do without ZooKeeper. Several would each become a cluster of its own, and clients would spread over those.
+fn check_zookeeper(translation: &Translation<'_>) -> Result<(), String> {
+    let connect =
+        translation.get("KAFKA_ZOOKEEPER_CONNECT")?.or(translation.get("KAFKA_CFG_ZOOKEEPER_CONNECT")?);
+    let Some(connect) =
+        connect.filter(|_| !translation.is_set(VOTERS) && !translation.is_set(BOOTSTRAP_SERVERS))
+    else {
+        return Ok(());
+    };
+    let values = translation.values();
+    let factors = ["default.replication.factor", "offsets.topic.replication.factor"];
+    if node_id(&values) <= 1 && factors.iter().all(|name| values.number(name) <= Some(1)) {
+        return Ok(());
+    }
+    Err(format!(
+        "{}: Norn does not use ZooKeeper, so this node would not find the other brokers that its id or replication factor suggests: \
+         set KAFKA_CONTROLLER_QUORUM_VOTERS=ID@HOST:PORT,... with a free port on each node, or unset the variable to run alone",
+        connect.source
+    ))
+}

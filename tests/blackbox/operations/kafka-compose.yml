@@ -1,0 +1,42 @@
+# Three nodes as people run them with Apache Kafka's image. test_kafka_images.py starts Norn with these variables.
+x-shared: &shared
+  CLUSTER_ID: q7Zt0cXbR1mYw3LkP9sVdA
+  KAFKA_PROCESS_ROLES: broker,controller
+  KAFKA_CONTROLLER_QUORUM_VOTERS: 1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093
+  KAFKA_LISTENERS: DOCKER://:9091,CONTROLLER://:9093,PLAINTEXT_HOST://0.0.0.0:9092
+  KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: DOCKER:PLAINTEXT,CONTROLLER:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT
+  KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER
+  KAFKA_INTER_BROKER_LISTENER_NAME: DOCKER
+  KAFKA_LOG_DIRS: /var/lib/kafka/data
+  KAFKA_NUM_PARTITIONS: 4
+  KAFKA_DEFAULT_REPLICATION_FACTOR: 3
+  KAFKA_MIN_INSYNC_REPLICAS: 2
+  KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: 3
+  KAFKA_TRANSACTION_STATE_LOG_REPLICATION_FACTOR: 3
+  KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: 2
+  KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: 3
+  KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: 0
+  KAFKA_HEAP_OPTS: -Xms512m -Xmx512m
+
+services:
+  kafka-1:
+    image: apache/kafka
+    ports: ["19092:9092"]
+    environment:
+      <<: *shared
+      KAFKA_NODE_ID: 1
+      KAFKA_ADVERTISED_LISTENERS: DOCKER://kafka-1:9091,PLAINTEXT_HOST://localhost:19092
+  kafka-2:
+    image: apache/kafka
+    ports: ["29092:9092"]
+    environment:
+      <<: *shared
+      KAFKA_NODE_ID: 2
+      KAFKA_ADVERTISED_LISTENERS: DOCKER://kafka-2:9091,PLAINTEXT_HOST://localhost:29092
+  kafka-3:
+    image: apache/kafka
+    ports: ["39092:9092"]
+    environment:
+      <<: *shared
+      KAFKA_NODE_ID: 3
+      KAFKA_ADVERTISED_LISTENERS: DOCKER://kafka-3:9091,PLAINTEXT_HOST://localhost:39092
