@@ -9,6 +9,7 @@ mod http_listener;
 mod log_queue;
 mod logging;
 mod node;
+mod owner;
 mod panics;
 mod signals;
 mod status_page;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 pub use logging::LogFormat;
 use node::NodeError;
-use norn_broker::config::{review_variables, Config, Layer};
+use norn_broker::config::{review_overridden, review_variables, with_image_variables, Config, Layer};
 use norn_broker::Loggers;
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
@@ -44,6 +45,7 @@ pub fn with_settings(args: &ServeArgs, command: impl FnOnce(Config) -> ExitCode)
 }
 
 fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCode) -> ExitCode {
+    signals::ignore_hangup();
     let (config, warnings) = match load(args) {
         Ok(loaded) => loaded,
         Err(errors) => {
@@ -51,6 +53,13 @@ fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCod
                 print_error(error);
             }
             return ExitCode::from(INVALID_CONFIG);
+        }
+    };
+    let as_owner = match owner::write_as_owner(&config.storage.log_dirs) {
+        Ok(line) => line,
+        Err(error) => {
+            print_error(&error.to_string());
+            return ExitCode::FAILURE;
         }
     };
     let loggers = match logging::start(args.log_format) {
@@ -61,7 +70,7 @@ fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCod
         }
     };
     panics::abort_on_panic();
-    for warning in warnings {
+    for warning in warnings.into_iter().chain(as_owner) {
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
@@ -130,13 +139,19 @@ fn raise_descriptor_limit() {
 
 /// The configuration with its warnings, or all errors.
 fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
+    let variables = settings::own_variables(std::env::vars_os());
     let layers = layers(args).map_err(|error| vec![error.to_string()])?;
-    let (mut config, warnings) = Config::from_layers(layers)
+    let layers =
+        with_image_variables(layers, &variables, &|path| std::fs::read(path)).map_err(|error| vec![error])?;
+    let mut layers = settings::resolve_placeholders(layers).map_err(|error| vec![error.to_string()])?;
+    layers.extend(settings::kafka_opts::jaas_file(&layers));
+    let (mut config, warnings) = Config::from_layers(layers.clone())
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     config.set_host_name(&host::name());
     config.set_platform(crate::stores::PLATFORM);
-    let unread = review_variables(&config, &settings::own_variables(std::env::vars_os()))?;
-    Ok((config, warnings.iter().map(ToString::to_string).chain(unread).collect()))
+    let unread = review_variables(&config, &variables)?;
+    let overridden = review_overridden(&config, &layers)?;
+    Ok((config, warnings.iter().map(ToString::to_string).chain(overridden).chain(unread).collect()))
 }
 
 fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {
@@ -149,8 +164,6 @@ fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {
     let voters = args.cluster.as_ref().map(|voters| format!("controller.quorum.voters={voters}"));
     let set: Vec<String> = node_id.into_iter().chain(voters).chain(args.set.iter().cloned()).collect();
     layers.extend(settings::from_arguments(&set)?);
-    let mut layers = settings::resolve_placeholders(layers)?;
-    layers.extend(settings::kafka_opts::jaas_file(&layers));
     Ok(layers)
 }
 

@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT: the first signal starts a clean shutdown, a later one ends the process immediately.
+//! SIGTERM and SIGINT: the first signal starts a clean shutdown, a later one ends the process immediately. SIGHUP ends nothing.
 
 use std::future::Future;
 use std::io;
@@ -13,10 +13,17 @@ use super::logging;
 /// child and then the whole process group, and a terminal and a supervisor may both send one.
 const REPEAT_PERIOD: Duration = Duration::from_secs(1);
 
-/// The handlers of both signals.
+/// Keeps a closed terminal from ending the process in the middle of its writes.
+pub fn ignore_hangup() {
+    // SAFETY: it installs no code of ours.
+    unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
+}
+
+/// The handlers of the signals.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    hangup: Signal,
 }
 
 impl Signals {
@@ -25,6 +32,7 @@ impl Signals {
         Ok(Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
+            hangup: signal(SignalKind::hangup())?,
         })
     }
 
@@ -46,9 +54,13 @@ trait Source: Send {
 
 impl Source for Signals {
     async fn next(&mut self) -> i32 {
-        norn_env::select! {
-            _ = self.terminate.recv() => SignalKind::terminate().as_raw_value(),
-            _ = self.interrupt.recv() => SignalKind::interrupt().as_raw_value(),
+        loop {
+            norn_env::select! {
+                _ = self.terminate.recv() => return SignalKind::terminate().as_raw_value(),
+                _ = self.interrupt.recv() => return SignalKind::interrupt().as_raw_value(),
+                _ = self.hangup.recv() => {}
+            }
+            tracing::info!("ignored SIGHUP: key files are reloaded when they change, and the settings file is read only at a start");
         }
     }
 }

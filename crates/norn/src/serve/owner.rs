@@ -1,0 +1,58 @@
+//! Root writes into a data directory as its owner, so that the node can still open all files after a command with `sudo`.
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{self, PathBuf};
+
+/// Each data directory has this file from its first start on.
+const IDENTITY_FILE: &str = "meta.properties";
+
+/// Root is not allowed to change its user, as in a container without capabilities.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} belongs to user {user}, who could not open the files that root writes: run this command as that user. Root could not \
+     change to it: {source}",
+    path.display()
+)]
+pub(super) struct OwnerError {
+    path: PathBuf,
+    user: u32,
+    source: io::Error,
+}
+
+/// If root runs this process on the data of another user, lets new files belong to that user, and returns a line for the log.
+/// Call it before any thread starts: only later ones inherit root's permissions.
+pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerError> {
+    // SAFETY: a call without arguments.
+    if unsafe { libc::geteuid() } != 0 {
+        return Ok(None);
+    }
+    let Some((path, owned)) = owner(dirs) else { return Ok(None) };
+    keep_permissions();
+    let user = owned.uid();
+    // SAFETY: calls without pointers.
+    if unsafe { libc::setegid(owned.gid()) != 0 || libc::seteuid(user) != 0 } {
+        return Err(OwnerError { path, user, source: io::Error::last_os_error() });
+    }
+    Ok(Some(format!("started as root: new files belong to user {user}, like {}", path.display())))
+}
+
+/// The file that shows whose the data are, unless they are root's. Before the first start that is a data directory, or the nearest
+/// directory above it that exists.
+fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
+    let existing = |path: PathBuf| path.metadata().ok().map(|found| (path, found));
+    let nearest = |dir: &PathBuf| path::absolute(dir).ok()?.ancestors().map(PathBuf::from).find_map(existing);
+    let used = Vec::from_iter(dirs.iter().filter_map(|dir| existing(dir.join(IDENTITY_FILE))));
+    let candidates = if used.is_empty() { dirs.iter().filter_map(nearest).collect() } else { used };
+    candidates.into_iter().find(|(_, found)| found.uid() != 0)
+}
+
+/// Keys, reports and ports that only root may open stay usable. Where this fails, the process has the owner's permissions, like the node.
+fn keep_permissions() {
+    // SAFETY: a call without pointers.
+    #[cfg(target_os = "linux")]
+    unsafe {
+        libc::prctl(libc::PR_SET_SECUREBITS, libc::SECBIT_NO_SETUID_FIXUP as libc::c_ulong);
+    }
+}
