@@ -86,6 +86,7 @@ MEMBER = {"group_id": "g", "member_id": "nobody"}
 PRODUCER = {"transactional_id": "x", "producer_id": 1 << 40, "producer_epoch": 0}
 TOPIC_SETTINGS = {"resource_type": OF_TOPIC, "resource_name": "t"}
 GROUP_SETTINGS = {"resource_type": OF_GROUP, "resource_name": "g"}
+LOGGERS = {"resource_type": 8, "resource_name": "1"}
 BROKER_SETTINGS = {"resource_type": OF_BROKER, "resource_name": ""}
 
 RECORDS = [
@@ -173,6 +174,8 @@ SETTINGS = [
     row("DescribeConfigs", group(DESCRIBE_CONFIGS), variant="of a group", resources=[{**GROUP_SETTINGS, "configuration_keys": None}]),
     row("AlterConfigs", group(ALTER_CONFIGS), variant="of a group", resources=[GROUP_SETTINGS], validate_only=True),
     row("IncrementalAlterConfigs", group(ALTER_CONFIGS), variant="of a group", resources=[GROUP_SETTINGS], validate_only=True),
+    row("DescribeConfigs", Acl(DESCRIBE_CONFIGS), variant="of loggers", resources=[{**LOGGERS, "configuration_keys": None}]),
+    row("IncrementalAlterConfigs", Acl(ALTER_CONFIGS), variant="of loggers", resources=[LOGGERS], validate_only=True),
     row("ListConfigResources", Acl(DESCRIBE_CONFIGS)),
 ]
 
