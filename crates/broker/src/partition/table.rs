@@ -108,7 +108,7 @@ impl PartitionTable {
         self.by_id.contains_key(&(id, index)) || self.offline.contains(&(id, index))
     }
 
-    /// The high watermarks of those of the partitions that this broker leads.
+    /// The offsets from the log start to the high watermark, of those partitions that this broker leads.
     pub fn readable_offsets(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Range<Offset>)> {
         let of_leader = |&(topic, index): &PartitionId| {
             let view = self.by_id.get(&(topic, index.0))?.view();

@@ -46,7 +46,7 @@ impl Load {
     ) -> Arc<Load> {
         let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
         let series_max: usize = series_max.unwrap_or_default();
-        let topics = TopicMetrics::new(tables.clone(), series_max);
+        let topics = TopicMetrics::new(tables, series_max);
         let lag = ConsumerLag::new(controller, groups.clone(), series_max);
         let load = Arc::new(Load {
             topics,
