@@ -56,9 +56,10 @@ class Setting:
     meaning: str
 
 
-def described(broker: Broker, resource: int, name: str) -> list[Setting]:
+def described(broker: Broker, resource: int, name: str, keys: Sequence[str] = ()) -> list[Setting]:
     """The response to DescribeConfigs, with synonyms and documentation."""
-    body = struct.pack(">ibh", 1, resource, len(name)) + name.encode() + struct.pack(">i??", -1, True, True)
+    body = struct.pack(">ibh", 1, resource, len(name)) + name.encode() + struct.pack(">i", len(keys) or -1)
+    body += b"".join(struct.pack(">h", len(key)) + key.encode() for key in keys) + struct.pack(">??", True, True)
     response = Response(broker, ApiKey.DescribeConfigs, 3, body)
     _throttle, _count, error, message = response.number("i"), response.number("i"), response.number("h"), response.text()
     assert error == 0, message
@@ -137,7 +138,8 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def settings_page(broker: Broker) -> str:
     listed, listed_for_topics = listed_settings(), listed_settings("--topic")
-    of_broker = {setting.name: setting for setting in described(broker, BROKER_RESOURCE, "1")}
+    # Throttles that are not set are described only by name.
+    of_broker = {setting.name: setting for keys in ([], list(listed)) for setting in described(broker, BROKER_RESOURCE, "1", keys)}
     supported = [
         (code(name), of_broker[name].kind, code(default), "yes" if of_broker[name].is_dynamic else "", meaning)
         for name, (default, meaning) in listed.items()

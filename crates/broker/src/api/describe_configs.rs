@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
 use norn_core::{
     acl::Operation,
     metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, SetAt, GROUP_CONFIGS, TOPIC_CONFIGS},
+    throttle::{FOLLOWER_RATE, LEADER_RATE},
 };
 use norn_protocol::ErrorCode;
 
@@ -63,8 +64,15 @@ pub(super) async fn handle(
                 Ok(settings) => {
                     let keys = resource.configuration_keys.iter().flatten().map(|key| key.as_str());
                     let keys: BTreeSet<&str> = keys.collect();
-                    let is_requested = |name: &str| keys.is_empty() || keys.contains(name);
-                    let requested = settings.into_iter().filter(|setting| is_requested(setting.name));
+                    let is_requested = |setting: &Described| match keys.is_empty() {
+                        // As in Kafka, so that tools take no default for a throttle that was left behind.
+                        true => {
+                            setting.source != ConfigSource::Default
+                                || ![LEADER_RATE, FOLLOWER_RATE].contains(&setting.name)
+                        }
+                        false => keys.contains(setting.name),
+                    };
+                    let requested = settings.into_iter().filter(is_requested);
                     let configs = requested.map(|setting| config_result(setting, &request, call.version));
                     let loggers = loggers.iter().filter(|_| resource.resource_type == BROKER_LOGGER);
                     let levels = loggers.flat_map(Loggers::describe).filter(|(name, _)| is_requested(name));
