@@ -11,6 +11,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 };
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
 
 use super::actor::Actor;
 use crate::check::{Event, Span, TopicPartition};
@@ -18,6 +19,8 @@ use crate::client::{topic_name, CallError, Connection, Pending};
 
 /// The first version of OffsetFetch with several groups.
 const GROUPS: i16 = 8;
+/// The last version of OffsetCommit and OffsetFetch with the names of topics.
+pub const WITH_NAMES: i16 = 9;
 
 /// The beginning of the names of groups that rewind.
 pub const REWINDING: &str = "offsets-";
@@ -29,6 +32,20 @@ fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
         true => i64::MAX - offset,
         false => offset,
     }
+}
+
+/// The ids by which a request of this version names its topics. It has none if one is unknown, or may be that of a deleted topic.
+fn topic_ids<T>(actor: &Actor, version: i16, topics: &BTreeMap<&str, T>) -> Option<Vec<(Uuid, TopicName)>> {
+    let is_deletion =
+        |it: &Event| matches!(it, Event::DeleteTopicAsked { topic, .. } if topics.contains_key(&**topic));
+    let id = |name: &str| actor.cluster.topic(name).map(|topic| topic.id).filter(|id| !id.is_nil());
+    let ids: Option<_> = topics.keys().map(|name| Some((id(name)?, topic_name(name)))).collect();
+    ids.filter(|_| version > WITH_NAMES && actor.works() && !actor.has_met(is_deletion))
+}
+
+/// The name of a topic in the response to a request with these ids.
+fn name_of(ids: &Option<Vec<(Uuid, TopicName)>>, id: Uuid, name: &TopicName) -> TopicName {
+    ids.iter().flatten().find(|(its, _)| *its == id).map_or(name, |(_, name)| name).clone()
 }
 
 /// The identity for a commit.
@@ -45,6 +62,7 @@ pub struct Committer {
 pub struct Commit<'a> {
     pending: Pending<'a, OffsetCommitRequest>,
     numbers: BTreeMap<(String, i32), u64>,
+    ids: Option<Vec<(Uuid, TopicName)>>,
 }
 
 /// Sends a commit of these offsets.
@@ -84,20 +102,23 @@ pub async fn send_commit_from<'a>(
     let of_topic = |(topic, parts)| {
         OffsetCommitRequestTopic::default().with_name(topic_name(topic)).with_partitions(parts)
     };
-    let request = OffsetCommitRequest::default()
+    let ids = topic_ids(actor, version, &topics);
+    let mut request = OffsetCommitRequest::default()
         .with_group_id(StrBytes::from_string(by.group.to_string()).into())
         .with_generation_id_or_member_epoch(by.generation)
         .with_member_id(StrBytes::from_string(by.member.clone()))
         .with_group_instance_id(by.instance.clone().map(StrBytes::from_string))
         .with_topics(topics.into_iter().map(of_topic).collect());
-    let pending = connection.send_at(version, &request).await?;
-    Ok(Commit { pending, numbers })
+    request.topics.iter_mut().zip(ids.iter().flatten()).for_each(|(topic, (id, _))| topic.topic_id = *id);
+    let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
+    Ok(Commit { pending: connection.send_at(version, &request).await?, numbers, ids })
 }
 
 impl Commit<'_> {
     /// Waits for the response and records it. Returns the first error code, or 0.
     pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
-        let (response, span) = self.pending.answer(actor.cluster.deadline()).await?;
+        let (mut response, span) = self.pending.answer(actor.cluster.deadline()).await?;
+        response.topics.iter_mut().for_each(|it| it.name = name_of(&self.ids, it.topic_id, &it.name));
         Ok(record(actor, &self.numbers, &response, span))
     }
 }
@@ -217,9 +238,16 @@ pub async fn fetch_committed(
     let stable = actor.cluster.rng().chance(0.5);
     // Only from version 2 on.
     let all = actor.cluster.rng().chance(0.2);
-    let request =
-        |version: i16| fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
-    let (response, span) = actor.cluster.call(connection, 1, request).await?;
+    let version = actor.cluster.version::<OffsetFetchRequest>(connection, 1)?;
+    let ids = topic_ids(actor, version, &topics).filter(|_| !all);
+    let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
+    let mut request = fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
+    let asked = request.groups.first_mut().and_then(|it| it.topics.as_mut()).into_iter().flatten();
+    asked.zip(ids.iter().flatten()).for_each(|(topic, (id, _))| topic.topic_id = *id);
+    let pending = connection.send_at(version, &request).await?;
+    let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
+    let answered = response.groups.iter_mut().flat_map(|it| &mut it.topics);
+    answered.for_each(|it| it.name = name_of(&ids, it.topic_id, &it.name));
     let Some(found) = offsets_in(&response) else { return Ok(None) };
     let (mut committed, broker) = (BTreeMap::new(), connection.broker());
     let event = |tp, offset| Event::Committed { group: group.clone(), tp, offset, broker, span };

@@ -26,7 +26,7 @@ fn returned(
     first: &Lock,
 ) -> Option<String> {
     let kind = first.ack.map(|ack| ack.kind).filter(|kind| *kind != AckType::Release)?;
-    let (offset, answer) = (first.delivery.offset, ledger.answered(first, 0)?);
+    let (offset, answer) = (first.delivery.offset, ledger.answered(first.ack, 0)?);
     let later = ledger.locks[&offset].iter().find(|again| {
         again.call.span.sent > answer.span.done
             && !may_be_reset(log, ctx, ledger, answer, again)

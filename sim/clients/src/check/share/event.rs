@@ -49,6 +49,7 @@ pub enum AckType {
     Accept = 1,
     Release = 2,
     Reject = 3,
+    Renew = 4,
 }
 
 /// One observation about a share-partition.

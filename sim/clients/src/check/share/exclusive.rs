@@ -1,5 +1,5 @@
 //! `share-exclusive`: while a leader keeps its state, no offset has two live locks, and each acquisition has a new delivery count. A
-//! lock lasts until its acknowledgement, its timeout or the end of its session, and the leader honours it so long.
+//! lock lasts until its acknowledgement, its timeout (which a renewal moves) or its session's end, and the leader honours it so long.
 //!
 //! Acquisitions are not stored, so that nothing is promised across a load, or between two leaders.
 
@@ -45,11 +45,11 @@ fn conflict(ledger: &Ledger<'_>, one: &Lock, other: &Lock) -> Option<&'static st
 fn refused_lock(ledger: &Ledger<'_>) -> Option<String> {
     // By acknowledgement, its first lock; `None` if any of its locks may have ended.
     let mut refused: BTreeMap<u64, Option<&Lock>> = BTreeMap::new();
-    for lock in ledger.locks.values().flatten() {
-        let Some((ack, answer)) = lock.ack.zip(ledger.answered(lock, NOT_LOCKED)) else { continue };
+    for (lock, ack) in ledger.locks.values().flatten().flat_map(|it| [(it, it.renewal), (it, it.ack)]) {
+        let Some((ack, answer)) = ack.zip(ledger.answered(ack, NOT_LOCKED)) else { continue };
         let held = Span { sent: lock.call.span.sent, done: answer.span.done };
         let first = refused.entry(ack.number).or_insert(Some(lock));
-        *first = first.filter(|_| held.done < lock.expires && ledger.is_kept(answer.broker, held));
+        *first = first.filter(|_| held.done < ledger.expires(lock) && ledger.is_kept(answer.broker, held));
     }
     let lock = refused.into_values().flatten().next()?;
     Some(format!("offset {}: {lock} was acknowledged in time, and had lost its lock", lock.delivery.offset))
@@ -82,6 +82,13 @@ mod tests {
     fn a_lock_ends_with_its_acknowledgement() {
         let released = |at| [twice(5, 20), vec![ack_sent(1, &[5], AckType::Release, at)]].concat();
         assert_eq!([4, 6].map(|at| problems(&released(at))), [0, 1]);
+    }
+
+    #[test]
+    fn only_a_timely_renewal_extends_a_lock() {
+        let renewal = |at| vec![ack_sent(1, &[5], AckType::Renew, at), ack_done(1, 0, at)];
+        let found = |at| problems(&[twice(15, 1), renewal(at), vec![fetched(1, &[], 20)]].concat());
+        assert_eq!([4, 9, 12].map(found), [0, 1, 0]);
     }
 
     #[test]

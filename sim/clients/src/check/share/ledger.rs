@@ -13,9 +13,10 @@ pub const NOT_LOCKED: i16 = 121;
 pub struct Lock {
     pub call: ShareCall,
     pub delivery: Delivery,
-    /// The earliest time at which it times out.
+    /// The earliest time at which it times out without a renewal.
     pub expires: Duration,
     pub ack: Option<Ack>,
+    pub renewal: Option<Ack>,
 }
 
 #[derive(Clone, Copy)]
@@ -71,7 +72,8 @@ impl<'a> Ledger<'a> {
             ShareEvent::Fetched { call, ref deliveries, lock } => {
                 self.sessions.insert(call.session, call.span.sent);
                 for &delivery in deliveries {
-                    let lock = Lock { call, delivery, expires: call.span.sent + lock, ack: None };
+                    let lock =
+                        Lock { call, delivery, expires: call.span.sent + lock, ack: None, renewal: None };
                     self.locks.entry(delivery.offset).or_default().push(lock);
                 }
             }
@@ -79,7 +81,8 @@ impl<'a> Ledger<'a> {
                 for &(offset, kind) in types {
                     let mut locks = self.locks.get_mut(&offset).into_iter().flatten();
                     if let Some(lock) = locks.rfind(|lock| lock.call.session == session) {
-                        lock.ack = Some(Ack { number: ack, kind, sent: at });
+                        let place = if kind == AckType::Renew { &mut lock.renewal } else { &mut lock.ack };
+                        *place = Some(Ack { number: ack, kind, sent: at });
                     }
                 }
             }
@@ -102,16 +105,22 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// The answer to the lock's acknowledgement, if it has this error code.
-    pub fn answered(&self, lock: &Lock, error: i16) -> Option<ShareCall> {
-        self.answers.get(&lock.ack?.number).filter(|(code, _)| *code == error).map(|(_, call)| *call)
+    /// The answer to an acknowledgement, if it has this error code.
+    pub fn answered(&self, ack: Option<Ack>, error: i16) -> Option<ShareCall> {
+        self.answers.get(&ack?.number).filter(|(code, _)| *code == error).map(|(_, call)| *call)
+    }
+
+    /// The earliest time at which the lock times out. A late renewal proves nothing, since it also succeeds for a deleted record.
+    pub fn expires(&self, lock: &Lock) -> Duration {
+        let renewed = self.answered(lock.renewal, 0).filter(|call| call.span.done < lock.expires);
+        lock.expires + renewed.map_or(Duration::ZERO, |call| call.span.sent - lock.call.span.sent)
     }
 
     /// Until when the lock was certainly live, unless its leader dropped the state. A broker may see the end of a session long before
     /// the client does.
     pub fn live_until(&self, lock: &Lock) -> Duration {
         let session = self.sessions.get(&lock.call.session).copied().unwrap_or_default();
-        lock.expires.min(session).min(lock.ack.map_or(Duration::MAX, |ack| ack.sent))
+        self.expires(lock).min(session).min(lock.ack.map_or(Duration::MAX, |ack| ack.sent))
     }
 
     /// Whether the history has the facts of leaders.

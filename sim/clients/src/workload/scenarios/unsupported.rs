@@ -52,6 +52,8 @@ async fn security(session: &mut Session) -> Result<(), Stop> {
     let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);
     session.expect(Some(SecurityDisabled), (2, delete), |r| r.filter_results[0].error_code).await?;
     session.expect(Some(SecurityDisabled), (2, DescribeAclsRequest::default()), |r| r.error_code).await?;
+    let token = session.call(3, &CreateDelegationTokenRequest::default()).await?;
+    ensure(token.error_code != 0, "a delegation token is issued")?;
     for (error, times) in [(ResourceNotFound, 1), (DuplicateResource, 2)] {
         let request =
             DescribeUserScramCredentialsRequest::default().with_users(Some(vec![Default::default(); times]));

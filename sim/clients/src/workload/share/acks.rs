@@ -45,20 +45,25 @@ impl Acks {
         }
     }
 
-    /// Removes the acknowledgements that are to be sent by now, and returns them in the order of their offsets.
-    pub fn take_due(&mut self, now: Duration) -> Vec<(i64, AckType)> {
+    /// Removes the acknowledgements that are to be sent by now, and returns them in the order of their offsets. A renewed record is
+    /// accepted later, mostly after its first lock would have expired.
+    pub fn take_due(&mut self, now: Duration, lock: Duration) -> Vec<(i64, AckType)> {
         let due = self.0.extract_if(.., |_, (_, at)| *at <= now);
-        due.map(|(offset, (kind, _))| (offset, kind)).collect()
+        let due = Vec::from_iter(due.map(|(offset, (kind, _))| (offset, kind)));
+        let renewed = due.iter().filter(|(_, kind)| *kind == AckType::Renew);
+        self.0.extend(renewed.map(|(offset, _)| (*offset, (AckType::Accept, now + lock * 2 / 3))));
+        due
     }
 }
 
 fn draw(rng: &Stream, lock: Duration) -> Decision {
-    match rng.below(16) {
+    match rng.below(19) {
         0..5 => Some((AckType::Accept, Duration::ZERO)),
         5..10 => Some((AckType::Release, Duration::ZERO)),
         10..12 => Some((AckType::Reject, Duration::ZERO)),
         // Often about when the lock expires.
         12..15 => Some((AckType::Accept, rng.duration(lock / 4..lock * 5 / 4))),
+        15..18 => Some((AckType::Renew, rng.duration(lock / 4..lock * 3 / 4))),
         _ => None,
     }
 }

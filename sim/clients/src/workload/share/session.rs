@@ -24,6 +24,8 @@ use crate::workload::share_plan::SharePlan;
 /// The epochs of the requests that open and close a session.
 const OPENS: i32 = 0;
 const CLOSES: i32 = -1;
+/// The first version with renewals and `record_limit`.
+const WITH_MODES: i16 = 2;
 /// More than any partition of a world has.
 const ACQUIRED_MAX: i64 = 1 << 20;
 /// The errors of a whole request, and of a partition. A leader's state may be reset or deleted.
@@ -63,7 +65,14 @@ impl Session {
         let mut sent = self.take_due(actor, group);
         let request = self.fetch_request(group, plan, &wanted, &sent);
         self.partitions = wanted;
-        let (response, span) = actor.cluster.call(&self.connection, 0, |_| request).await.ok()?;
+        let is_limited = request.share_acquire_mode == 1 || request.is_renew_ack;
+        let (floor, most) = if is_limited { (WITH_MODES, request.max_records.into()) } else { (0, i64::MAX) };
+        let (response, span) = actor.cluster.call(&self.connection, floor, |_| request).await.ok()?;
+        let ranges =
+            response.responses.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.acquired_records);
+        if ranges.map(|it| it.last_offset + 1 - it.first_offset).sum::<i64>() > most {
+            actor.unexpected(format!("a ShareFetch has acquired more than its limit of {most} records"));
+        }
         let call = self.answered(actor, group, (ShareFetchRequest::KEY, response.error_code), span)?;
         let (mut acquired, mut quiet) = (vec![], self.partitions.clone());
         for topic in response.responses {
@@ -123,14 +132,17 @@ impl Session {
             BTreeSet::from_iter(self.partitions.iter().chain(sent.keys()).filter(|tp| !wanted.contains(*tp)));
         let forgotten = by_topic(group, unwanted.into_iter(), |tp| tp.partition)
             .map(|(id, partitions)| ForgottenTopic::default().with_topic_id(id).with_partitions(partitions));
+        let unless_renewing = |limit: i32| if renews(sent) { 0 } else { limit };
         ShareFetchRequest::default()
             .with_group_id(Some(group.id()))
             .with_member_id(Some(group.member_id.clone()))
             .with_share_session_epoch(self.epoch)
-            .with_max_wait_ms(plan.max_wait_ms)
-            .with_min_bytes(1)
-            .with_max_bytes(plan.max_bytes)
-            .with_max_records(plan.max_records)
+            .with_is_renew_ack(renews(sent))
+            .with_share_acquire_mode(self.number.is_multiple_of(3).into())
+            .with_max_wait_ms(unless_renewing(plan.max_wait_ms))
+            .with_min_bytes(unless_renewing(1))
+            .with_max_bytes(unless_renewing(plan.max_bytes))
+            .with_max_records(unless_renewing(plan.max_records))
             .with_batch_size(plan.max_records)
             .with_topics(topics.collect())
             .with_forgotten_topics_data(forgotten.collect())
@@ -217,8 +229,10 @@ impl Session {
             .with_group_id(Some(group.id()))
             .with_member_id(Some(group.member_id.clone()))
             .with_share_session_epoch(self.epoch)
+            .with_is_renew_ack(renews(&sent))
             .with_topics(topics.collect());
-        let (response, span) = actor.cluster.call(&self.connection, 0, |_| request).await.ok()?;
+        let floor = if request.is_renew_ack { WITH_MODES } else { 0 };
+        let (response, span) = actor.cluster.call(&self.connection, floor, |_| request).await.ok()?;
         let call = self.answered(actor, group, (ShareAcknowledgeRequest::KEY, response.error_code), span)?;
         for topic in &response.responses {
             for part in &topic.partitions {
@@ -238,7 +252,7 @@ impl Session {
         let (session, at) = (self.number, actor.history().now());
         let mut sent = Sent::new();
         for (tp, acks) in &mut self.acks {
-            let types = acks.take_due(at);
+            let types = acks.take_due(at, Duration::from_millis(group.plan.lock_ms));
             if !types.is_empty() {
                 let ack = actor.history().next_id();
                 group.record(actor, tp, ShareEvent::AckSent { ack, session, types: types.clone(), at });
@@ -269,6 +283,10 @@ fn note_error(actor: &mut Actor, group: &Group, (key, error): (i16, i16), tp: &T
     if error != 0 && error != InvalidRecordState.code() {
         actor.cluster.forget(&tp.topic);
     }
+}
+
+fn renews(sent: &Sent) -> bool {
+    sent.values().flat_map(|(_, types)| types).any(|(_, kind)| *kind == AckType::Renew)
 }
 
 fn expect_none_left(actor: &Actor, sent: &Sent) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::calls::{Caller, To, ALWAYS};
 use crate::check::{Lookup, TopicPartition, TxnEvent};
 use crate::workload::actor::Actor;
-use crate::workload::commits::{by_topic, fetch_request, offsets_in};
+use crate::workload::commits::{by_topic, fetch_request, offsets_in, WITH_NAMES};
 
 /// The group of all copiers.
 pub const GROUP: &str = "copiers";
@@ -22,7 +22,7 @@ pub async fn fetch(
     let topics = by_topic(partitions);
     let (to, floor) = (To::Group(GROUP.into()), if is_stable { WITH_STABLE } else { 1 });
     let build = |version, _| fetch_request(version, GROUP, Some(&topics), is_stable);
-    let answer = caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, build).await.ok()?;
+    let answer = caller.ask(actor, (&to, ALWAYS), floor..=WITH_NAMES, build).await.ok()?;
     let (lookup, all) = (Lookup { broker: answer.broker, span: answer.span }, offsets_in(&answer.response)?);
     let mut positions = BTreeMap::new();
     for tp in partitions {
