@@ -3,19 +3,22 @@
 import collections
 import contextlib
 import itertools
+import subprocess
 import threading
 import time
 import uuid
 
 import kafka
 import pytest
-from broker import get, wait_until_healthy
+import share_group_wire
+from acl_server import Connection, codes
+from broker import JAVA_JAR, get, wait_until_healthy
 from cluster import wait_for
 from commands import Commands
-from confluent_kafka import Producer
+from confluent_kafka import Producer, TopicPartition
 from share_members import PROMPT, Java, Librdkafka, configure
 from share_session import Session
-from share_wire import ACCEPT
+from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE
 from voters import bootstrap, three_voters
 
 NOT_LEADER = 6
@@ -77,6 +80,49 @@ def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic
     with groups(clients, commands, topic, record_lock_duration_ms=1000) as both:
         wait_for(lambda: all(len(group.deliveries("slow")) > 1 for group in both))
     assert all(group.deliveries("slow")[:2] == [1, 2] for group in both)
+
+
+def test_a_slow_java_member_takes_two_records_at_a_time_and_keeps_them_by_renewals(commands, topic):
+    commands.create(topic, 3, replicas=3)
+    for index in range(3):
+        commands.write(topic, [f"{index}-{number}" for number in range(5)], partition=index)
+    configure(commands, topic, record_lock_duration_ms=3000)
+    java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.SlowWorker"]
+    ran = subprocess.run([*java, commands.flags[1], topic, "15"], capture_output=True, text=True, timeout=120, check=False)
+    assert ran.returncode == 0, ran.stderr
+    polls = [line.split() for line in ran.stdout.splitlines()]
+    assert max(map(len, polls)) == 2
+    assert sorted(itertools.chain(*polls)) == [f"{index}-{number}:1" for index in range(3) for number in range(5)]
+
+
+def test_the_lag_leaves_out_finished_and_deleted_records_whichever_node_leads(nodes, commands, topic):
+    def at_coordinator(api, version, body):
+        for node in nodes:
+            with Connection(node.port) as connection:
+                connection.ask("FindCoordinator", 1, key=topic, key_type=0)
+                if not codes(response := connection.ask(api, version, body=body)):
+                    return response
+        return None
+
+    def lags():
+        described = at_coordinator("DescribeShareGroupOffsets", 1, share_group_wire.describe_offsets(topic, {topic: range(5)}))
+        return described and [each["lag"] for each in described["topics"][0]["partitions"]]
+
+    commands.create(topic, 5, replicas=3)
+    for index in range(3):
+        commands.write(topic, ["v"] * 10, partition=index)
+    starts = share_group_wire.alter_offsets(topic, {topic: {0: 0, 1: 1, 2: 4, 3: 0}})
+    wait_for(lambda: at_coordinator("AlterShareGroupOffsets", 0, starts))
+    wait_for(lambda: lags() == [10, 9, 6, 0, -1])
+    with Session(nodes[leader(commands, topic) - 1].port, topic, topic) as session:
+        assert session.acquire(version=2, mode=RECORD_LIMIT, max_records=6) == [(0, 5, 1)]
+        assert session.acknowledge((1, 4, ACCEPT, RELEASE, REJECT, ACCEPT)) == 0
+        wait_for(lambda: lags() == [7, 9, 6, 0, -1])
+    for trimmed in commands.admin.delete_records([TopicPartition(topic, index, 2) for index in range(3)]).values():
+        trimmed.result(60)
+    wait_for(lambda: lags() == [6, 8, 6, 0, -1])
+    series = f'norn_consumer_lag_records{{group="{topic}",topic="{topic}"}} 22\n'
+    wait_for(lambda: any(series in get(f"127.0.0.1:{node.http}", "/metrics")[1] for node in nodes))
 
 
 def test_read_committed_members_get_neither_aborted_nor_open_transactions(clients, commands, topic):

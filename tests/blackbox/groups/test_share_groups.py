@@ -126,6 +126,13 @@ def test_members_split_partitions_and_share_them_when_there_are_too_few(group):
     assert group.alter({0: 1}) == group.delete_offsets() == group.delete() == {NON_EMPTY_GROUP}
 
 
+def test_a_join_is_answered_with_the_partitions_that_have_a_state(group):
+    assert group.beat("a") == 0 and group.epochs["a"] == 2
+    group.settles_at("a", [[0, 1]])
+    assert group.beat("a", -1) == group.beat("b") == group.beat("c") == 0
+    assert group.assigned["b"] == [0, 1] and len(group.assigned["c"]) == 1
+
+
 def test_a_group_that_begins_at_the_end_gets_all_records_of_added_partitions(node, group):
     configure(group.commands, group.name, auto_offset_reset="latest")
     group.commands.write(group.name, numbers(5))
@@ -287,7 +294,7 @@ def test_kafkas_tool_lists_describes_resets_and_deletes(node, group):
     assert group.consume() == (0, 1)
     assert f"{name} Empty" in tool("--list", "--state")
     tool("--reset-offsets", "--group", name, "--topic", f"{name}:0", "--to-earliest", "--execute")
-    assert f"{name} {name} 0 0 " in tool("--describe", "--group", name)
+    assert f"{name} {name} 0 0 10" in tool("--describe", "--group", name)
     group.settles_at(["member"], [[0, 1]])
     assert f"{name}:0,1" in tool("--describe", "--group", name, "--members")
     assert group.beat("member", -1) == 0

@@ -15,7 +15,7 @@ from kafka.record.default_records import DefaultRecordBatchBuilder
 from secured_broker import SecuredBroker
 from share_members import PROMPT, configure
 from share_session import Session, acquired
-from share_wire import ACCEPT, REJECT, RELEASE
+from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE, RENEW
 
 CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
 INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
@@ -241,3 +241,45 @@ def test_share_sessions_wait_for_their_feature_level(tmp_path):
             response = session.fetch()
             assert response["error_code"] == session.acknowledge() == UNSUPPORTED_VERSION
             assert "norn cluster upgrade" in response["message"]
+
+
+def test_a_record_limit_splits_batches_among_members(queue):
+    one, other, limited = queue.member(), queue.member(), {"version": 2, "mode": RECORD_LIMIT}
+    queue.append(10, 10)
+    assert one.acquire(max_records=3, **limited) == [(0, 2, 1)]
+    assert other.acquire(max_records=8, batch_size=500, **limited) == [(3, 10, 1)]
+    assert one.acquire((0, 2, RELEASE), max_records=2, **limited) == [(0, 1, 2)]
+    assert other.acquire(max_records=2, **limited) == [(2, 2, 2), (11, 11, 1)]
+    assert one.acquire(max_records=1, version=2) == [(12, 19, 1)]
+    assert one.fetch(version=2, mode=2)["error_code"] == INVALID_REQUEST
+
+
+RENEWING = {"version": 2, "renews": True}
+NO_RECORDS = {"min_bytes": 0, "max_bytes": 0, "max_records": 0}
+
+
+def test_a_renewed_lock_outlasts_its_neighbour_also_in_a_forgotten_partition(node, queue):
+    queue.configure(record_lock_duration_ms=3000)
+    slow, other, before = queue.member(), queue.member(), metric(node, "renewed_locks_total")
+    queue.append(3)
+    assert slow.acquire() == [(0, 2, 1)]
+    queue.configure(record_lock_duration_ms=60_000)
+    renewal = slow.fetch((0, 1, ACCEPT, RENEW), forgets=True, **RENEWING, **NO_RECORDS)
+    assert acquired(renewal) == [] and renewal["lock_ms"] == 60_000
+    assert other.acquire() == [(2, 2, 2)]
+    assert acquired(slow.fetch(forgets=True)) == []
+    assert slow.acknowledge((1, 2, RENEW), **RENEWING) == other.acknowledge((1, 1, RENEW), **RENEWING) == INVALID_RECORD_STATE
+    assert slow.acknowledge((1, 1, RENEW), **RENEWING) == slow.acknowledge((1, 1, RELEASE)) == 0
+    assert other.acquire() == [(1, 1, 2)] and metric(node, "renewed_locks_total") == before + 2
+
+
+def test_a_renewal_must_be_announced_and_allowed_and_fetch_nothing(queue):
+    member = queue.member()
+    queue.append(2)
+    assert member.acquire() == [(0, 1, 1)]
+    assert [member.acknowledge((0, 0, RENEW), version=version) for version in (1, 2)] == [INVALID_REQUEST] * 2
+    for limit in (*NO_RECORDS, "wait_ms"):
+        assert member.fetch((0, 0, RENEW), epoch=member.epoch, **RENEWING, **{**NO_RECORDS, limit: 1})["error_code"] == INVALID_REQUEST
+    queue.configure(renew_acknowledge_enable="False")
+    assert member.acknowledge((0, 1, ACCEPT, RENEW), **RENEWING) == INVALID_RECORD_STATE
+    assert member.acknowledge((0, 1, ACCEPT)) == 0

@@ -169,6 +169,8 @@ def test_a_topic_id_reveals_no_name(server):
     assert names(nobody.ask("Metadata", 12, topics=known), "topics") == [(None, TOPIC_DENIED)]
     assert names(nobody.ask("Metadata", 12, topics=unknown), "topics") == [(None, UNKNOWN_TOPIC_ID)]
     assert codes(nobody.ask("Fetch", 13, **fetch(13, unknown[0]["topic_id"]))) == {UNKNOWN_TOPIC_ID}
+    offsets = [{"topic_id": unknown[0]["topic_id"], "partitions": [{"partition_index": 0}]}]
+    assert codes(server.user(group(READ)).ask("OffsetCommit", 10, group_id="g", topics=offsets)) == {UNKNOWN_TOPIC_ID}
     for user, topics, expected in [(nobody, known, (None, TOPIC_DENIED)), (nobody, unknown, (None, UNKNOWN_TOPIC_ID)),
                                    (describing, known, ("t", TOPIC_DENIED)),
                                    (describing, [{"name": "missing"}], ("missing", UNKNOWN_TOPIC))]:

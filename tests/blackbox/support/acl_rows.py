@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import group_wire
 import share_group_wire
 import share_wire
+import token_wire
 from acl_server import (ALTER, ALTER_CONFIGS, CLUSTER, CLUSTER_ACTION, CLUSTER_DENIED, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP,
                         GROUP_DENIED, IDEMPOTENT_WRITE, READ, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, TRANSACTIONAL_ID_DENIED, WRITE, Acl,
                         acl_filter, batch)
@@ -94,9 +95,11 @@ RECORDS = [
     row("Produce", transaction(WRITE), topic(WRITE), variant="in a transaction", versions=range(3, 100),
         fields=produce(batch(producer_id=1 << 40, epoch=0), "x")),
     row("Fetch", topic(READ), fields=fetch),
-    row("ShareFetch", group(READ), topic(READ), fields=lambda _, topic_id: {"body": share_wire.fetch("g", "nobody", 0, topic_id)}),
+    row("ShareFetch", group(READ), topic(READ),
+        fields=lambda version, topic_id: {"body": share_wire.fetch("g", "nobody", 0, topic_id, version=version)}),
     # Its topics count only within a session, which test_share_sessions.py has.
-    row("ShareAcknowledge", group(READ), fields=lambda _, topic_id: {"body": share_wire.acknowledge("g", "nobody", -1, topic_id)}),
+    row("ShareAcknowledge", group(READ),
+        fields=lambda version, topic_id: {"body": share_wire.acknowledge("g", "nobody", -1, topic_id, version=version)}),
     row("ListOffsets", topic(DESCRIBE), replica_id=-1, topics=[{"name": "t", "partitions": [{"partition_index": 0, "timestamp": -1}]}]),
     row("OffsetForLeaderEpoch", topic(DESCRIBE), instead=(Acl(CLUSTER_ACTION),), topics=[{"topic": "t", "partitions": [{"partition": 0}]}]),
     row("DeleteRecords", topic(DELETE), timeout_ms=30_000, topics=[{"name": "t", "partitions": [{"partition_index": 0, "offset": 0}]}]),
@@ -129,6 +132,10 @@ GROUPS = [
     row("OffsetCommit", group(READ), topic(READ), versions=range(10), group_id="g", generation_id_or_member_epoch=-1, topics=OFFSETS),
     row("OffsetFetch", group(DESCRIBE), topic(DESCRIBE), versions=range(10), group_id="g", topics=INDEXES,
         groups=[{"group_id": "g", "topics": INDEXES}]),
+    row("OffsetCommit", group(READ), topic(READ), variant="by id", versions=range(10, 100),
+        fields=lambda _, topic_id: {"group_id": "g", "topics": [{**OFFSETS[0], "topic_id": topic_id}]}),
+    row("OffsetFetch", group(DESCRIBE), topic(DESCRIBE), variant="by id", versions=range(10, 100),
+        fields=lambda _, topic_id: {"groups": [{"group_id": "g", "topics": [{**INDEXES[0], "topic_id": topic_id}]}]}),
     row("OffsetDelete", group(DELETE), topic(READ, "other"), group_id="g",
         topics=[{"name": "other", "partitions": [{"partition_index": 0}]}]),
     row("ConsumerGroupHeartbeat", group(READ), topic(DESCRIBE),
@@ -136,8 +143,7 @@ GROUPS = [
     row("ConsumerGroupDescribe", group(DESCRIBE), body=group_wire.description("g")),
     row("ShareGroupHeartbeat", group(READ), topic(DESCRIBE), body=share_group_wire.heartbeat("g", "nobody", 7, ["t"])),
     row("ShareGroupDescribe", group(DESCRIBE), body=group_wire.description("g")),
-    row("DescribeShareGroupOffsets", group(DESCRIBE), topic(DESCRIBE), versions=range(1),
-        body=share_group_wire.describe_offsets("g", {"t": [0]})),
+    row("DescribeShareGroupOffsets", group(DESCRIBE), topic(DESCRIBE), body=share_group_wire.describe_offsets("g", {"t": [0]})),
     row("AlterShareGroupOffsets", group(READ), topic(READ), body=share_group_wire.alter_offsets("g", {"t": {0: 0}})),
     row("DeleteShareGroupOffsets", group(DELETE), topic(READ), body=share_group_wire.delete_offsets("g", "t")),
     row("DescribeGroups", group(DESCRIBE), groups=["g"]),
@@ -183,6 +189,7 @@ SECURITY = [
     row("ApiVersions", client_software_name="test", client_software_version="1"),
     row("SaslHandshake", mechanism="PLAIN"),
     row("SaslAuthenticate", auth_bytes=b""),
+    *(row(api, fields=lambda version, _, api=api: {"body": token_wire.body(api, version)}) for api in token_wire.KEYS),
     row("DescribeAcls", Acl(DESCRIBE), **acl_filter(principal_filter="User:nobody")),
     row("CreateAcls", Acl(ALTER), creations=[topic(READ, "missing").creation("nobody")]),
     row("DeleteAcls", Acl(ALTER), filters=[acl_filter(principal_filter="User:nobody")]),

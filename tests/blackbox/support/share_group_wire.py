@@ -48,10 +48,11 @@ def topics_of(reader, partition):
     return reader.array(topic)
 
 
-def described(frame):
+def described(frame, has_lag=False):
     """Of the first group."""
     def partition():
-        return outcome(reader, index=reader.number(4), start_offset=reader.number(8), leader_epoch=reader.number(4))
+        return outcome(reader, index=reader.number(4), start_offset=reader.number(8), leader_epoch=reader.number(4),
+                       lag=reader.number(8) if has_lag else None)
 
     reader = Reader(frame)
     reader.varint()
@@ -72,3 +73,4 @@ def deleted(frame):
 
 ANSWERS = {"ShareGroupHeartbeat": heartbeat_answer, "ShareGroupDescribe": first_group, "DescribeShareGroupOffsets": described,
            "AlterShareGroupOffsets": altered, "DeleteShareGroupOffsets": deleted}
+LATER_ANSWERS = {("DescribeShareGroupOffsets", 1): lambda frame: described(frame, has_lag=True)}

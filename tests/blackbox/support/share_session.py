@@ -40,7 +40,8 @@ class Session(Connection):
         return epoch
 
     def begin_fetch(self, *acks, epoch=None, **limits):
-        self.send("ShareFetch", 1, body=share_wire.fetch(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks, **limits))
+        body = share_wire.fetch(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks, **limits)
+        self.send("ShareFetch", limits.get("version", 1), body=body)
 
     def end_fetch(self):
         return self.receive("ShareFetch", 1)
@@ -53,10 +54,10 @@ class Session(Connection):
         """The first offset, the last one and the delivery count of each range. It waits until there are some."""
         return acquired(self.fetch(*acks, wait_ms=wait_ms, **limits))
 
-    def acknowledge(self, *acks, epoch=None):
+    def acknowledge(self, *acks, epoch=None, version=1, renews=False):
         """The error code of the request, or else that of the partition."""
-        body = share_wire.acknowledge(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks)
-        response = self.ask("ShareAcknowledge", 1, body=body)
+        body = share_wire.acknowledge(self.group, self.member, self.next_epoch(epoch), self.topic_id, acks, version=version, renews=renews)
+        response = self.ask("ShareAcknowledge", version, body=body)
         return response["error_code"] or response["partitions"][0]["error_code"]
 
 

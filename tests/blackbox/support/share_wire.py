@@ -5,7 +5,8 @@ import struct
 from group_wire import NO_TAGS, Reader, array, text
 
 KEYS = {"ShareFetch": 78, "ShareAcknowledge": 79}
-GAP, ACCEPT, RELEASE, REJECT = range(4)
+GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
+BATCH_OPTIMIZED, RECORD_LIMIT = range(2)
 
 
 def one_partition(topic_id, index, acks):
@@ -17,17 +18,19 @@ def one_partition(topic_id, index, acks):
 
 
 def fetch(group, member, epoch, topic_id, acks=(), *, wait_ms=0, min_bytes=1, max_bytes=1 << 20, max_records=500, forgets=False, index=0,
-          batch_size=None):
+          batch_size=None, version=1, mode=BATCH_OPTIMIZED, renews=False):
     limits = struct.pack(">6i", epoch, wait_ms, min_bytes, max_bytes, max_records, batch_size or max_records)
+    limits += struct.pack(">b?", mode, renews) * (version >= 2)
     forgotten = [topic_id.bytes + array([struct.pack(">i", index)]) + NO_TAGS] * forgets
     return text(group) + text(member) + limits + one_partition(topic_id, index, acks) + array(forgotten) + NO_TAGS
 
 
-def acknowledge(group, member, epoch, topic_id, acks=()):
-    return text(group) + text(member) + struct.pack(">i", epoch) + one_partition(topic_id, 0, acks) + NO_TAGS
+def acknowledge(group, member, epoch, topic_id, acks=(), *, version=1, renews=False):
+    flag = bytes([renews]) * (version >= 2)
+    return text(group) + text(member) + struct.pack(">i", epoch) + flag + one_partition(topic_id, 0, acks) + NO_TAGS
 
 
-def answer(frame, is_fetch):
+def answer(frame, is_fetch, version=1):
     """With the partitions of all topics in one list."""
     def structs(read):
         return reader.array(lambda: (read(), reader.read(1))[0])
@@ -44,7 +47,7 @@ def answer(frame, is_fetch):
         return fields
 
     reader = Reader(frame)
-    head = {"throttle_ms": int.from_bytes(frame[5:9], "big"), **error(), "lock_ms": reader.number(4) if is_fetch else None}
+    head = {"throttle_ms": int.from_bytes(frame[5:9], "big"), **error(), "lock_ms": reader.number(4) if is_fetch or version >= 2 else None}
     topics = structs(lambda: (reader.read(16), structs(partition))[1])
     endpoints = structs(lambda: (reader.number(4), (reader.text(), reader.number(4)), reader.text())[:2])
     assert reader.read() == NO_TAGS
@@ -52,3 +55,4 @@ def answer(frame, is_fetch):
 
 
 ANSWERS = {"ShareFetch": lambda frame: answer(frame, True), "ShareAcknowledge": lambda frame: answer(frame, False)}
+LATER_ANSWERS = {("ShareAcknowledge", 2): lambda frame: answer(frame, False, 2)}
