@@ -27,7 +27,7 @@ def test_metrics_need_a_trusted_certificate_and_health_checks_need_none(node, tm
     assert security.https_get(node.address, "/healthz", anonymous=True) == "ok\n"
     assert security.https_get(node.address, "/readyz", anonymous=True) == "ready\n"
     assert security.https_get(node.address, "/stoppablez?ignore=permanent", anonymous=True) == "stoppable\n"
-    for path in ("/metrics", "/debug/waits"):
+    for path in ("/", "/metrics", "/debug/waits"):
         with pytest.raises(urllib.error.HTTPError, match="403"):
             security.https_get(node.address, path, anonymous=True)
 

@@ -94,6 +94,10 @@ impl Monitor for norn_broker::Monitor {
         norn_broker::Monitor::health(self)
     }
 
+    fn problems(&self) -> Vec<String> {
+        norn_broker::Monitor::problems(self)
+    }
+
     fn readiness(&self) -> Result<(), String> {
         norn_broker::Monitor::readiness(self)
     }
@@ -130,7 +134,7 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
         lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
     }
     if let Some(address) = http {
-        tracing::info!("metrics and health on {scheme}://{address}");
+        tracing::info!("status page, metrics and health on {scheme}://{address}");
         lines.push_str(&format!("http {address}\n"));
     }
     // On a separate thread, which blocks if nobody reads the output. Errors do not matter then either.
