@@ -13,7 +13,7 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
 NSIM  := target/sim/release/norn-sim
-# The releases that upgrades are tested from: the one whose highest feature level is 1, and the last one.
+# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, and 0.3.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
 JOBS  ?= $(shell nproc)
@@ -32,18 +32,22 @@ help: ## list the targets
 
 run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9092, with data in ./norn-data
 	@echo 'This build is not optimised. For measurements and production: make build, then target/release/norn serve' >&2
+	@echo "Status page: http://127.0.0.1:$${NORN_HTTP_PORT:-9644}/" >&2
 	exec $(QUICK) serve
 
 demo: chart build-sim ## put two deadlocks back; see the simulator find, replay, shrink and draw each
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-quick build-sim chart build-drive build-old package
+.PHONY: build build-quick build-sim chart build-drive build-old package book
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
 package: build ## pack it as a tarball and a .deb, in target/package
 	deploy/package.sh target/release/norn target/package
+
+book: ## build the manual as a site with search in target/book, and check its links
+	@book/build.sh
 
 build-quick: ## build the broker without optimisation: target/debug/norn
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn --test watchdog
@@ -70,7 +74,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
-test-ci: ## run the other checks that every change must pass: lints, real Kafka clients, the corpus, more seeds
+test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the corpus, more seeds
 	@tests/all.sh test-ci
 
 test-all: ## run both, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
@@ -119,8 +123,8 @@ monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes
 	program=$$(tests/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
-page-test: build-sim tools ## test the simulator's report page in a browser
-	$(PYTEST) tests/page
+page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser
+	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page
 
 sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
 	@tests/sweep-short.sh

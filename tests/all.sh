@@ -11,11 +11,11 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-PARTS=(prerequisites prerequisites-ci format patches tools python tidy build unit lints hashes seeds
+PARTS=(prerequisites prerequisites-ci format patches tools python book tidy build unit lints hashes seeds
   blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
 TEST=(prerequisites tidy build unit hashes seeds)
 # After `make test`, the part `build` finds nothing to do.
-TEST_CI=(prerequisites-ci format patches tools python build lints blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+TEST_CI=(prerequisites-ci format patches tools python book build lints blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
 
 SIM=target/sim/release/norn-sim
 AHEAD=target/ahead
@@ -51,6 +51,7 @@ part_format() { tests/format.sh; }
 part_patches() { tests/patches.sh; }
 part_tools() { tests/tools.sh; }
 part_python() { tests/lint-python.sh; }
+part_book() { make book; }
 part_tidy() { with_lints_in_ci make tidy; }
 # The tests come first: they need nearly all that the binaries do, and give cargo more to compile side by side.
 part_build() { with_lints_in_ci make unit ARGS=--no-run && with_lints_in_ci make build-quick build-drive; }
@@ -109,7 +110,7 @@ start_ahead() {
 }
 
 run_part() {
-  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|tidy|build|unit|lints|blackbox)$ ]]; then
+  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|book|tidy|build|unit|lints|blackbox)$ ]]; then
     start_ahead
   elif [[ $ahead && $1 == "$awaited" ]]; then
     echo "waiting for the work in the background: $AHEAD/*.log"

@@ -14,7 +14,15 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make test
+      - uses: actions/cache@v5
+        with:
+          path: target/mdbook
+          key: mdbook-${{ hashFiles('book/build.sh') }}
       - run: make test-ci
+      - uses: actions/upload-artifact@v6
+        with:
+          name: manual
+          path: target/book
       - name: pages of failed seeds
         if: failure() && hashFiles('target/sweep/*.json') != ''
         run: tests/failure-pages.sh target/sim/release/norn-sim target/sweep target/sweep/*.json
