@@ -75,7 +75,9 @@ pub(super) async fn handle(
                     let requested = settings.into_iter().filter(is_requested);
                     let configs = requested.map(|setting| config_result(setting, &request, call.version));
                     let loggers = loggers.iter().filter(|_| resource.resource_type == BROKER_LOGGER);
-                    let levels = loggers.flat_map(Loggers::describe).filter(|(name, _)| is_requested(name));
+                    let levels = loggers
+                        .flat_map(Loggers::describe)
+                        .filter(|(name, _)| keys.is_empty() || keys.contains(name.as_str()));
                     result().with_configs(configs.chain(levels.map(logger_result)).collect())
                 }
                 Err((error, message)) => {

@@ -1,6 +1,7 @@
 //! The levels of the log, which clients read and change as the settings of the resource BROKER_LOGGER (KIP-412).
 //!
-//! A logger is a target of `tracing`. Its level holds for the modules below it too. As in Kafka, a change lasts until the process ends.
+//! A logger is a target of `tracing`, with dots in place of `::`, which `kafka-configs` rejects. Its level holds for the modules below
+//! it too. As in Kafka, a change lasts until the process ends.
 
 use std::{
     collections::BTreeMap,
@@ -71,7 +72,7 @@ impl Loggers {
         let named =
             self.at_start.keys().map(String::as_str).filter(|name| !["", audit::TARGET].contains(name));
         let names = CRATES.split(' ').chain(named).chain([ROOT]).map(str::to_owned).chain(modules);
-        names.map(|name| (name.clone(), inherited(&present, target(&name)).0)).collect()
+        names.map(|name| (name.replace("::", "."), inherited(&present, &target(&name)).0)).collect()
     }
 
     /// Applies all edits or none. A deletion restores what the start has set.
@@ -96,9 +97,9 @@ impl Loggers {
         let mut change = Change::new(&call.client, "alter the log levels");
         let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, level) in &wanted {
-            match level.or_else(|| self.at_start.get(name).copied()) {
-                Some(level) => present.insert(target(name).to_owned(), level),
-                None => present.remove(name),
+            match level.or_else(|| self.at_start.get(&target(name)).copied()) {
+                Some(level) => present.insert(target(name), level),
+                None => present.remove(&target(name)),
             };
             change.add(
                 level.map_or_else(|| format!("delete {name}"), |(level, _)| format!("set {name}={level}")),
@@ -122,11 +123,11 @@ pub(super) fn check_broker(name: &str, node: NodeId) -> Result<(), Failure> {
     Err(Failure { code: ErrorCode::InvalidRequest, message })
 }
 
-fn target(logger: &str) -> &str {
+fn target(logger: &str) -> String {
     if logger == ROOT {
-        ""
+        String::new()
     } else {
-        logger
+        logger.replace('.', "::")
     }
 }
 
