@@ -1,6 +1,7 @@
 //! Places new replicas, so that each broker gets its share of each topic. The preferred leader goes to the broker that leads the fewest
 //! partitions of the topic, and among those to the one that leads the fewest of all. Followers go to other racks first. The first
-//! follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas.
+//! follower, who leads after a failure, is each other broker in turn. The others go to the brokers with the fewest replicas. If the
+//! topic's replicas can be divided equally, followers then move until each broker has as many as the others.
 //!
 //! A broker that is down gets followers only where the others do not suffice, and no preferred leader. One that is being removed gets nothing.
 //!
@@ -13,6 +14,9 @@ use uuid::Uuid;
 
 use super::error::ControllerError;
 use crate::metadata::{Broker, Image, ReplicaCount, Topic};
+
+/// The new partitions whose followers may move for equal shares. A few are enough, and this bounds the search.
+const LEVELLED_MAX: usize = 256;
 
 /// The load of each broker, including replicas placed for earlier items of the same request.
 #[derive(Clone, Debug)]
@@ -87,7 +91,84 @@ impl Placement {
         for (_, partition) in grown.into_iter().flat_map(Topic::partitions) {
             scratch.count_for_topic(&partition.replicas);
         }
-        Ok((0..partitions).map(|_| scratch.next(factor)).collect())
+        let mut assigned = Vec::from_iter((0..partitions).map(|_| scratch.next(factor)));
+        // Without racks, slightly unequal shares serve to even out the totals of the brokers.
+        let totals = || self.active().map(|(_, load)| load.replicas.all);
+        let has_racks = self.active().any(|(_, load)| load.rack.is_some());
+        if has_racks || totals().max() <= totals().min().map(|fewest| fewest + 1) {
+            scratch.level(&mut assigned[partitions.saturating_sub(LEVELLED_MAX)..]);
+        }
+        Ok(assigned)
+    }
+
+    fn active(&self) -> impl Iterator<Item = (NodeId, &Load)> {
+        self.brokers.iter().filter(|(_, load)| load.active).map(|(node, load)| (*node, load))
+    }
+
+    /// Gives the active brokers equal shares of the topic, as far as the racks allow. Choices for single partitions leave differences,
+    /// since they cannot foresee where the later leaders go.
+    fn level(&mut self, assigned: &mut [Vec<NodeId>]) {
+        let total: usize = self.active().map(|(_, load)| load.of_topic.all).sum();
+        let brokers = self.active().count();
+        if !total.is_multiple_of(brokers) {
+            return;
+        }
+        let share = total / brokers;
+        // First followers move last, since their turns spread the leaderships of a broker that fails.
+        for fixed in [2, 1] {
+            let mut visited = BTreeSet::new();
+            for node in Vec::from_iter(self.active().map(|(node, _)| node)) {
+                while self.brokers[&node].of_topic.all > share && !visited.contains(&node) {
+                    if self.pass_on(node, assigned, (share, fixed), &mut visited) {
+                        visited.clear();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Moves one follower from this broker to one with less than its share, if need be through others that each pass one on. The first
+    /// `fixed` replicas of each partition stay. Returns false, without a change, if there is no such path.
+    fn pass_on(
+        &mut self,
+        from: NodeId,
+        assigned: &mut [Vec<NodeId>],
+        (share, fixed): (usize, usize),
+        visited: &mut BTreeSet<NodeId>,
+    ) -> bool {
+        visited.insert(from);
+        for index in 0..assigned.len() {
+            let place = assigned[index].iter().position(|node| *node == from);
+            let Some(place) = place.filter(|place| *place >= fixed) else { continue };
+            while let Some(to) = self.substitute(from, &assigned[index], visited) {
+                self.move_follower(&mut assigned[index][place], to);
+                if self.brokers[&to].of_topic.all <= share
+                    || self.pass_on(to, assigned, (share, fixed), visited)
+                {
+                    return true;
+                }
+                self.move_follower(&mut assigned[index][place], from);
+            }
+        }
+        false
+    }
+
+    /// The emptiest broker that can take the place of `from`, and shares its rack with no more of the other replicas.
+    fn substitute(&self, from: NodeId, replicas: &[NodeId], visited: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let in_rack_of = |load: &Load| {
+            let others = replicas.iter().filter(|node| **node != from);
+            others.filter(|node| load.rack.is_some() && self.brokers[*node].rack == load.rack).count()
+        };
+        let most = in_rack_of(&self.brokers[&from]);
+        let free = self.active().filter(|(node, _)| !replicas.contains(node) && !visited.contains(node));
+        let allowed = free.filter(|(_, load)| in_rack_of(load) <= most);
+        allowed.min_by_key(|(_, load)| load.of_topic.all).map(|(node, _)| node)
+    }
+
+    fn move_follower(&mut self, replica: &mut NodeId, to: NodeId) {
+        let from = std::mem::replace(replica, to);
+        self.brokers.entry(from).and_modify(|load| load.of_topic.all -= 1);
+        self.brokers.entry(to).and_modify(|load| load.of_topic.all += 1);
     }
 
     /// Adds a partition with these replicas to the load. Returns for each replica the data directory of its broker with the

@@ -115,6 +115,31 @@ fn the_partitions_of_a_broker_have_each_other_one_as_successor_equally_often() {
 }
 
 #[test]
+fn brokers_in_equal_racks_get_equal_shares_of_each_topic_also_when_it_grows() {
+    for racks in ["abbacc", "abcabc", "aabbcc", "aabb", "ababab", "abcde", "aaaaa", "aaabbbccc"] {
+        let mut cluster = Cluster::with(settings());
+        for (rack, node) in racks.chars().zip(0..) {
+            let rack = Some(rack.to_string());
+            cluster.start(Request::RegisterBroker(Registration {
+                rack,
+                ..registration(node, node as u128, &[])
+            }));
+        }
+        for (rounds, replication_factor) in [(3, 3), (1, 3), (2, 2), (1, 2), (2, 3), (1, 4)] {
+            let (name, partitions) = (format!("t{rounds}-{replication_factor}"), rounds * racks.len() as i32);
+            cluster.create(CreatableTopic { partitions, replication_factor, ..plain(&name) }).unwrap();
+            cluster.item(grow(&name, 2 * partitions, None)).unwrap();
+            let mut counts = vec![0; racks.len()];
+            for (index, partition) in cluster.image().topic_by_name(&name).unwrap().partitions() {
+                partition.replicas.iter().for_each(|node| counts[node.0 as usize] += 1);
+                let is_even = counts.iter().all(|count| *count == counts[0]);
+                assert!(is_even || (index.0 + 1) % partitions != 0, "{racks}, {name}: {counts:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_new_broker_gets_only_its_share_of_a_new_topic() {
     let mut cluster = Cluster::of(5);
     cluster.create(CreatableTopic { partitions: 500, replication_factor: 3, ..plain("earlier") }).unwrap();
