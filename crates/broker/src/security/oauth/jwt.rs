@@ -48,7 +48,7 @@ pub enum TokenError {
     Signature(String),
     #[error("the token's issuer is {0}, not sasl.oauthbearer.expected.issuer")]
     Issuer(String),
-    #[error("the token's audience is {0}, which is not in sasl.oauthbearer.expected.audience{}", audience_advice(.0))]
+    #[error("the token's audience is {0}, which is not in sasl.oauthbearer.expected.audience{advice}", advice = audience_advice(.0))]
     Audience(String),
     #[error("the token's claim {0:?} is missing, empty or of the wrong type")]
     Claim(String),
