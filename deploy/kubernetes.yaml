@@ -53,11 +53,20 @@ spec:
       # A shutdown hands over its leaderships and closes all logs. With disks that hang, its limits add up to about 115 s.
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
-      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, fsGroupChangePolicy: OnRootMismatch}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # With fewer machines a pod stays pending, since two voters on one machine would fail together.
+          minDomains: 3
+          # A machine that cannot take a pod must not count as the emptiest one.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: norn}
       containers:
