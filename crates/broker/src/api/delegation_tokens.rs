@@ -7,7 +7,7 @@ use norn_protocol::ErrorCode;
 use super::{rules::Refusable, Call};
 use crate::server::Reply;
 
-pub(super) async fn handle(call: Call, request: impl Refusable) -> Reply {
+pub(super) async fn handle<R: Refusable>(call: Call, request: R) -> Reply {
     let error = match call.client.principal().name() == Principal::anonymous().name() {
         true => ErrorCode::DelegationTokenRequestNotAllowed,
         false => ErrorCode::DelegationTokenAuthDisabled,

@@ -153,8 +153,9 @@ macro_rules! decode {
 }
 
 /// Declares the handlers, each with the fields of [`Context`] that it receives, and with the [`rules`] that authorize its requests.
+/// A handler of several APIs also gets the type of the request.
 macro_rules! handlers {
-    ($($key:ident => $module:ident($($component:ident),*) needs $($rule:ident $(($operation:ident))?)and+,)*) => {
+    ($($key:ident => $module:ident $(<$request:ident>)? ($($component:ident),*) needs $($rule:ident $(($operation:ident))?)and+,)*) => {
         /// The APIs that have a handler, sorted by key.
         pub(crate) const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
 
@@ -169,7 +170,7 @@ macro_rules! handlers {
                             return denial;
                         })+
                         repeats::Repeats::merge_repeats(&mut request);
-                        $module::handle(call, request, $(&ctx.$component),*).await
+                        $module::handle $(::<kafka_protocol::messages::$request>)? (call, request, $(&ctx.$component),*).await
                     }
                     Err(close) => close,
                 },)*
@@ -214,10 +215,10 @@ handlers! {
     DescribeLogDirs => describe_log_dirs(replicas, data_dirs) needs cluster(Describe),
     SaslAuthenticate => sasl_authenticate() needs nothing,
     CreatePartitions => create_partitions(controller, topic_creator) needs items,
-    CreateDelegationToken => delegation_tokens() needs nothing,
-    RenewDelegationToken => delegation_tokens() needs nothing,
-    ExpireDelegationToken => delegation_tokens() needs nothing,
-    DescribeDelegationToken => delegation_tokens() needs nothing,
+    CreateDelegationToken => delegation_tokens<CreateDelegationTokenRequest>() needs nothing,
+    RenewDelegationToken => delegation_tokens<RenewDelegationTokenRequest>() needs nothing,
+    ExpireDelegationToken => delegation_tokens<ExpireDelegationTokenRequest>() needs nothing,
+    DescribeDelegationToken => delegation_tokens<DescribeDelegationTokenRequest>() needs nothing,
     DeleteGroups => delete_groups(coordinators) needs items,
     ElectLeaders => elect_leaders(controller) needs cluster(Alter),
     IncrementalAlterConfigs => incremental_alter_configs(controller, authorizer, config, loggers) needs items,
