@@ -22,6 +22,8 @@ fn first_version(key: ApiKey) -> Option<i16> {
     use ApiKey::*;
     match key {
         SaslHandshake | SaslAuthenticate | WriteTxnMarkers | DescribeQuorum => None,
+        InitializeShareGroupState | ReadShareGroupState | WriteShareGroupState => None,
+        DeleteShareGroupState | ReadShareGroupStateSummary => None,
         Produce | Fetch | FindCoordinator | Heartbeat | LeaveGroup | SyncGroup => Some(1),
         DescribeGroups | ListGroups | ApiVersions | DeleteTopics => Some(1),
         ListOffsets | JoinGroup | CreateTopics | OffsetForLeaderEpoch => Some(2),

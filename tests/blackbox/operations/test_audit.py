@@ -17,8 +17,8 @@ OF_APPLICATIONS = {
     "SyncGroup", "Heartbeat", "OffsetFetch", "ConsumerGroupHeartbeat", "ShareGroupHeartbeat", "ShareFetch", "ShareAcknowledge",
     "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "TxnOffsetCommit", "EndTxn",
 }
-# AlterReplicaLogDirs accepts only the present directory, and the APIs of delegation tokens reject every request.
-WITHOUT_EFFECT = {34, 38, 39, 40, 41}
+# AlterReplicaLogDirs accepts only the present directory, and the APIs of tokens, share state and Streams reject every request.
+WITHOUT_EFFECT = {34, 38, 39, 40, 41, *range(83, 90)}
 TIMEOUT = {"timeout_ms": 30_000}
 MARKS = itertools.count()
 

@@ -4,7 +4,7 @@ import uuid
 
 import group_wire
 import pytest
-import token_wire
+import refused_wire
 from acl_rows import OF_BROKER
 from acl_server import SETTINGS, Connection, Server, batch, codes, key_of
 from broker import free_port
@@ -42,13 +42,16 @@ def list_offset(server, name, version, timestamp):
 def test_each_listener_has_the_apis_by_which_tools_know_kafka_4(server):
     listed = {api["api_key"]: api["max_version"] for api in server.anonymous.ask("ApiVersions", 0)["api_keys"]}
     assert listed == {key: versions[-1] for key, versions in server.versions.items()}
-    # Kafka 4 has removed the keys 4 to 7.
-    assert set(range(52)) - set(listed) == {4, 5, 6, 7}
+    # Kafka 4 has removed the keys 4 to 7. Its brokers list telemetry only if it is configured, and not the APIs of controllers.
+    assert set(range(93)) ^ set(listed) == {4, 5, 6, 7, 52, 53, 54, 56, 58, 59, 62, 63, 67, 70, 71, 72, 73, 82}
     newest = {"ShareFetch": 2, "ShareAcknowledge": 2, "DescribeShareGroupOffsets": 1, "OffsetCommit": 10, "OffsetFetch": 10,
-              "ListOffsets": 11, "DescribeLogDirs": 5, "WriteTxnMarkers": 2, "AddRaftVoter": 1}
+              "ListOffsets": 11, "DescribeLogDirs": 5, "WriteTxnMarkers": 2, "AddRaftVoter": 1, "WriteShareGroupState": 1,
+              "ReadShareGroupStateSummary": 1, "StreamsGroupHeartbeat": 0, "StreamsGroupDescribe": 0}
     assert {api: listed[key_of(api)] for api in newest} == newest
-    for api in token_wire.KEYS:
-        refusals = [client.ask(api, 2, body=token_wire.body(api, 2))["error_code"] for client in (server.admin, server.anonymous)]
+    for api in refused_wire.STATES + refused_wire.STREAMS:
+        assert codes(server.admin.ask(api, 0, body=refused_wire.body(api, 0))) == {UNSUPPORTED_VERSION}
+    for api in refused_wire.TOKENS:
+        refusals = [client.ask(api, 2, body=refused_wire.body(api, 2))["error_code"] for client in (server.admin, server.anonymous)]
         assert refusals == [TOKENS_DISABLED, TOKENS_NOT_ALLOWED]
 
 

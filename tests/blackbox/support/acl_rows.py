@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import group_wire
+import refused_wire
 import share_group_wire
 import share_wire
-import token_wire
 from acl_server import (ALTER, ALTER_CONFIGS, CLUSTER, CLUSTER_ACTION, CLUSTER_DENIED, CREATE, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP,
                         GROUP_DENIED, IDEMPOTENT_WRITE, READ, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, TRANSACTIONAL_ID_DENIED, WRITE, Acl,
                         acl_filter, batch)
@@ -74,6 +74,10 @@ def fetch(_, topic_id, name="t", offset=0, **fields):
 def add_voter(version, _):
     listener = b"\x02\x0bCONTROLLER\x0a127.0.0.1" + struct.pack(">H", 1) + b"\0"
     return {"body": b"\x06other" + struct.pack(">ii", 1000, NO_NODE) + b"\1" * 16 + listener + b"\1" * version + b"\0"}
+
+
+def refused(api, *grants):
+    return row(api, *grants, fields=lambda version, _: {"body": refused_wire.body(api, version)})
 
 
 def lists(field, key, name):
@@ -189,7 +193,8 @@ SECURITY = [
     row("ApiVersions", client_software_name="test", client_software_version="1"),
     row("SaslHandshake", mechanism="PLAIN"),
     row("SaslAuthenticate", auth_bytes=b""),
-    *(row(api, fields=lambda version, _, api=api: {"body": token_wire.body(api, version)}) for api in token_wire.KEYS),
+    *map(refused, refused_wire.TOKENS + refused_wire.STREAMS),
+    *(refused(api, Acl(CLUSTER_ACTION)) for api in refused_wire.STATES),
     row("DescribeAcls", Acl(DESCRIBE), **acl_filter(principal_filter="User:nobody")),
     row("CreateAcls", Acl(ALTER), creations=[topic(READ, "missing").creation("nobody")]),
     row("DeleteAcls", Acl(ALTER), filters=[acl_filter(principal_filter="User:nobody")]),

@@ -10,9 +10,9 @@ import struct
 from typing import NamedTuple
 
 import group_wire
+import refused_wire
 import share_group_wire
 import share_wire
-import token_wire
 from cluster import wait_for
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -42,10 +42,10 @@ SETTINGS = {
 MESSAGES = {name: getattr(module, name) for module in (admin, consumer, metadata, producer, sasl) for name in dir(module)}
 # kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless they have a reader.
 RAW_KEYS = {"UnregisterBroker": 64, "AddRaftVoter": 80, "RemoveRaftVoter": 81, **group_wire.KEYS, **share_wire.KEYS,
-            **share_group_wire.KEYS, **token_wire.KEYS}
-RAW_ANSWERS = {**group_wire.ANSWERS, **share_wire.ANSWERS, **share_group_wire.ANSWERS, **token_wire.ANSWERS}
+            **share_group_wire.KEYS, **refused_wire.KEYS}
+RAW_ANSWERS = {**group_wire.ANSWERS, **share_wire.ANSWERS, **share_group_wire.ANSWERS, **refused_wire.ANSWERS}
 # By API and version, where the response differs from that of the first version.
-LATER_ANSWERS = {**share_wire.LATER_ANSWERS, **share_group_wire.LATER_ANSWERS, **token_wire.LATER_ANSWERS}
+LATER_ANSWERS = {**share_wire.LATER_ANSWERS, **share_group_wire.LATER_ANSWERS, **refused_wire.LATER_ANSWERS}
 
 
 class Acl(NamedTuple):
@@ -122,7 +122,7 @@ class Connection:
 
     def send(self, api, version, client_id="test", **fields):
         if api in RAW_KEYS:
-            tags = b"" if (api, version) in token_wire.NOT_FLEXIBLE else group_wire.NO_TAGS
+            tags = b"" if (api, version) in refused_wire.NOT_FLEXIBLE else group_wire.NO_TAGS
             return self.send_frame(struct.pack(">hhih", RAW_KEYS[api], version, 1, -1) + tags + fields["body"])
         request = built(MESSAGES[f"{api}Request"], fields, version=version)
         request.with_header(1, client_id)

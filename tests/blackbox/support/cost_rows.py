@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from acl_server import batch
 from group_wire import NO_TAGS, NULL, array, text, varint
 from kafka.record.util import calc_crc32c
+from refused_wire import AFTER_TASKS, BEFORE_TASKS, STATES, after_index
 
 REQUEST_BYTES_MAX = 1_000_000
 # Nearly the most entries that a request of that size may have, and the most items of one change of the metadata.
@@ -205,6 +206,9 @@ GROUPS = [
     row("DescribeShareGroupOffsets", 0, "of one group", repeated(text("shared") + NULL + NO_TAGS)),
     row("DescribeShareGroupOffsets", 0, "of missing partitions", topic("shared", topic("t", indexes()))),
     row("DescribeShareGroupOffsets", 1, "with lags", topic("shared", topic("t", indexes()))),
+    *(row(api, 0, "", text("shared"), topic(None, indexes(after_index(api)))) for api in STATES),
+    row("StreamsGroupHeartbeat", 0, "", BEFORE_TASKS, names(EMPTY + NO_TAGS), AFTER_TASKS),
+    row("StreamsGroupDescribe", 0, "", names(), TRUE),
     row("AlterShareGroupOffsets", 0, "", text("altered"), topic("t", indexes(i64(-2) + NO_TAGS))),
     row("DeleteShareGroupOffsets", 0, "", text("altered"), names(NO_TAGS)),
 ]

@@ -195,8 +195,9 @@ A broker advertises these {len(rows)} APIs of Kafka's protocol in its ApiVersion
 Kafka 4 has removed Produce 0 to 2, Fetch 0 to 3, ListOffsets 0 and OffsetCommit 1. Norn serves them for [old clients](../operating/old-clients.md).
 
 A listener without [SASL](../security/sasl.md) answers SaslHandshake and SaslAuthenticate with ILLEGAL_SASL_STATE. Norn has no delegation
-tokens, so their four APIs get DELEGATION_TOKEN_AUTH_DISABLED, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED for an anonymous client. A request
-for an API outside the table closes the connection.
+tokens, so their four APIs get DELEGATION_TOKEN_AUTH_DISABLED, or DELEGATION_TOKEN_REQUEST_NOT_ALLOWED for an anonymous client.
+The APIs of share state and of Streams groups (83 to 89) get UNSUPPORTED_VERSION. All of these are listed because tools guess a broker's
+release from its APIs. A request for an API outside the table closes the connection.
 """
 
 

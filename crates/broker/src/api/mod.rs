@@ -103,6 +103,7 @@ mod topics;
 mod txn;
 mod txn_offset_commit;
 mod unregister_broker;
+mod unsupported;
 mod update_features;
 mod voter_key;
 mod write_txn_markers;
@@ -246,6 +247,13 @@ handlers! {
     ShareAcknowledge => share_acknowledge(replicas, shares, share_sessions) needs group(Read) and items,
     AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
     RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
+    InitializeShareGroupState => unsupported<InitializeShareGroupStateRequest>() needs cluster(ClusterAction),
+    ReadShareGroupState => unsupported<ReadShareGroupStateRequest>() needs cluster(ClusterAction),
+    WriteShareGroupState => unsupported<WriteShareGroupStateRequest>() needs cluster(ClusterAction),
+    DeleteShareGroupState => unsupported<DeleteShareGroupStateRequest>() needs cluster(ClusterAction),
+    ReadShareGroupStateSummary => unsupported<ReadShareGroupStateSummaryRequest>() needs cluster(ClusterAction),
+    StreamsGroupHeartbeat => unsupported<StreamsGroupHeartbeatRequest>() needs nothing,
+    StreamsGroupDescribe => unsupported<StreamsGroupDescribeRequest>() needs nothing,
     DescribeShareGroupOffsets => describe_share_group_offsets(coordinators, controller, budgets) needs items,
     AlterShareGroupOffsets => alter_share_group_offsets(coordinators, controller, topic_creator) needs group(Read) and items,
     DeleteShareGroupOffsets => delete_share_group_offsets(coordinators, controller) needs group(Delete) and items,

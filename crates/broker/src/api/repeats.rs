@@ -234,6 +234,13 @@ unmerged!(AlterReplicaLogDirsRequest, DescribeQuorumRequest, ShareFetchRequest, 
 
 // These are refused as a whole.
 unmerged!(
+    InitializeShareGroupStateRequest,
+    ReadShareGroupStateRequest,
+    WriteShareGroupStateRequest,
+    DeleteShareGroupStateRequest,
+    ReadShareGroupStateSummaryRequest,
+    StreamsGroupHeartbeatRequest,
+    StreamsGroupDescribeRequest,
     CreateDelegationTokenRequest,
     RenewDelegationTokenRequest,
     ExpireDelegationTokenRequest,

@@ -5,9 +5,9 @@
 mod admin;
 mod consumer_groups;
 mod groups;
-mod logins;
 mod offsets;
 mod old_clients;
+mod refusals;
 mod share_groups;
 mod share_sessions;
 mod transactions;
@@ -80,7 +80,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         client.produce(TOPIC, 0, batch(&["a", "b", "c"])).await;
         let mut run = Run { node, client, topic_id, answered: BTreeSet::new(), failures: vec![] };
         api_versions(&mut run).await;
-        logins::all(&mut run).await;
+        refusals::all(&mut run).await;
         metadata(&mut run).await;
         produce(&mut run).await;
         fetch(&mut run).await;

@@ -14,6 +14,7 @@ mod groups;
 mod requests;
 mod size;
 mod transactions;
+mod unsupported;
 mod utf8;
 
 use bytes::Bytes;
@@ -69,7 +70,9 @@ impl Field {
 
 /// The structure of an API's requests, for the APIs of [`crate::versions::TABLE`].
 pub fn request(key: ApiKey) -> Option<&'static [Field]> {
-    let mut all = requests::TABLE.iter().chain(admin::TABLE).chain(transactions::TABLE).chain(groups::TABLE);
+    let mut all = [requests::TABLE, admin::TABLE, transactions::TABLE, groups::TABLE, unsupported::TABLE]
+        .into_iter()
+        .flatten();
     all.find(|(api, _)| *api == key).map(|(_, fields)| *fields)
 }
 

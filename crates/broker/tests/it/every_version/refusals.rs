@@ -1,7 +1,9 @@
-//! The APIs of logins and delegation tokens, which a listener without SASL advertises and refuses.
+//! The APIs that a listener without SASL advertises and refuses.
 
 use kafka_protocol::{messages::*, protocol::Request};
-use norn_protocol::ErrorCode::{self, DelegationTokenRequestNotAllowed, IllegalSaslState};
+use norn_protocol::ErrorCode::{
+    self, DelegationTokenRequestNotAllowed, IllegalSaslState, UnsupportedVersion,
+};
 
 use super::{versions_of, Run};
 
@@ -13,6 +15,20 @@ pub async fn all(run: &mut Run) {
     refused::<ExpireDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
     refused::<DescribeDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code)
         .await;
+    refused::<StreamsGroupHeartbeatRequest>(run, UnsupportedVersion, |it| it.error_code).await;
+    empty::<InitializeShareGroupStateRequest>(run).await;
+    empty::<ReadShareGroupStateRequest>(run).await;
+    empty::<WriteShareGroupStateRequest>(run).await;
+    empty::<DeleteShareGroupStateRequest>(run).await;
+    empty::<ReadShareGroupStateSummaryRequest>(run).await;
+    empty::<StreamsGroupDescribeRequest>(run).await;
+}
+
+/// Their errors belong to groups or partitions, which the black-box tests name.
+async fn empty<R: Request + Default>(run: &mut Run) {
+    for version in versions_of(ApiKey::try_from(R::KEY).unwrap()) {
+        run.ask(version, "empty", R::default()).await;
+    }
 }
 
 async fn refused<R: Request + Default>(run: &mut Run, error: ErrorCode, code: fn(R::Response) -> i16) {
