@@ -82,15 +82,19 @@ def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic
     assert all(group.deliveries("slow")[:2] == [1, 2] for group in both)
 
 
-def test_a_slow_java_member_takes_two_records_at_a_time_and_keeps_them_by_renewals(commands, topic):
+def test_a_java_member_keeps_a_slow_record_by_renewals_and_gets_no_more_than_its_limit(commands, topic):
     commands.create(topic, 3, replicas=3)
-    for index in range(3):
-        commands.write(topic, [f"{index}-{number}" for number in range(5)], partition=index)
+    commands.write(topic, ["slow"])
     configure(commands, topic, record_lock_duration_ms=3000)
     java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JAVA_JAR}:{JAVA_JAR.parent}/libs/*", "norn.SlowWorker"]
-    ran = subprocess.run([*java, commands.flags[1], topic, "15"], capture_output=True, text=True, timeout=120, check=False)
-    assert ran.returncode == 0, ran.stderr
-    polls = [line.split() for line in ran.stdout.splitlines()]
+    with subprocess.Popen(["timeout", "120", *java, commands.flags[1], topic, "16"], stdout=subprocess.PIPE, text=True) as worker:
+        assert worker.stdout.readline().split() == ["slow:1"]
+        # These come later, since the client fetches ahead while it renews, and does not renew what it has fetched ahead.
+        configure(commands, topic, record_lock_duration_ms=60_000)
+        for index in range(3):
+            commands.write(topic, [f"{index}-{number}" for number in range(5)], partition=index)
+        polls = [line.split() for line in worker.stdout]
+    assert worker.returncode == 0
     assert max(map(len, polls)) == 2
     assert sorted(itertools.chain(*polls)) == [f"{index}-{number}:1" for index in range(3) for number in range(5)]
 
