@@ -2,12 +2,26 @@
 # Runs Norn with the image's defaults. As ENV of the image, they would override the KAFKA_* variables of a Compose file.
 set -e
 
-# Prints the default for log.dirs, or nothing if one of Kafka's variables applies.
+# Kafka's images read a file that is mounted here. It may ask for TLS or logins, so it must not go unnoticed.
+mounted_file=/dev/null
+for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config; do
+  if [ -z "$NORN_CONFIG" ] && [ -e "$directory/server.properties" ]; then
+    mounted_file=$directory/server.properties
+    export NORN_CONFIG="$mounted_file"
+  fi
+done
+
+# Whether that file has a setting. A byte order mark may precede its name.
+file_sets() {
+  LC_ALL=C grep -Eqs "^[^#![:alnum:]]*$1[ =:]" "$mounted_file"
+}
+
+# Prints the default for log.dirs, or nothing if Kafka's variables or file set it.
 data_directory() {
   # A node that has its data here must not start empty elsewhere.
   if [ -e /data/meta.properties ]; then
     echo /data
-  elif [ -z "$KAFKA_LOG_DIRS$KAFKA_LOG_DIR$KAFKA_CFG_LOG_DIRS$KAFKA_CFG_LOG_DIR" ]; then
+  elif [ -z "$KAFKA_LOG_DIRS$KAFKA_LOG_DIR$KAFKA_CFG_LOG_DIRS$KAFKA_CFG_LOG_DIR" ] && ! file_sets 'log\.dirs?'; then
     mounted_directory || echo /data
   fi
 }
@@ -29,7 +43,7 @@ mounted_directory() {
 
 # Norn ignores an empty variable, so NORN_LOG_DIRS= or NORN_LISTENERS= leaves the setting to a file.
 export NORN_LOG_DIRS="${NORN_LOG_DIRS-$(data_directory)}"
-if [ -z "$KAFKA_LISTENERS$KAFKA_CFG_LISTENERS$KAFKA_ADVERTISED_LISTENERS$KAFKA_CFG_ADVERTISED_LISTENERS" ]; then
+if [ -z "$KAFKA_LISTENERS$KAFKA_CFG_LISTENERS$KAFKA_ADVERTISED_LISTENERS$KAFKA_CFG_ADVERTISED_LISTENERS" ] && ! file_sets listeners; then
   export NORN_LISTENERS="${NORN_LISTENERS-PLAINTEXT://:9092}"
 fi
 exec /usr/local/bin/norn "$@"

@@ -99,6 +99,12 @@ def test_the_defaults_of_the_image_give_way_to_variables_and_volumes(tmp_path, v
     assert (defaults.get("NORN_LOG_DIRS"), defaults.get("NORN_LISTENERS")) == (directory, listeners)
 
 
+def test_a_settings_file_at_kafkas_place_replaces_the_defaults_that_it_sets(tmp_path):
+    file = tmp_path / "server.properties"
+    file.write_text("\ufefflisteners = SSL://:9092\r\n# log.dirs=/a\r\n")
+    assert defaults_of_image(tmp_path) == {"NORN_CONFIG": str(file), "NORN_LOG_DIRS": "/data"}
+
+
 def test_a_container_with_data_keeps_its_directory(tmp_path):
     (tmp_path / "meta.properties").touch()
     assert defaults_of_image(tmp_path, "/bitnami", KAFKA_LOG_DIRS="/a")["NORN_LOG_DIRS"] == "/data"

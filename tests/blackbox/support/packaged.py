@@ -21,8 +21,8 @@ def built_packages(tmp_path_factory):
 
 
 def defaults_of_image(data, volume="", **variables):
-    """The settings that the entry point passes on, with `data` in the place of /data, and one further volume."""
-    script = (DEPLOY / "entrypoint.sh").read_text().replace("-e /data/", f"-e {data}/")
+    """The settings that the entry point passes on, with `data` in the place of /data and of mounted settings."""
+    script = (DEPLOY / "entrypoint.sh").read_text().replace("-e /data/", f"-e {data}/").replace("/mnt/shared/config", str(data))
     script = script.replace("/usr/local/bin/norn", "env").replace("/usr/local/share/norn", str(DEPLOY))
     script = f'mountpoint() {{ [ "$2" = "{volume}" ]; }}\n{script}'
     printed = subprocess.check_output(["sh", "-c", script], env={"PATH": os.defpath, **variables}, text=True, timeout=60)
