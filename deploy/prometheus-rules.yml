@@ -10,6 +10,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not serve its metrics."
           manual: docs/operating/failures.md
+      # Service discovery drops a pod that is pending or gone, which then has no `up` series.
+      - alert: NornNodeMissing
+        expr: max by (job) (count by (job, instance) (norn_cluster_node_info{job=~"norn.*"})) - count by (job) (up{job=~"norn.*"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} registered nodes of {{ $labels.job }} are not among its scrape targets."
+          manual: docs/operating/deployment.md
+      - alert: NornClusterMissing
+        expr: (count by (job) (last_over_time(up{job=~"norn.*"}[1d])) unless count by (job) (up{job=~"norn.*"})) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has lost all its scrape targets."
+          manual: docs/operating/deployment.md
+      - alert: NornNothingScraped
+        expr: absent(up{job=~"norn.*"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No job whose name begins with norn has a scrape target."
+          manual: docs/operating/monitoring.md
       - alert: NornNoSingleController
         expr: sum by (job) (kafka_controller_kafkacontroller_activecontrollercount{job=~"norn.*"}) != 1
         for: 1m
@@ -45,6 +67,27 @@ groups:
         annotations:
           summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica that is not in sync."
           manual: docs/operating/failures.md
+      - alert: NornInternalTopicsLackReplicas
+        expr: max by (job) (norn_internal_partitions_short{job=~"norn.*"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} internal partitions of {{ $labels.job }} have too few replicas: run norn cluster balance."
+          manual: docs/operating/monitoring.md
+      - alert: NornRepairBlocked
+        expr: norn_repair_blocked_partitions{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.instance }} wait for a repair."
+          manual: docs/operating/repair.md
+      - alert: NornClientsRejected
+        expr: max_over_time(norn_rejection_causes{job=~"norn.*"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects connections or new topics; its /healthz says why."
+          manual: docs/operating/monitoring.md
       - alert: NornBrokersFenced
         expr: max by (job) (norn_fenced_brokers{job=~"norn.*"}) > 0
         for: 10m

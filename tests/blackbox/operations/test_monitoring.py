@@ -161,8 +161,10 @@ def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
         consume(settings, "billing", "orders", [10, 10, 10])
         wait_for(lambda: query('norn_consumer_lag_records{group="billing",topic="orders"} == 270'))
 
+        of_series = [text for text in queries() if not re.search("absent|unless", text)]
+
         def without_data():
-            return [text for text in queries() if all(math.isnan(float(one["value"][1])) for one in query(text))]
+            return [text for text in of_series if all(math.isnan(float(one["value"][1])) for one in query(text))]
 
         with contextlib.suppress(SystemExit):
             wait_for(lambda: not without_data())
@@ -177,3 +179,29 @@ def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
         wait_for(lambda: query('ALERTS{alertstate="firing"}'))
         firing = [(alert["metric"]["alertname"], alert["metric"].get("instance")) for alert in query('ALERTS{alertstate="firing"}')]
         assert firing == [("NornNodeDown", stopped.http)]
+
+
+@pytest.mark.prometheus
+def test_targets_that_disappear_fire_an_alert(tmp_path):
+    def case(minutes_by_job, *firing):
+        """Each job has three nodes, which are targets for so many minutes."""
+        inputs = [
+            {"series": f'{name}job="{job}",instance="{instance}"}}', "values": f"1+0x{minutes} stale"}
+            for job, lifetimes in minutes_by_job.items()
+            for instance, minutes in enumerate(lifetimes)
+            for name in ["up{", *(f'norn_cluster_node_info{{node_id="{node}",' for node in range(3))]
+        ]
+        expected = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing]
+        check = {"expr": 'count by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "20m", "exp_samples": expected}
+        return {"interval": "1m", "input_series": inputs, "promql_expr_test": [check]}
+
+    cases = [
+        case({"norn": [30, 30, 30]}),
+        case({"norn": [30, 30, 18]}),
+        case({"norn": [30, 30, 5]}, "NornNodeMissing"),
+        case({"norn-a": [30, 30, 30], "norn-b": [5, 5, 5]}, "NornClusterMissing"),
+        case({"kafka": [30, 30, 30]}, "NornNothingScraped"),
+    ]
+    (tmp_path / "cases.yml").write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": cases}))
+    promtool = os.path.join(os.path.dirname(os.environ["PROMETHEUS"]), "promtool")
+    subprocess.run([promtool, "test", "rules", tmp_path / "cases.yml"], check=True, timeout=TIMEOUT_S)
