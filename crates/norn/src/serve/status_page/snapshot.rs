@@ -25,7 +25,7 @@ pub struct Summary {
     controller: Option<u64>,
     topics: u64,
     partitions: u64,
-    pub leaderless: u64,
+    leaderless: u64,
     pub under_replicated: u64,
     connections: u64,
     /// The number of groups in each state.

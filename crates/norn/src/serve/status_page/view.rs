@@ -86,16 +86,12 @@ impl Templates {
         selection: &Selection,
     ) -> Result<String, Error> {
         let summary = &snapshot.summary;
-        // `/healthz` is about this node, but the page must not look healthy beside these.
-        let partitions = [
-            (summary.leaderless, "without a leader"),
-            (summary.under_replicated, "led by this node with a replica out of sync"),
-        ];
-        let partitions = partitions
-            .iter()
-            .filter(|it| it.0 > 0)
-            .map(|(n, what)| format!("{} {what}", count(*n as usize, "partition")));
-        let problems: Vec<String> = problems.iter().cloned().chain(partitions).collect();
+        let mut problems = problems.to_vec();
+        // `/healthz` accepts a replica that is catching up, but the page must not look healthy meanwhile.
+        if summary.under_replicated > 0 {
+            let partitions = count(summary.under_replicated as usize, "partition");
+            problems.push(format!("this node leads {partitions} with a replica that is not in sync"));
+        }
         let state = match (is_stopping, problems.is_empty()) {
             (true, _) => "stopping",
             (false, true) => "healthy",
