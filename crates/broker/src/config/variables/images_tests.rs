@@ -114,7 +114,7 @@ fn what_cannot_work_prevents_the_start_without_showing_a_password() {
             "KAFKA_CFG_LISTENERS=SASL_PLAINTEXT://:1 KAFKA_CLIENT_USERS=a,b KAFKA_CLIENT_PASSWORDS=s3cret",
             "for each user",
         ),
-        ("KAFKA_LISTENERS=SSL://:1 NORN_LISTENERS=PLAINTEXT://:1", "asks for protection"),
+        ("KAFKA_LISTENERS=SSL://:1 NORN_LISTENERS=PLAINTEXT://:1", "unset NORN_LISTENERS"),
         ("listeners=SASL_PLAINTEXT://:1 KAFKA_LISTENERS=PLAINTEXT://:1", "remove one of the two"),
     ] {
         let errors = load(words).map(|(_, log)| log).expect_err(words).join("\n");

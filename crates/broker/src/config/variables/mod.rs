@@ -158,6 +158,9 @@ fn advice(config: &Config, name: &str) -> String {
     if name == super::sasl::FIRST_USER {
         return "give a listener the protocol SASL_SSL or SASL_PLAINTEXT, or unset the variable to start without logins".to_owned();
     }
+    if let Some(other @ Source::Env { .. }) = config.values().stated(name).map(|stated| &stated.source) {
+        return format!("change or unset {other}, which takes precedence");
+    }
     let is_flag =
         config.values().stated(name).is_some_and(|stated| matches!(stated.source, Source::Flag { .. }));
     let flag =
