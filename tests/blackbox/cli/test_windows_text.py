@@ -28,6 +28,7 @@ def cli(tmp_path_factory):
 RECORDS = {
     "text": (saved("alice:7\nbob:\n"), ["-K", ":", "--tombstones"], [(b"alice", b"7"), (b"bob", None)]),
     "json": (saved('{"key":"alice","value":"7\\r"}\n\n{"key":"bob","value":null}\n'), ["--json"], [(b"alice", b"7\r"), (b"bob", None)]),
+    "blank-lines": (saved("a\t1\n\t\n \n\n"), ["-K", "\t"], [(b"a", b"1"), (b"", b"")]),
     "several-files": (saved("a\rb\n") + saved("c\n") + saved(""), [], [(None, b"a\rb"), (None, b"c")]),
     "raw": (saved("alice:7\nbob:\n"), ["-K", ":", "--tombstones", "--raw"], [(b"\xef\xbb\xbfalice", b"7\r"), (b"bob", b"\r")]),
     "binary": (b"\xff\xfe\0\n\r", ["--raw"], [(None, b"\xff\xfe\0"), (None, b"\r")]),

@@ -132,7 +132,7 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
         let (now_ms, mut invalid) = (clock::wall_ms(), None);
         for line in lines {
             (number, bytes) = (number + 1, bytes + line.len() as u64);
-            if asked.json && line.trim_ascii().is_empty() {
+            if asked.skips(&line) {
                 continue;
             }
             let placed = asked.record(line, now_ms).and_then(|(stated, record)| {
@@ -157,6 +157,12 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
 }
 
 impl ProduceArgs {
+    /// Whether the line is blank and could not be a record, like one that an editor leaves at the end of a file.
+    fn skips(&self, line: &[u8]) -> bool {
+        let is_missing = |separator: &String| !self.raw && position(line, separator).is_none();
+        line.trim_ascii().is_empty() && (self.json || self.key_separator.as_ref().is_some_and(is_missing))
+    }
+
     /// The record of a line, and its partition if the line names one.
     fn record(&self, line: Bytes, now_ms: i64) -> Result<(Option<i32>, Record), String> {
         if self.json {
@@ -168,7 +174,7 @@ impl ProduceArgs {
         let (key, value) = match &self.key_separator {
             None => (self.key.clone().map(Bytes::from), line),
             Some(separator) => {
-                let at = line.windows(separator.len()).position(|window| window == separator.as_bytes());
+                let at = position(&line, separator);
                 let at = at.ok_or_else(|| format!("it lacks the key separator {separator:?}"))?;
                 (Some(line.slice(..at)), line.slice(at + separator.len()..))
             }
@@ -179,6 +185,10 @@ impl ProduceArgs {
             Record { timestamp: now_ms, key, value, headers: self.header.clone(), ..Record::default() },
         ))
     }
+}
+
+fn position(line: &[u8], separator: &str) -> Option<usize> {
+    line.windows(separator.len()).position(|window| window == separator.as_bytes())
 }
 
 fn header(text: &str) -> Result<Header, String> {
