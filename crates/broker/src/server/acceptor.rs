@@ -106,11 +106,12 @@ impl Acceptor {
                     failures.log(&error);
                     ctx.board
                         .rejections
-                        .note(Rejected::Connection, format!("connections cannot be accepted: {error}"));
+                        .note(Rejected::Accept, format!("connections cannot be accepted: {error}"));
                     clock::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
+            ctx.board.rejections.end(Rejected::Accept);
             let limits = ctx.effective_config.connection_limits(&ctx.controller.image());
             let permit = match open.admit(peer.ip(), limits) {
                 Ok(permit) => permit,

@@ -14,11 +14,12 @@ const SHOWN_FOR: Duration = Duration::from_secs(10);
 /// What a client has not got.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Rejected {
+    /// A connection beyond a setting.
     Connection,
+    /// A connection that could not be accepted. The problem ends with the next one that can.
+    Accept,
     /// A topic that is created on demand, while so many brokers were active. The problem ends with a further one.
-    Topic {
-        brokers: usize,
-    },
+    Topic { brokers: usize },
 }
 
 impl Rejected {
@@ -37,10 +38,15 @@ impl Rejections {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(kind, (clock::now(), text));
     }
 
+    pub fn end(&self, kind: Rejected) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&kind);
+    }
+
     pub fn recent(&self, image: &Image) -> Vec<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let last =
-            [Rejected::Connection, Rejected::topic(image)].into_iter().filter_map(|kind| all.get(&kind));
+        let last = [Rejected::Connection, Rejected::Accept, Rejected::topic(image)]
+            .into_iter()
+            .filter_map(|kind| all.get(&kind));
         last.filter(|(at, _)| clock::now() < *at + SHOWN_FOR).map(|(_, text)| text.clone()).collect()
     }
 }
