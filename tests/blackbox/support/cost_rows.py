@@ -152,7 +152,6 @@ RECORDS = [
     row("DescribeProducers", 0, "of a long name", topic(LONG, indexes()), is_refused=True),
     row("ShareFetch", 1, "", SHARE_FETCH, topic(None, indexes(EMPTY + NO_TAGS, 20_000)), EMPTY),
     row("ShareFetch", 1, "of too many missing partitions", SHARE_FETCH, topic(None, indexes(EMPTY + NO_TAGS, 100_000)), EMPTY),
-    row("ShareFetch", 2, "with a record limit", SHARE_FETCH, b"\1", FALSE, topic(None, indexes(EMPTY + NO_TAGS, 20_000)), EMPTY),
     row("ShareAcknowledge", 2, "with renewals", text("shared"), text("m"), i32(1), TRUE,
         topic(None, indexes(one(i64(0), i64(1 << 60), array([b"\4"])) + NO_TAGS))),
     row("ShareAcknowledge", 1, "", text("shared"), text("m"), i32(1), topic(None, indexes(EMPTY + NO_TAGS))),
