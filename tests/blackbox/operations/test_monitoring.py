@@ -14,6 +14,7 @@ from broker import ROOT, Broker, get, norn, wait_until_healthy
 from cluster import Cluster, free_port, wait_for
 from confluent_kafka import Consumer, Producer, TopicPartition
 from load import commit
+from oauth_provider import Key, jwks
 from secured import SecuredCluster
 from secured_broker import SecuredBroker, with_tokens
 
@@ -148,6 +149,7 @@ def prometheus(directory, targets):
 @pytest.mark.prometheus
 def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
     cluster = SecuredCluster(3, tmp_path, http=False)
+    (tmp_path / "jwks.json").write_text(jwks([Key(tmp_path, "ES256")]))
     for node in cluster.nodes:
         node.properties |= with_tokens(tmp_path)
     with cluster, prometheus(tmp_path, [node.http for node in cluster.nodes]) as query:
