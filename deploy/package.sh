@@ -47,7 +47,7 @@ echo /etc/norn/server.properties > "$root/DEBIAN/conffiles"
 sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@LIBC@/$libc/; s/@SIZE@/$(du -sk "$root" | cut -f 1)/" \
   deploy/debian/control > "$root/DEBIAN/control"
 deb=norn_${version}_$architecture.deb
-dpkg-deb --build --root-owner-group -Zgzip "$root" "$out/$deb" > /dev/null
+dpkg-deb --build --root-owner-group -Zgzip -z6 "$root" "$out/$deb" > /dev/null
 
 cd "$out"
 sha256sum "$name.tar.gz" "$deb" "$name.debug" > SHA256SUMS
