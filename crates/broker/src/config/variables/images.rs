@@ -10,7 +10,8 @@ use crate::config::identity::{node_id, CLUSTER_ID};
 use crate::config::listener::parse_list;
 use crate::config::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use crate::config::unsupported::unsupported;
-use crate::config::{scoped, setting, Layer, Source};
+use crate::config::values::synonyms;
+use crate::config::{scoped, setting, settings, Layer, Source};
 
 /// Where the images expect key stores and the files with their passwords.
 const SECRETS: &str = "/etc/kafka/secrets";
@@ -69,6 +70,9 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
     for (_, var) in BTreeSet::from_iter(stems.map(|var| (var.starts_with(bitnami::PREFIX), var))) {
         // In Bitnami's image this is the directory of the server's own log.
         let Some(name) = name_of(var).filter(|_| !is_bitnami || var != "KAFKA_LOG_DIR") else { continue };
+        if !IDS.contains(&name.as_str()) && yields_to_file(&translation.layers, &name) {
+            continue;
+        }
         match translation.get(var)? {
             Some(given) => translation.layers.push(Layer::new(given.source, name, given.value)),
             None if name.ends_with(HOST_CHECK) && translation.variables.contains_key(var) => {
@@ -85,6 +89,16 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
         .layers
         .retain(|layer| !is_id(layer) || !layer.source.is_of_image() || Some(layer.source.rank()) == highest);
     Ok(())
+}
+
+/// The images write their variables into the file. There `log.retention.ms` outranks `log.retention.hours`, and `log.dirs` `log.dir`.
+fn yields_to_file(layers: &[Layer], name: &str) -> bool {
+    let is_in_file = |key: &str| {
+        layers.iter().any(|layer| layer.key == key && matches!(layer.source, Source::File { .. }))
+    };
+    settings()
+        .filter(|def| def.synonyms.iter().any(|it| it.name == name))
+        .any(|def| synonyms(def).take_while(|it| it.name != name).any(|it| is_in_file(it.name)))
 }
 
 fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {

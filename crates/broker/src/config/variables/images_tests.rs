@@ -90,6 +90,12 @@ fn the_higher_source_counts_and_the_other_is_named() {
             60_000,
             "KAFKA_LOG_RETENTION_MS",
         ),
+        (
+            "log.retention.ms=-1 KAFKA_LOG_RETENTION_HOURS=1",
+            "log.retention.ms",
+            -1,
+            "KAFKA_LOG_RETENTION_HOURS",
+        ),
         ("NORN_NODE_ID=2 KAFKA_BROKER_ID=3", "node.id", 2, "KAFKA_BROKER_ID"),
         ("KAFKA_BROKER_ID=0 KAFKA_ZOOKEEPER_CONNECT=z:1", "node.id", 0, "KAFKA_ZOOKEEPER_CONNECT"),
     ] {
