@@ -18,6 +18,10 @@ file_sets() {
 
 # Prints the default for log.dirs, or nothing if Kafka's variables or file set it.
 data_directory() {
+  # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
+  if env | grep -q '^KAFKA_CFG_'; then
+    unset KAFKA_LOG_DIR
+  fi
   # A node that has its data here must not start empty elsewhere.
   if [ -e /data/meta.properties ]; then
     echo /data

@@ -91,6 +91,7 @@ def image_fixture(tmp_path):
         ({"KAFKA_CFG_LOG_DIRS": "/a", "NORN_LISTENERS": ""}, "", None, None),
         ({"KAFKA_ADVERTISED_LISTENERS": "A://a:1"}, "/var/lib/kafka/data", "/var/lib/kafka/data", None),
         ({"KAFKA_CFG_LISTENERS": "A://:1"}, "/bitnami", "/bitnami/kafka/data", None),
+        ({"KAFKA_CFG_LISTENERS": "A://:1", "KAFKA_LOG_DIR": "/logs"}, "/bitnami", "/bitnami/kafka/data", None),
         ({"NORN_LOG_DIRS": "/a", "NORN_LISTENERS": "A://:1"}, "/bitnami", "/a", "A://:1"),
     ],
 )
