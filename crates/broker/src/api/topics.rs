@@ -8,7 +8,6 @@ use norn_core::{
         Response, Wanted,
     },
     metadata::{FeatureLevel, Topic},
-    nodes::InternalFactors,
     share_state::{SHARE_STATE_SETTINGS, SHARE_STATE_TOPIC},
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
@@ -53,7 +52,6 @@ pub(crate) struct TopicCreator {
     share_state: ShareStateTopic,
     /// The partitions and replicas of topics that are created on demand.
     auto_created: (i32, i16),
-    internal_factors: InternalFactors,
     board: Arc<Board>,
     started: Instant,
 }
@@ -72,7 +70,6 @@ impl TopicCreator {
             transactions: config.transactions.clone(),
             share_state: config.group_protocols.share_state.clone(),
             auto_created: config.auto_created(),
-            internal_factors: config.internal_factors(),
             board,
             started: clock::now(),
         }
@@ -222,13 +219,11 @@ impl TopicCreator {
     /// `users` names those who need the topic, for the log.
     async fn create_internal(
         &self,
-        mut topic: CreatableTopic,
+        topic: CreatableTopic,
         users: &str,
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
         let name = topic.name.clone();
-        let wanted = self.internal_factors.wanted(&self.controller.image(), &name);
-        topic.replication_factor = topic.replication_factor.max(wanted as i16);
         let created = self.create_topics(vec![topic], None, CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
