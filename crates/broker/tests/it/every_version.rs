@@ -33,7 +33,7 @@ use kafka_protocol::{
     },
     protocol::Request,
 };
-use norn_protocol::{client::topic_name, versions, ErrorCode};
+use norn_protocol::{client::topic_name, versions};
 use uuid::Uuid;
 
 /// A topic that exists, and one that does not.
