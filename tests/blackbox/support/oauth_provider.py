@@ -22,7 +22,7 @@ def encode(data):
 class Key:
     def __init__(self, directory, algorithm, name=None):
         self.algorithm, self.id = algorithm, name or algorithm
-        family, bits = algorithm[:2], algorithm[2:]
+        family, bits = algorithm[:2], "256" if algorithm == "none" else algorithm[2:]
         kind = {"ES": ("-algorithm", "EC", "-pkeyopt", f"ec_paramgen_curve:P-{bits}"), "Ed": ("-algorithm", "ED25519")}.get(family, RSA_KEY)
         self.path = write_private(directory / f"{self.id}.key", openssl("genpkey", *kind))
         self.jwk = {"kid": self.id, "use": "sig", "alg": algorithm}
@@ -40,7 +40,7 @@ class Key:
         algorithm, now = algorithm or self.algorithm, int(time.time())
         claims = {"iss": ISSUER, "aud": AUDIENCE, "sub": subject, "iat": now, "exp": now + 3600, **claims}
         signed = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": algorithm, "kid": self.id}, claims))
-        family, bits = algorithm[:2], algorithm[2:]
+        family, bits = algorithm[:2], "256" if algorithm == "none" else algorithm[2:]
         digest = [] if family == "Ed" else ["-digest", f"sha{bits}"]
         padding = ["-pkeyopt", "rsa_padding_mode:pss", "-pkeyopt", "rsa_pss_saltlen:digest"] if family == "PS" else []
         # OpenSSL signs only files with Ed25519.
