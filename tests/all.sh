@@ -12,10 +12,10 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
 PARTS=(prerequisites prerequisites-ci format patches tools python book tidy build unit lints hashes seeds
-  blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+  build-drive blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
 TEST=(prerequisites tidy build unit hashes seeds)
 # After `make test`, the part `build` finds nothing to do.
-TEST_CI=(prerequisites-ci format patches tools python book build lints blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+TEST_CI=(prerequisites-ci format patches tools python book build lints build-drive blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
 
 SIM=target/sim/release/norn-sim
 AHEAD=target/ahead
@@ -54,7 +54,8 @@ part_python() { tests/lint-python.sh; }
 part_book() { make book; }
 part_tidy() { with_lints_in_ci make tidy; }
 # The tests come first: they need nearly all that the binaries do, and give cargo more to compile side by side.
-part_build() { with_lints_in_ci make unit ARGS=--no-run && with_lints_in_ci make build-quick build-drive; }
+part_build() { with_lints_in_ci make unit ARGS=--no-run && with_lints_in_ci make build-quick; }
+part_build-drive() { with_lints_in_ci make build-drive; }
 part_unit() { with_lints_in_ci make unit ARGS=--no-fail-fast; }
 part_lints() {
   if [[ ${CI:-} ]]; then
@@ -110,7 +111,7 @@ start_ahead() {
 }
 
 run_part() {
-  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|book|tidy|build|unit|lints|blackbox)$ ]]; then
+  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|book|tidy|build|unit|lints|build-drive|blackbox)$ ]]; then
     start_ahead
   elif [[ $ahead && $1 == "$awaited" ]]; then
     echo "waiting for the work in the background: $AHEAD/*.log"
