@@ -117,6 +117,14 @@ impl FaultInjector {
         let content = |file: &DiskFile| disks.read_raw(host.key, &file.path, 0, file.len as usize);
         let mut last: Option<(DiskFile, Bytes)> = None;
         while clock::now() < until && host.serves() && self.may_forget_votes(host) {
+            // Two of these faults at once could not undo their flips.
+            let since =
+                norn_env::sim::world().elapsed().saturating_sub(Duration::from_millis(FLIPPED_FOR_MS));
+            let is_struck =
+                self.log(|log| log.damaged_metadata.iter().any(|(key, at)| *key == host.key && *at >= since));
+            if last.is_none() && is_struck {
+                return false;
+            }
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
