@@ -41,11 +41,13 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
         tape.world.brokers.len() == 3 && tape.world.latency_max().as_millis() < 500 && !tape.world.buggify
     };
     let mut tape = (1..).map(Tape::draw).find(is_plain).unwrap().without_faults();
+    tape.clients.replication_factor = 3;
     tape.clients.clients.truncate(1);
     tape.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
     let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
     let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
-    assert!(judged(1) > 70 && judged(3) == 0);
+    let (one, all) = (judged(1), judged(3));
+    assert!(one > 70 && all == 0, "{one} % with one node down, {all} % with all");
 }
 
 #[test]

@@ -86,7 +86,9 @@ impl Simplification {
         }));
         all.extend(topics.iter().enumerate().map(|(at, topic)| {
             step(format!("one partition of {}", topic.name), move |tape| {
-                tape.clients.topics[at].partitions = 1
+                tape.clients.topics[at].partitions = 1;
+                let faults = std::mem::take(&mut tape.faults).into_iter();
+                tape.faults = faults.filter(|timed| tape.missing_partition(timed).is_none()).collect();
             })
         }));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));

@@ -336,7 +336,7 @@ impl Tape {
         self.world.brokers.truncate(1);
         self.world.security = Security::default();
         let config = &mut self.world.brokers[0].config;
-        config.remove("controller.quorum.voters");
+        config.retain(|name, _| name != "controller.quorum.voters" && !name.ends_with(".replication.factor"));
         if config.remove(changes::ROLES).is_some() {
             changes::set_listeners(config, 0, true);
         }
