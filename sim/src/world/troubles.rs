@@ -213,11 +213,19 @@ impl Sampler {
                     .for_each(|subject| sample.add(subject, delay));
             }
         }
+        // The others report a dead node too, which is no trouble of their own.
+        let is_of_dead_node = |text: &String| {
+            let mut dead = self.hosts.iter().filter(|it| !it.is_running()).map(|it| it.node());
+            dead.any(|node| {
+                ["fenced", "unreachable"].iter().any(|it| text.contains(&format!(" {node} is {it}")))
+            })
+        };
         // A process that starts, ends, has failed or was fenced has a fault's trouble, whenever that struck.
         for host in
             self.hosts.iter().filter(|it| log.troubles.is_rough || it.incarnation() == 1 && !it.served())
         {
-            let serves = host.monitor().is_some_and(|it| it.failures().is_empty()) && !host.is_stopping();
+            let serves = host.monitor().is_some_and(|it| it.failures().iter().all(is_of_dead_node))
+                && !host.is_stopping();
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
             if host.is_member() && !(serves && stays) || host.restarts().last() >= Some(&before) {
