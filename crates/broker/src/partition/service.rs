@@ -68,7 +68,11 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     let sparse_end = view.compaction.cleaned.sparse_end.0;
     let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
     let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
-    if view.compaction.rules.is_some() && is_less_cleaned {
+    // A log is not cleaned during its own repair, which may wait for the caller. No replica has removed a tombstone or a marker in the
+    // part that is still dirty here, so the caller can clean those records itself.
+    let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
+    let sends_dirty = view.compaction.is_paused && offset >= dirty_from;
+    if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");
         partition.want_cleaned(cleaned);
         let is_cleaning = !view.compaction.is_paused && !view.is_offline();
