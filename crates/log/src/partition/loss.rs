@@ -140,7 +140,10 @@ impl OpenLog {
         }
         for (recovered, end) in samples {
             let Some(batch) = last_batch_before(&recovered.segment, end).await? else { continue };
-            if epochs.epoch_at(batch.last_offset()).is_some_and(|epoch| epoch != batch.leader_epoch) {
+            // The CRC was not checked, so only the base offset is sure. But the log may start within the batch.
+            let recorded =
+                epochs.epoch_at(batch.base_offset).or_else(|| epochs.epoch_at(batch.last_offset()));
+            if recorded.is_some_and(|epoch| epoch != batch.leader_epoch) {
                 return Ok(true);
             }
         }
