@@ -13,13 +13,15 @@ from selenium.webdriver.support.wait import WebDriverWait
 
 ROOT = Path(__file__).resolve().parents[2]
 SIM = ROOT / "target/sim/release/norn-sim"
+# Its run has a kill, and a broker that returns after the check `failover`.
+SEED = "35"
 
 
 @pytest.fixture(scope="module")
 def page(tmp_path_factory):
     """The page of a run with faults and a failover."""
     path = tmp_path_factory.mktemp("page") / "report.html"
-    made = subprocess.run([SIM, "report", "--seed", "6", "--out", path], capture_output=True, text=True, timeout=120)
+    made = subprocess.run([SIM, "report", "--seed", SEED, "--out", path], capture_output=True, text=True, timeout=120)
     assert made.returncode == 0, made.stdout + made.stderr
     return f"file://{path}"
 
@@ -82,7 +84,7 @@ def drawn(browser, series, field):
 
 def test_recording_changes_nothing(page):
     """The recorded run is the run of the seed."""
-    plain = subprocess.run([SIM, "run", "--seed", "6"], capture_output=True, text=True, timeout=120)
+    plain = subprocess.run([SIM, "run", "--seed", SEED], capture_output=True, text=True, timeout=120)
     result = plain.stdout.splitlines()[-1].split(" wall=")[0]
     assert "hash=" in result and result in Path(page.removeprefix("file://")).read_text()
 
