@@ -7,7 +7,7 @@
 #        tests/all.sh PART...    only these, with the builds of an earlier run
 #        tests/all.sh PART..     this part and all later ones
 #
-# There are two builds, and each compiles a library once: the broker without optimisation, and the optimised simulator.
+# There are two builds, and each compiles a library once: the broker without optimisation, and the simulator.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
@@ -18,6 +18,8 @@ TEST=(prerequisites tidy build unit hashes seeds)
 TEST_CI=(prerequisites-ci format patches tools python book build lints build-drive blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
 
 SIM=target/sim/release/norn-sim
+# The first seeds need no optimised simulator. CI uses one for them too, since its later parts need that build.
+if [[ ${CI:-} ]]; then FIRST_PROFILE=release FIRST_SIM=$SIM; else FIRST_PROFILE=dev FIRST_SIM=target/sim/debug/norn-sim; fi
 AHEAD=target/ahead
 JOBS=${JOBS:-$(nproc)}
 # Black-box tests mostly wait for brokers, so there are more workers than a small machine has cores.
@@ -65,9 +67,9 @@ part_lints() {
   fi
 }
 # This builds norn-sim, and none of the simulator's other tests.
-part_hashes() { make unit-sim ARGS='--test hashes'; }
+part_hashes() { sim/cargo.sh test --profile $FIRST_PROFILE --locked --test hashes "$@"; }
 # The results of sweeps stay, so that CI can make pages of the failures.
-part_seeds() { rm -rf target/sweep && mkdir target/sweep && $SIM sweep --seeds 1..21 --jobs "$JOBS" --json target/sweep/first.json; }
+part_seeds() { rm -rf target/sweep && mkdir target/sweep && $FIRST_SIM sweep --seeds 1..21 --jobs "$JOBS" --json target/sweep/first.json; }
 part_blackbox() { run_pytest -n "$WORKERS" --dist worksteal $(tests_with_simulator | sed 's/^/--ignore=/') tests; }
 # Cargo repeats the warnings of what it has compiled before.
 part_build-sim() {
@@ -80,14 +82,14 @@ part_corpus() { $SIM corpus run --jobs "$JOBS"; }
 # Skips the seeds that the same binary has passed in the part `seeds`. The requirements of a sweep apply to all hundred.
 part_sweep() {
   mkdir -p target/sweep && rm -f target/sweep/fixed.json
-  [[ ! -f target/sweep/first.json ]] || cp target/sweep/first.json target/sweep/fixed.json
+  [[ $FIRST_SIM != "$SIM" || ! -f target/sweep/first.json ]] || cp target/sweep/first.json target/sweep/fixed.json
   $SIM sweep --seeds 1..101 --jobs "$JOBS" --json target/sweep/fixed.json --resume
 }
 part_deadlocks() { make deadlocks; }
 
 # The simulator's work runs ahead in the background, on the cores that other parts leave idle. ahead_of_PART ends before PART begins.
 # The part that needs a build repeats it, and reports its errors.
-ahead_of_hashes() { make unit-sim ARGS='--test hashes --no-run'; }
+ahead_of_hashes() { part_hashes --no-run; }
 # Tapes and seeds can run at a low priority: their time is virtual, and a hang counts only once it is confirmed with longer limits.
 ahead_of_build-sim() {
   make unit-sim ARGS=--no-run || return
