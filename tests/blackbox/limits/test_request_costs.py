@@ -112,7 +112,8 @@ def server(tmp_path_factory):
     # Memory that the allocator keeps from one request would hide the growth of the next.
     env = {"MIMALLOC_PURGE_DELAY": "0"}
     sessions = {f"group.{kind}.{bound}session.timeout.ms": 1_800_000 for kind in ("consumer", "share") for bound in ("", "max.")}
-    settings = {**SETTINGS, **sessions, "num.network.threads": 1}
+    # The cleaner would compact the large commits of one row while a later row is measured.
+    settings = {**SETTINGS, **sessions, "num.network.threads": 1, "log.cleaner.enable": "false"}
     with SecuredBroker(tmp_path_factory.mktemp("costs"), "SASL_PLAINTEXT", env=env, **settings) as node, Server(node.port) as server:
         topics = [{"name": "t", "num_partitions": PARTITIONS, "replication_factor": 1}]
         done(server.admin, "CreateTopics", 7, timeout_ms=60_000, topics=topics)
@@ -150,6 +151,24 @@ def test_a_short_request_takes_little_memory_and_delays_no_other_client(server, 
             port = connection.socket.getsockname()[1]
             wait_for(lambda: any(f":{port}" in line and "request is refused" in line for line in server.node.log().splitlines()))
     assert server.node.alive()
+
+
+@pytest.mark.parametrize("length", [0, 15_000, REQUEST_BYTES_MAX])
+def test_the_commands_of_tiered_storage_have_short_answers(server, length):
+    name = "/" * length
+    source = {"cluster": name, "topic_id": "0" * 32}
+    before = server.meter.reset_peak()
+    for command, fields in [
+        ("tier_folders", {"cluster": name}),
+        ("tier_claims", {"cluster": name}),
+        ("tier_status", {"is_led": False, "after": [name, 2**31 - 1]}),
+        ("tier_describe", {"source": source, "is_brief": False}),
+        ("tier_verify", {"source": source, "partition": -1, "from": 2**63 - 1}),
+        ("tier_restore", {"source": source, "name": "", "configs": {}, "takes_over": True, "is_dry_run": False}),
+    ]:
+        answer = server.admin.command(command, **fields)
+        assert len(str(answer)) < 100_000 and (answer["error_code"] == INVALID_REQUEST) == (length == REQUEST_BYTES_MAX), command
+    assert server.meter.bytes_of("VmHWM") - before <= GROWTH_MAX
 
 
 def test_a_full_response_has_errors_for_the_groups_that_a_second_request_gets(server):
