@@ -1,5 +1,5 @@
 //! The client's side of the protocol, without I/O: encodes requests and decodes responses, for tools, tests and
-//! simulated clients. Responses are not checked before they are decoded, since the caller chose the broker.
+//! simulated clients. A wrong length in a response can abort the process, unless it is decoded by [`decode_checked`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Request, StrBytes};
@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::response::EncodeError;
 use crate::wire::{Reader, WireError};
-use crate::ApiKey;
+use crate::{layout, ApiKey};
 
 const SIZE_LEN: usize = 4;
 
@@ -63,6 +63,20 @@ pub fn correlation(frame: &Bytes) -> Result<i32, ResponseError> {
 
 /// Decodes a response frame (without its size prefix) to a request of this version: correlation id and body.
 pub fn decode_response<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R::Response), ResponseError> {
+    decode::<R>(version, frame, |_| Ok(()))
+}
+
+/// As [`decode_response`], for a broker that is not trusted. Only APIs with a [layout](layout::response) can be decoded.
+pub fn decode_checked<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R::Response), ResponseError> {
+    let key = ApiKey::try_from(R::KEY).expect("every request type has a key");
+    decode::<R>(version, frame, |body| layout::check_response(key, version, body))
+}
+
+fn decode<R: Request>(
+    version: i16,
+    frame: Bytes,
+    check: impl FnOnce(&Bytes) -> Result<(), WireError>,
+) -> Result<(i32, R::Response), ResponseError> {
     use kafka_protocol::protocol::HeaderVersion;
     let mut reader = Reader::new(&frame);
     let correlation = reader.i32()?;
@@ -70,6 +84,7 @@ pub fn decode_response<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R
         reader.skip_tags()?;
     }
     let mut body = frame.slice(reader.position()..);
+    check(&body).map_err(|error| ResponseError::Body(error.to_string()))?;
     let response =
         R::Response::decode(&mut body, version).map_err(|error| ResponseError::Body(error.to_string()))?;
     match body.len() {

@@ -1,14 +1,15 @@
-//! Rewrites batches for compaction. A rewritten batch keeps its offset range, and its records keep their bytes: it only has fewer.
+//! Rewrites batches for compaction and for mirrors. The records of a rewritten batch keep their offsets and their content.
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::keys::{KeyReader, KeyedRecord};
-use super::plain_reader::PlainReader;
+use super::plain_reader::{PlainReader, PlainReaderError};
 use super::{Batch, BatchHeader, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN};
 use crate::compression::Encoder;
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use crate::wire::{put_varint, put_varlong, WireError};
 
 /// By how many bytes a rewrite may lengthen a batch. Its producer may have compressed it at a higher level, and memory holds the result.
 const GROWTH_MAX: usize = 32 << 20;
@@ -90,6 +91,62 @@ impl Batch {
             false => assemble(header, self.bytes.to_vec()),
         }
     }
+
+    /// Appends the batch to `out` without producer and transaction. Its base sequence, which then has no meaning, becomes `note`.
+    pub fn write_detached(&self, note: i32, out: &mut Vec<u8>) {
+        let (producer_id, producer_epoch) = (ProducerId::NONE, ProducerEpoch::NONE);
+        let mut header =
+            BatchHeader { producer_id, producer_epoch, base_sequence: Sequence(note), ..self.header };
+        header.clear_transactional();
+        header.crc = header.crc_with(&self.bytes[HEADER_LEN..]);
+        out.extend_from_slice(&header.encode());
+        out.extend_from_slice(&self.bytes[HEADER_LEN..]);
+    }
+
+    /// The batch with `first` as its base offset, and without the records before that; `None` if there is no other.
+    ///
+    /// # Panics
+    ///
+    /// Unless `first` is one of the batch's offsets.
+    pub fn starting_at(&self, first: Offset) -> Result<Option<Batch>, RecordError> {
+        assert!(
+            (self.header.base_offset..self.header.next_offset()).contains(&first),
+            "the batch has this offset"
+        );
+        let Some(Batch { header, bytes }) = self.retain(0, |record| record.offset >= first)? else {
+            return Ok(None);
+        };
+        let shift = (first.0 - header.base_offset.0) as i32;
+        let mut plain = PlainReader::new(&header, &bytes, CLIENT_BUFFER_MAX)?;
+        let mut encoder = Encoder::new(header.compression()?, vec![0; HEADER_LEN])?;
+        for index in 0..header.record_count {
+            let (head, end) = shifted_head(&mut plain, shift).map_err(|error| error.at(index))?;
+            encoder.write(&head)?;
+            while plain.position() < end {
+                let left = (end - plain.position()) as usize;
+                encoder.write(plain.some(left).map_err(|error| error.at(index))?)?;
+                if encoder.written() > self.bytes.len() + GROWTH_MAX {
+                    return Err(RecordError::Unbuildable(header.record_count as usize, encoder.written()));
+                }
+            }
+        }
+        let last_offset_delta = header.last_offset_delta - shift;
+        Ok(Some(assemble(BatchHeader { base_offset: first, last_offset_delta, ..header }, encoder.finish()?)))
+    }
+}
+
+/// Reads a record up to its offset delta. Returns those fields with a delta that is lower by `shift`, and where the record ends.
+fn shifted_head(plain: &mut PlainReader, shift: i32) -> Result<(BytesMut, u64), PlainReaderError> {
+    let len = plain.length()?;
+    let end = plain.position() + len;
+    let mut fields = BytesMut::from(&[plain.byte()?][..]);
+    put_varlong(&mut fields, plain.varlong()?);
+    put_varint(&mut fields, plain.varint()?.saturating_sub(shift));
+    let rest = end.checked_sub(plain.position()).ok_or(WireError::Truncated)?;
+    let mut head = BytesMut::new();
+    put_varint(&mut head, (fields.len() as u64 + rest) as i32);
+    head.extend_from_slice(&fields);
+    Ok((head, end))
 }
 
 /// Writes the header, with the right length and CRC, over the first bytes of a batch.
@@ -188,6 +245,16 @@ mod tests {
                 is_tombstone: record.value.is_none(),
             });
             prop_assert_eq!(scanned, Vec::from_iter(expected));
+        }
+
+        #[test]
+        fn a_later_start_keeps_the_offsets_of_the_remaining_records(batch in any_batch(), skipped in 0..12_i64) {
+            let first = Offset(40 + skipped).min(batch.header.last_offset());
+            let mut expected = decode_records(&batch.bytes).unwrap();
+            expected.retain(|record| record.offset >= first);
+            let rest = batch.starting_at(first).unwrap().unwrap();
+            prop_assert_eq!((rest.header.base_offset, rest.header.next_offset()), (first, batch.header.next_offset()));
+            prop_assert_eq!(decode_records(&rest.bytes).unwrap(), expected);
         }
 
         #[test]

@@ -8,10 +8,13 @@
 //! Apart from these reservations the crate's decoders are safe: they check each read, nesting is limited by the
 //! schema, and negative lengths are errors. They also check nulls and UTF-8 strings. For the strings that they reject
 //! there is `utf8.rs`.
+//!
+//! `responses.rs` has the same for the responses that a node gets from the source of a mirror.
 
 mod admin;
 mod groups;
 mod requests;
+mod responses;
 mod size;
 mod transactions;
 mod unsupported;
@@ -90,9 +93,33 @@ pub fn measure(key: ApiKey, version: i16, body: &Bytes) -> Result<Size, WireErro
     let size = Size { bytes: body.len(), ..Size::default() };
     let Some(fields) = request(key) else { return Reader::new(body).finish().map(|()| size) };
     let flexible = key.request_header_version(version) >= 2;
-    let mut checker = Checker { reader: Reader::new(body), version, flexible, size, enclosing_bytes: 0 };
+    let mut checker =
+        Checker { reader: Reader::new(body), version, flexible, size, enclosing_bytes: 0, memory_left: None };
     checker.structure(fields).map(|()| checker.size)
 }
+
+/// The structure of an API's responses, for the APIs that a mirror uses.
+pub fn response(key: ApiKey) -> Option<&'static [Field]> {
+    responses::TABLE.iter().find(|(api, _)| *api == key).map(|(_, fields)| *fields)
+}
+
+/// Checks that `body` is a valid response of this API and version, which takes at most [`RESPONSE_MEMORY_MAX`] once it is decoded.
+/// Fails for an API without a layout, unless the body is empty.
+pub fn check_response(key: ApiKey, version: i16, body: &Bytes) -> Result<(), WireError> {
+    let Some(fields) = response(key) else { return Reader::new(body).finish() };
+    let (flexible, size) = (key.request_header_version(version) >= 2, Size::default());
+    let memory_left = Some(RESPONSE_MEMORY_MAX);
+    let mut checker =
+        Checker { reader: Reader::new(body), version, flexible, size, enclosing_bytes: 0, memory_left };
+    checker.structure(fields)?;
+    checker.reader.finish()
+}
+
+/// The most memory for a decoded response, beside its frame. That is the metadata of about 200,000 partitions.
+pub const RESPONSE_MEMORY_MAX: usize = 64 << 20;
+/// The most that a decoded field takes on average, and the node of the tree that keeps unknown tagged fields.
+const FIELD_MEMORY: usize = 32;
+const TAG_MEMORY: usize = 512;
 
 /// The strings that name a structure are among its first ones, such as a transactional id and a group id.
 const NAMING_STRINGS: usize = 2;
@@ -104,6 +131,8 @@ struct Checker<'a> {
     size: Size,
     /// The length of the names of all structures around the current position.
     enclosing_bytes: usize,
+    /// Bounds a response in place of [`ELEMENTS_MAX`]: the metadata of a large cluster has more elements, but most are numbers.
+    memory_left: Option<usize>,
 }
 
 impl Checker<'_> {
@@ -128,7 +157,7 @@ impl Checker<'_> {
 
     fn tags(&mut self, fields: &'static [Field]) -> Result<(), WireError> {
         for _ in 0..self.reader.uvarint()? {
-            self.count(1)?;
+            self.count(1, TAG_MEMORY)?;
             self.size.entries += 1;
             let tag = self.reader.uvarint()?;
             let size = self.reader.uvarint()? as usize;
@@ -181,12 +210,22 @@ impl Checker<'_> {
         if len > self.reader.remaining() {
             return Err(WireError::Truncated);
         }
-        self.count(len)?;
+        let memory = match element {
+            Kind::Fixed(len) => len,
+            Kind::Struct(fields) => (fields.len() + 1) * FIELD_MEMORY,
+            _ => FIELD_MEMORY,
+        };
+        self.count(len, memory)?;
         self.size.add(element, len, self.enclosing_bytes);
         Ok(len)
     }
 
-    fn count(&mut self, elements: usize) -> Result<(), WireError> {
+    fn count(&mut self, elements: usize, memory_each: usize) -> Result<(), WireError> {
+        if let Some(left) = &mut self.memory_left {
+            *left =
+                left.checked_sub(elements.saturating_mul(memory_each)).ok_or(WireError::TooManyElements)?;
+            return Ok(());
+        }
         self.size.elements += elements;
         if self.size.elements > ELEMENTS_MAX {
             return Err(WireError::TooManyElements);

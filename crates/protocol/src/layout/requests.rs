@@ -23,7 +23,7 @@ impl Field {
     }
 
     /// Makes the field a tagged one.
-    const fn tag(mut self, tag: u32) -> Field {
+    pub(super) const fn tag(mut self, tag: u32) -> Field {
         self.tag = Some(tag);
         self
     }
@@ -44,7 +44,7 @@ pub(super) const fn structs(fields: &'static [Field]) -> Field {
     of(Kind::Structs(fields))
 }
 
-const fn structure(fields: &'static [Field]) -> Field {
+pub(super) const fn structure(fields: &'static [Field]) -> Field {
     of(Kind::Struct(fields))
 }
 

@@ -39,6 +39,15 @@ fn write(key: ApiKey, version: i16, seed: u64, any_strings: bool) -> Bytes {
     writer.buf.freeze()
 }
 
+/// The frame of a random response, without its size.
+pub fn response(key: ApiKey, version: i16, seed: u64) -> Bytes {
+    let flexible = key.request_header_version(version) >= 2;
+    let buf = BytesMut::zeroed(4 + key.response_header_version(version) as usize);
+    let mut writer = Writer { buf, version, flexible, entropy: Entropy(seed), any_strings: false };
+    writer.structure(layout::response(key).expect("the API has a layout"));
+    writer.buf.freeze()
+}
+
 /// A frame without its size: header version 1 or 2, then `body`.
 pub fn frame(key: ApiKey, version: i16, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();

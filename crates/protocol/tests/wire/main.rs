@@ -6,4 +6,5 @@ mod counting;
 mod golden;
 mod layout;
 mod old_clients;
+mod responses;
 mod strings;

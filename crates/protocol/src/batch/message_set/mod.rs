@@ -59,5 +59,17 @@ impl Format {
     }
 }
 
+/// Whether `bytes` begin with a whole message whose CRC is right. A corrupt batch may have the magic of one.
+pub fn starts_with_message(bytes: &[u8]) -> bool {
+    let Some(&[.., s0, s1, s2, s3, c0, c1, c2, c3, magic, _]) = bytes.first_chunk::<PREFIX_LEN>() else {
+        return false;
+    };
+    let end = SIZE_END.saturating_add(u32::from_be_bytes([s0, s1, s2, s3]) as usize);
+    let Some(covered) = bytes.get(MAGIC_AT..end).filter(|_| end >= PREFIX_LEN) else { return false };
+    let mut crc = flate2::Crc::new();
+    crc.update(covered);
+    Format::of_magic(magic).is_some() && crc.sum() == u32::from_be_bytes([c0, c1, c2, c3])
+}
+
 #[cfg(test)]
 mod tests;
