@@ -165,6 +165,17 @@ impl Budget {
 }
 
 impl Permit {
+    /// Moves `amount` into a new permit. What this one lacks of it is counted beyond the limit.
+    pub fn split(&mut self, amount: usize) -> Permit {
+        let within = self.within.min(u32::try_from(amount).unwrap_or(u32::MAX));
+        let excess = amount as u64 - u64::from(within);
+        let moved = self.excess.min(excess);
+        (self.within, self.excess) = (self.within - within, self.excess - moved);
+        self.shared.excess.fetch_add(excess - moved, Relaxed);
+        self.shared.show();
+        Permit { shared: self.shared.clone(), within, excess }
+    }
+
     /// What it takes of the limit.
     pub fn amount(&self) -> u64 {
         u64::from(self.within) + self.excess
@@ -201,6 +212,20 @@ impl Drop for Waiter<'_> {
 mod tests {
     use super::*;
     use crate::testing::run;
+
+    #[test]
+    fn the_parts_of_a_permit_are_freed_one_by_one() {
+        crate::testing::run(|| async {
+            let budget = Budget::new("bytes", 10);
+            let mut whole = budget.acquire(8).await;
+            let (first, second) = (whole.split(5), whole.split(6));
+            assert_eq!((whole.amount(), budget.in_flight()), (0, 11));
+            drop(first);
+            assert_eq!(budget.in_flight(), 6);
+            drop(second);
+            assert_eq!(budget.in_flight(), 0);
+        });
+    }
 
     #[test]
     fn what_is_acquired_is_in_flight_until_it_is_dropped() {

@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
+pub use norn_broker::client::printable;
 use norn_env::clock::{self, Duration, Instant};
 
 /// Work that ends sooner shows no progress.
@@ -30,18 +31,6 @@ pub fn warn(text: &str) {
 /// Prints a line to standard error.
 pub fn note(text: &str) {
     let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
-}
-
-/// Clients choose names and ids, so their control characters must not reach a terminal.
-pub fn printable(text: &str) -> String {
-    let mut printable = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_control() {
-            true => printable.extend(c.escape_default()),
-            false => printable.push(c),
-        }
-    }
-    printable
 }
 
 /// Bytes in a decimal unit, as one word.

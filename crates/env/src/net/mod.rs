@@ -92,6 +92,11 @@ impl Listener {
     }
 }
 
+/// Waits until a host has an address, so that a caller can tell an unknown name from a failure of [`Stream::connect_to`].
+pub async fn look_up(host: &str, deadline: Instant) -> io::Result<()> {
+    back::resolver().resolve(host, deadline).await.map(drop)
+}
+
 /// A connection.
 pub struct Stream(Transport);
 

@@ -7,11 +7,8 @@ use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest};
 use norn_core::acl::Operation;
 
-use super::brokers::{str_bytes, Client};
-use super::error::ClientError;
-use super::grant::Grant;
-use super::leaders::by_topic;
 use super::offsets::Offsets;
+use super::{by_topic, str_bytes, Client, ClientError, Grant};
 
 /// Who commits: a member in one generation of its group, or nobody, which only a group without members accepts.
 #[derive(Clone, Debug)]

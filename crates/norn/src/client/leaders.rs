@@ -3,20 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kafka_protocol::messages::MetadataRequest;
 use norn_core::acl::Operation;
 use norn_protocol::client::topic_name;
 use norn_protocol::ErrorCode;
 
-use super::brokers::Client;
-use super::error::ClientError;
-use super::grant::Grant;
-
-/// A topic's name and an index.
-pub type Partition = (String, i32);
-
-/// The items of one request, by topic.
-pub type ByTopic<T> = Vec<(TopicName, Vec<T>)>;
+use super::{by_topic, ByTopic, Client, ClientError, Grant, Partition};
 
 /// The leader of each partition; -1 where there is none.
 #[derive(Default)]
@@ -120,13 +112,4 @@ impl Leaders {
         }
         led.into_iter().map(|(leader, items)| (leader, by_topic(items))).collect()
     }
-}
-
-/// Sorts items by their topics.
-pub fn by_topic<'a, T>(items: impl IntoIterator<Item = (&'a str, T)>) -> ByTopic<T> {
-    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
-    for (topic, item) in items {
-        topics.entry(topic).or_default().push(item);
-    }
-    topics.into_iter().map(|(topic, items)| (topic_name(topic), items)).collect()
 }

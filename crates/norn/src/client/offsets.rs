@@ -6,10 +6,7 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::ListOffsetsRequest;
 use norn_core::acl::Operation;
 
-use super::brokers::Client;
-use super::error::ClientError;
-use super::grant::Grant;
-use super::leaders::{ByTopic, Leaders, Partition};
+use super::{ByTopic, Client, ClientError, Grant, Leaders, Partition};
 use crate::position::Position;
 
 /// The timestamps in ListOffsets that request the end and the start.

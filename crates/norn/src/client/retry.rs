@@ -2,10 +2,10 @@
 
 use std::future::Future;
 
+use norn_broker::client::until;
 use norn_env::clock::{self, Duration, Instant};
 
-use super::deadline;
-use super::error::ClientError;
+use super::ClientError;
 use crate::output::note;
 
 /// How long a broker or a coordinator may take to become ready.
@@ -103,7 +103,7 @@ impl Retry {
     /// The same for a request that a broker may hold. Of its time, only the broker's silence counts.
     pub fn limit<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
         let since = self.trouble.map_or_else(clock::now, |(since, _)| since);
-        deadline::until(since + self.timeout, attempt)
+        until(since + self.timeout, attempt)
     }
 
     pub fn succeeded(&mut self) {

@@ -3,8 +3,6 @@
 
 pub mod kafka_opts;
 mod kubernetes;
-mod properties;
-pub mod providers;
 #[cfg(test)]
 mod tests;
 mod toml_file;
@@ -12,41 +10,11 @@ mod toml_file;
 use std::ffi::OsString;
 use std::path::Path;
 
+use norn_broker::config::file::{self, Entry, SyntaxError};
+pub use norn_broker::config::file::{providers, SettingsError};
 use norn_broker::config::{property_of_env, shown_name, Layer, Source};
 use norn_env::text;
-use providers::{ProviderError, Surroundings};
-
-/// One setting in a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Entry {
-    /// The number of its first line, from 1.
-    line: usize,
-    key: String,
-    value: String,
-}
-
-/// An error in the syntax of a file.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {reason}")]
-struct SyntaxError {
-    line: usize,
-    reason: String,
-}
-
-/// Why the settings could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum SettingsError {
-    #[error("could not read {path}: {source}")]
-    Read { path: String, source: std::io::Error },
-    #[error("{path}:{line}: {reason}")]
-    Syntax { path: String, line: usize, reason: String },
-    #[error("the value of {var} is not UTF-8")]
-    EnvNotUtf8 { var: String },
-    #[error("--set {arg}: use --set key=value, such as --set num.partitions=3")]
-    Set { arg: String },
-    #[error(transparent)]
-    Provider(#[from] ProviderError),
-}
+use providers::Surroundings;
 
 /// The format of a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,23 +51,10 @@ impl Format {
 
 /// The settings in a configuration file. `path` is only used for error messages and to detect the format.
 pub fn from_file(path: &str, content: &[u8]) -> Result<Vec<Layer>, SettingsError> {
-    let parsed = match text::decode(content) {
-        Ok(text) => match Format::of(path, &text) {
-            Format::Properties => properties::parse(&text),
-            Format::Toml => toml_file::parse(&text),
-        },
-        Err(error) => Err(SyntaxError { line: error.line, reason: "not UTF-8".to_owned() }),
-    };
-    let entries = parsed.map_err(|SyntaxError { line, reason }| SettingsError::Syntax {
-        path: path.to_owned(),
-        line,
-        reason,
-    })?;
-    let layer = |entry: Entry| {
-        let source = Source::File { path: path.to_owned(), line: entry.line };
-        Layer::new(source, entry.key, entry.value)
-    };
-    Ok(entries.into_iter().map(layer).collect())
+    file::layers(path, content, |text| match Format::of(path, text) {
+        Format::Properties => file::parse_properties(text),
+        Format::Toml => toml_file::parse(text),
+    })
 }
 
 /// `NORN_*` variables that are not settings: options of the command line, and variables of tests.

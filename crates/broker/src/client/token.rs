@@ -4,12 +4,11 @@ use std::path::PathBuf;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
-use norn_broker::config::Secret;
-use norn_broker::security::keys::TrustStore;
-use norn_broker::security::oauth::{Endpoint, FetchError, Form};
 use norn_env::text;
 
-use crate::stores::PLATFORM;
+use crate::config::Secret;
+use crate::security::keys::{Platform, TrustStore};
+use crate::security::oauth::{Endpoint, FetchError, Form};
 
 /// Why there is no token.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +46,7 @@ pub struct TokenSource {
     pub trust_store: Option<TrustStore>,
     /// The file of revocation lists for the provider's certificate.
     pub lists: Option<PathBuf>,
+    pub platform: Platform,
 }
 
 pub struct ClientCredentials {
@@ -65,7 +65,8 @@ impl TokenSource {
         let endpoint = self.endpoint.to_string();
         let form = self.credentials.as_ref().map(ClientCredentials::form);
         let (store, lists) = (self.trust_store.as_ref(), self.lists.as_deref());
-        let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, PLATFORM).await {
+        let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, self.platform).await
+        {
             Ok(answer) => answer,
             Err(mut source) => {
                 if let (FetchError::Explained { reason, .. }, Some(credentials)) =

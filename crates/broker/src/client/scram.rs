@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
-use norn_broker::security::sasl::scram::hash as hash_of;
 use norn_core::metadata::ScramMechanism;
 use norn_env::crypto;
+
+use crate::security::sasl::scram::hash as hash_of;
 
 /// Fewer would make the password cheap to guess for a false broker, and more would keep the client busy for minutes.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1 << 20;

@@ -4,14 +4,16 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::protocol::Request;
+use norn_env::budget::{Budget, Permit};
 use norn_env::clock::Duration;
 use norn_env::select;
 
+use super::connector::Connector;
 use super::detour::{self, Detour};
 use super::error::ClientError;
 use super::session::Session;
-use super::settings::ClientSettings;
 
 /// An open connection.
 pub struct Connection {
@@ -25,19 +27,19 @@ pub(super) struct Listing {
     pub address: String,
     /// The addresses of all brokers.
     pub known: Arc<[String]>,
-    pub settings: Arc<ClientSettings>,
+    pub settings: Connector,
 }
 
 impl Connection {
     /// Connects to `host:port`, and logs in if the settings say so.
-    pub async fn open(address: &str, settings: &Arc<ClientSettings>) -> Result<Connection, ClientError> {
+    pub async fn open(address: &str, settings: &Connector) -> Result<Connection, ClientError> {
         Ok(Connection { session: Session::open(address, settings).await?, listing: None })
     }
 
     /// The same for the first of the addresses that responds.
     pub(super) async fn open_any(
         addresses: &[String],
-        settings: &Arc<ClientSettings>,
+        settings: &Connector,
     ) -> Result<Connection, ClientError> {
         Ok(Connection { session: detour::open_any(addresses, settings).await?, listing: None })
     }
@@ -115,6 +117,15 @@ impl Connection {
         };
         *self = Connection { session, listing: None };
         Ok(response)
+    }
+
+    /// Fetches by topic ids where possible. The response is read once `budget` has space for it, and cannot be longer than all of that.
+    pub(crate) async fn fetch(
+        &mut self,
+        request: &FetchRequest,
+        budget: &Budget,
+    ) -> Result<(FetchResponse, Permit), ClientError> {
+        self.session.fetch(request, budget).await
     }
 
     /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.

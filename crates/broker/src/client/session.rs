@@ -1,21 +1,20 @@
 //! A connection to one broker that is logged in, and that respects the broker's throttling.
 //!
-//! Before its session expires, a new connection takes its place. The commands keep no state on a connection, and a new login works
+//! Before its session expires, a new connection takes its place. The client keeps no state on a connection, and a new login works
 //! with each broker and mechanism.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use kafka_protocol::messages::{FetchRequest, FetchResponse, SaslAuthenticateRequest, SaslHandshakeRequest};
 use kafka_protocol::protocol::Request;
+use norn_env::budget::{Budget, Permit};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{ErrorCode, StrBytes};
 
 use super::channel::Channel;
+use super::connector::Connector;
 use super::deadline::response_timeout;
 use super::error::ClientError;
 use super::login::{Login, LoginError};
-use super::settings::ClientSettings;
 
 /// The longest session that is taken at its word. An instant cannot be as far away as a broker may say.
 const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -26,7 +25,7 @@ const MAY_NEED_LOGIN: &str =
 /// An open connection.
 pub(super) struct Session {
     channel: Channel,
-    settings: Arc<ClientSettings>,
+    settings: Connector,
     /// When half of the session's lifetime has passed.
     renew_at: Option<Instant>,
     /// The broker handles no request before.
@@ -35,8 +34,8 @@ pub(super) struct Session {
 
 impl Session {
     /// Connects to `host:port`, and logs in if the settings say so.
-    pub async fn open(address: &str, settings: &Arc<ClientSettings>) -> Result<Session, ClientError> {
-        let mut channel = Channel::open(address, settings.tls(), &settings.client_id).await?;
+    pub async fn open(address: &str, settings: &Connector) -> Result<Session, ClientError> {
+        let mut channel = Channel::open(address, settings).await?;
         let renew_at = match &settings.login {
             Some(login) => log_in(&mut channel, login).await?,
             None => {
@@ -51,7 +50,7 @@ impl Session {
         &self.channel.address
     }
 
-    pub fn settings(&self) -> &Arc<ClientSettings> {
+    pub fn settings(&self) -> &Connector {
         &self.settings
     }
 
@@ -89,6 +88,16 @@ impl Session {
     ) -> Result<R::Response, ClientError> {
         self.prepare().await?;
         self.channel.call(request, timeout).await
+    }
+
+    /// See [`Channel::fetch`].
+    pub async fn fetch(
+        &mut self,
+        request: &FetchRequest,
+        budget: &Budget,
+    ) -> Result<(FetchResponse, Permit), ClientError> {
+        self.prepare().await?;
+        self.channel.fetch(request, budget).await
     }
 
     /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.

@@ -2,17 +2,15 @@
 //!
 //! Slowness alone ends no wait: the first broker may still respond. Each endless loop here ends with the request that it races.
 
-use std::sync::Arc;
-
 use futures::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::messages::MetadataRequest;
 use kafka_protocol::protocol::Request;
 use norn_env::clock::{self, Duration};
 
+use super::connector::Connector;
 use super::deadline::{self, response_timeout};
 use super::error::ClientError;
 use super::session::Session;
-use super::settings::ClientSettings;
 
 /// After this time without a response, another broker is asked too.
 const DETOUR_DELAY: Duration = Duration::from_secs(1);
@@ -23,10 +21,7 @@ pub(super) fn brokers_request() -> MetadataRequest {
 }
 
 /// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
-pub(super) async fn open_any(
-    addresses: &[String],
-    settings: &Arc<ClientSettings>,
-) -> Result<Session, ClientError> {
+pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Result<Session, ClientError> {
     let mut failure = ClientError::Address { address: String::new() };
     let (mut untried, mut opening) = (addresses.iter(), FuturesUnordered::new());
     loop {
@@ -53,19 +48,19 @@ pub(super) async fn open_any(
 /// A second connection, to any of some brokers. It is opened only once a request is late.
 pub(super) struct Detour {
     addresses: Vec<String>,
-    settings: Arc<ClientSettings>,
+    settings: Connector,
     session: Option<Session>,
 }
 
 impl Detour {
     /// To any of the `known` brokers except the `late` one.
-    pub fn around(late: &str, known: &[String], settings: &Arc<ClientSettings>) -> Detour {
+    pub fn around(late: &str, known: &[String], settings: &Connector) -> Detour {
         let addresses = known.iter().filter(|address| *address != late).cloned().collect();
         Detour { addresses, settings: settings.clone(), session: None }
     }
 
     /// To the late broker itself.
-    pub fn to(late: &str, settings: &Arc<ClientSettings>) -> Detour {
+    pub fn to(late: &str, settings: &Connector) -> Detour {
         Detour { addresses: vec![late.to_owned()], settings: settings.clone(), session: None }
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use norn_broker::config::{jaas, Secret};
-use norn_broker::security::keys::TrustStore;
-use norn_broker::security::oauth::Endpoint;
 use norn_core::metadata::ScramMechanism;
 
 use super::login::Login;
 use super::properties::{ClientSettingsError, Properties};
 use super::token::{ClientCredentials, TokenSource};
+use crate::config::{jaas, Secret};
+use crate::security::keys::{Platform, TrustStore};
+use crate::security::oauth::Endpoint;
 
 const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
@@ -29,7 +29,7 @@ const CLASSES: [(&str, &[&str]); 4] = [
 /// The options of a login module.
 type Options = BTreeMap<String, Secret>;
 
-pub(super) fn login(properties: &Properties) -> Result<Login, ClientSettingsError> {
+pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login, ClientSettingsError> {
     for (name, built_in) in CLASSES {
         let is_foreign = |class: String| !built_in.contains(&class.rsplit('.').next().unwrap_or_default());
         if properties.get(name).is_some_and(is_foreign) {
@@ -44,7 +44,7 @@ pub(super) fn login(properties: &Properties) -> Result<Login, ClientSettingsErro
     let name = properties.get("sasl.mechanism").unwrap_or_default().to_ascii_uppercase();
     let scram = ScramMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name);
     if name == "OAUTHBEARER" {
-        return oauth(properties, &options);
+        return oauth(properties, &options, platform);
     } else if name != "PLAIN" && scram.is_none() {
         return Err(ClientSettingsError::invalid(
             "sasl.mechanism",
@@ -66,7 +66,11 @@ pub(super) fn login(properties: &Properties) -> Result<Login, ClientSettingsErro
     })
 }
 
-fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSettingsError> {
+fn oauth(
+    properties: &Properties,
+    options: &Options,
+    platform: Platform,
+) -> Result<Login, ClientSettingsError> {
     let Some(endpoint) = properties.get(TOKEN_URL).and_then(|url| Endpoint::parse(&url)) else {
         return Err(ClientSettingsError::invalid(
             TOKEN_URL,
@@ -108,7 +112,7 @@ fn oauth(properties: &Properties, options: &Options) -> Result<Login, ClientSett
     let listed = properties.list("sasl.oauthbearer.extensions");
     let extensions = of_java.chain(listed.iter().filter_map(|extension| extension.split_once('=')));
     Ok(Login::OAuthBearer {
-        source: Box::new(TokenSource { endpoint, credentials, trust_store, lists }),
+        source: Box::new(TokenSource { endpoint, credentials, trust_store, lists, platform }),
         extensions: extensions.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
     })
 }

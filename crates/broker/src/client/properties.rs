@@ -1,18 +1,18 @@
-//! The file of `--command-config`: a Kafka client's properties, with Java's names or those of librdkafka.
+//! A Kafka client's properties, with Java's names or those of librdkafka.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use norn_broker::config::jaas::JaasError;
-use norn_broker::config::{check_not_joined, shown_name, Layer, Source};
-use norn_broker::security::keys::{SettingError, StoreError};
 use norn_env::tls::TlsError;
 use norn_env::{files, text};
 
-use crate::settings::{self, SettingsError};
+use crate::config::file::SettingsError;
+use crate::config::jaas::JaasError;
+use crate::config::{check_not_joined, shown_name, Layer, Source};
+use crate::security::keys::{SettingError, StoreError};
 
 /// librdkafka's names, and Java's for the same.
 const ALIASES: [(&str, &str); 8] = [
@@ -74,14 +74,13 @@ impl ClientSettingsError {
 #[derive(Default)]
 pub(super) struct Properties {
     values: BTreeMap<String, String>,
-    asked: RefCell<BTreeSet<String>>,
+    asked: Mutex<BTreeSet<String>>,
 }
 
 impl Properties {
-    pub async fn read(path: &Path) -> Result<Properties, ClientSettingsError> {
-        let layers = settings::from_file(&path.display().to_string(), &read_file("this file", path).await?)?;
+    pub async fn of(layers: Vec<Layer>) -> Result<Properties, ClientSettingsError> {
         let mut values = BTreeMap::new();
-        for layer in settings::resolve_placeholders(layers)? {
+        for layer in layers {
             check_line(&layer)?;
             let java = |names: &[(&str, &str)]| {
                 names.iter().find(|(name, _)| *name == layer.key).map(|(_, java)| (*java).to_owned())
@@ -97,12 +96,16 @@ impl Properties {
                 None => values.insert(java(&ALIASES).unwrap_or_else(|| layer.key.clone()), value.to_owned()),
             };
         }
-        Ok(Properties { values, asked: RefCell::default() })
+        Ok(Properties { values, asked: Mutex::default() })
+    }
+
+    fn asked(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The value, also if it is empty.
     pub fn stated(&self, name: &str) -> Option<&str> {
-        self.asked.borrow_mut().insert(name.to_owned());
+        self.asked().insert(name.to_owned());
         self.values.get(name).map(String::as_str)
     }
 
@@ -122,7 +125,7 @@ impl Properties {
         let starts = |name: &str, starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         let stated = self.values.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
         let of_security = stated.filter(|name| starts(name, &SECURITY) && !starts(name, &TUNING));
-        of_security.filter(|name| !self.asked.borrow().contains(*name)).collect()
+        of_security.filter(|name| !self.asked().contains(*name)).collect()
     }
 }
 

@@ -2,13 +2,13 @@
 
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use base64::Engine;
-use norn_broker::config::Secret;
 use norn_core::metadata::ScramMechanism;
-use norn_env::crypto;
+use norn_env::{crypto, task};
 
+use super::error::printable;
 use super::scram::{Proven, Scram, ScramError};
 use super::token::{TokenError, TokenSource};
-use crate::output::printable;
+use crate::config::Secret;
 
 /// Why a login failed.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +105,8 @@ impl Exchange<'_> {
             }
             Exchange::Done | Exchange::TokenSent => Ok(None),
             Exchange::Challenge(scram, password) => {
-                let (proven, message) = scram.prove(received, password.expose().as_bytes())?;
+                let (proven, message) =
+                    task::compute(true, || scram.prove(received, password.expose().as_bytes()))?;
                 *self = Exchange::Signature(proven);
                 Ok(Some(message))
             }

@@ -1,13 +1,13 @@
 //! Parses Java's properties format by the rules of `java.util.Properties.load`: comments, three separators, continued lines
 //! and escapes. The text is UTF-8, while Java reads Latin-1. They are equal for ASCII.
 
-use norn_broker::config::is_secret;
 use norn_core::metadata::mentions_secret;
 
 use super::{Entry, SyntaxError};
+use crate::config::is_secret;
 
 /// Returns all settings in their order, including duplicates.
-pub(super) fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
+pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
     let mut entries = Vec::new();
     let mut lines = numbered(text);
     while let Some((line, first)) = lines.next() {

@@ -1,27 +1,35 @@
 //! The connections to the brokers of a cluster. Each is opened on demand, and again after it has failed.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, MetadataRequest, MetadataResponse};
+use kafka_protocol::messages::{
+    BrokerId, FindCoordinatorRequest, MetadataRequest, MetadataResponse, TopicName,
+};
 use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
-use norn_protocol::StrBytes;
+use norn_protocol::client::{topic_name, ResponseError};
+use norn_protocol::{ApiKey, StrBytes};
 
 use super::connection::{Connection, Listing};
+use super::connector::Connector;
 use super::detour::brokers_request;
 use super::error::ClientError;
 use super::grant::Grant;
-use super::settings::ClientSettings;
 
 /// The kinds of coordinators in FindCoordinator.
 const KEY_TYPE_GROUP: i8 = 0;
 const KEY_TYPE_TRANSACTION: i8 = 1;
+/// Bounds of what a checking client remembers. Each broker may cost it a connection.
+const BROKERS_MAX: usize = 1000;
+const ADDRESS_BYTES_MAX: usize = 300;
 
-/// The connections to a cluster.
-pub struct Client {
-    settings: Arc<ClientSettings>,
+/// The connections to a cluster. Its settings may have more than a [`Connector`].
+pub struct Client<S = Connector> {
+    settings: Arc<S>,
+    connector: Connector,
     bootstrap: Vec<String>,
     /// For requests to any broker.
     first: Connection,
@@ -30,15 +38,23 @@ pub struct Client {
     connections: BTreeMap<i32, Connection>,
 }
 
-impl Client {
+impl<S: Borrow<Connector>> Client<S> {
     /// Connects to the first of the comma-separated addresses that responds.
-    pub async fn connect(bootstrap: &str, settings: Arc<ClientSettings>) -> Result<Client, ClientError> {
+    pub async fn connect(bootstrap: &str, settings: Arc<S>) -> Result<Self, ClientError> {
         let bootstrap = addresses(bootstrap);
-        let first = Connection::open_any(&bootstrap, &settings).await?;
-        Ok(Client { settings, bootstrap, first, brokers: BTreeMap::new(), connections: BTreeMap::new() })
+        let connector = <S as Borrow<Connector>>::borrow(&settings).clone();
+        let first = Connection::open_any(&bootstrap, &connector).await?;
+        Ok(Client {
+            settings,
+            connector,
+            bootstrap,
+            first,
+            brokers: BTreeMap::new(),
+            connections: BTreeMap::new(),
+        })
     }
 
-    pub fn settings(&self) -> &Arc<ClientSettings> {
+    pub fn settings(&self) -> &Arc<S> {
         &self.settings
     }
 
@@ -47,9 +63,22 @@ impl Client {
         if self.first.is_broken() {
             let mut known = self.known();
             known.sort_by_key(|address| address == self.first.address());
-            self.first = Connection::open_any(&known, &self.settings).await?;
+            self.first = Connection::open_any(&known, &self.connector).await?;
         }
         Ok(&mut self.first)
+    }
+
+    /// Sends requests for any broker to this one from now on, if it can be reached. The former connection stays open.
+    pub(crate) async fn prefer(&mut self, id: i32) {
+        let former =
+            self.brokers.iter().find(|(_, address)| *address == self.first.address()).map(|(id, _)| *id);
+        if former == Some(id) || self.broker(id).await.is_err() {
+            return;
+        }
+        if let Some(next) = self.connections.remove(&id) {
+            let first = std::mem::replace(&mut self.first, next);
+            self.connections.extend(former.map(|former| (former, first)));
+        }
     }
 
     /// The addresses of the brokers, and then the other bootstrap addresses.
@@ -60,7 +89,7 @@ impl Client {
 
     fn listing(&self, id: i32, known: Arc<[String]>) -> Result<Listing, ClientError> {
         let address = self.brokers.get(&id).ok_or(ClientError::UnknownBroker(id))?.clone();
-        Ok(Listing { id, address, known, settings: self.settings.clone() })
+        Ok(Listing { id, address, known, settings: self.connector.clone() })
     }
 
     /// Sends a request that does no harm twice to any broker, and also to another one if the first is slow.
@@ -78,9 +107,22 @@ impl Client {
     pub async fn metadata(&mut self, request: &MetadataRequest) -> Result<MetadataResponse, ClientError> {
         let response = self.look_up(request).await?;
         for broker in &response.brokers {
-            self.brokers.insert(broker.node_id.0, host_port(&broker.host, broker.port));
+            self.remember(ApiKey::Metadata, broker.node_id.0, host_port(&broker.host, broker.port))?;
         }
         Ok(response)
+    }
+
+    fn remember(&mut self, api: ApiKey, id: i32, address: String) -> Result<(), ClientError> {
+        if self.connector.checks_responses
+            && (self.brokers.len() > BROKERS_MAX || address.len() > ADDRESS_BYTES_MAX)
+        {
+            self.brokers.clear();
+            let reason = format!("it names more than {BROKERS_MAX} brokers, or a host that is too long");
+            let address = self.first.address().to_owned();
+            return Err(ClientError::Response { address, api, source: ResponseError::Body(reason) });
+        }
+        self.brokers.insert(id, address);
+        Ok(())
     }
 
     /// Requests the brokers, and returns their node ids.
@@ -185,7 +227,7 @@ impl Client {
                 (response.node_id, response.host, response.port)
             }
         };
-        self.brokers.insert(id, host_port(&host, port));
+        self.remember(ApiKey::FindCoordinator, id, host_port(&host, port))?;
         Ok(id)
     }
 }
@@ -208,4 +250,19 @@ pub fn host_port(host: &str, port: i32) -> String {
 /// Converts a string for a Kafka request.
 pub fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
+}
+
+/// A topic's name and an index.
+pub type Partition = (String, i32);
+
+/// The items of one request, by topic.
+pub type ByTopic<T> = Vec<(TopicName, Vec<T>)>;
+
+/// Sorts items by their topics.
+pub fn by_topic<'a, T>(items: impl IntoIterator<Item = (&'a str, T)>) -> ByTopic<T> {
+    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    for (topic, item) in items {
+        topics.entry(topic).or_default().push(item);
+    }
+    topics.into_iter().map(|(topic, items)| (topic_name(topic), items)).collect()
 }

@@ -1,4 +1,4 @@
-//! The errors of the commands, with advice on how to solve them.
+//! The errors of the client and its commands, with advice on how to solve them.
 
 use std::io;
 
@@ -11,7 +11,6 @@ use norn_protocol::{ApiKey, ErrorCode};
 
 use super::login::LoginError;
 use super::properties::ClientSettingsError;
-use crate::output::printable;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -153,6 +152,18 @@ impl ClientError {
     }
 }
 
+/// Clients choose names and ids, so their control characters must not reach a terminal.
+pub fn printable(text: &str) -> String {
+    let mut printable = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c.is_control() {
+            true => printable.extend(c.escape_default()),
+            false => printable.push(c),
+        }
+    }
+    printable
+}
+
 /// An I/O error without the operating system's numbers.
 fn reason(error: &io::Error) -> String {
     match error.kind() {
@@ -186,7 +197,9 @@ fn explanation(code: ErrorCode, message: &Option<String>) -> String {
         ErrorCode::CorruptMessage => "its records are corrupt",
         ErrorCode::NonEmptyGroup => "it has members: stop them first",
         ErrorCode::InvalidTopicException => "the name is invalid, or that of an internal topic",
-        ErrorCode::PolicyViolation => "the topic's cleanup.policy lacks delete, or another policy forbids it",
+        ErrorCode::PolicyViolation => {
+            "the topic is mirrored, its cleanup.policy lacks delete, or another policy forbids it"
+        }
         ErrorCode::InconsistentGroupProtocol => {
             "its members are no consumers, or do not support the assignor range"
         }

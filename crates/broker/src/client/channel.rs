@@ -7,15 +7,18 @@ use std::net::SocketAddr;
 use std::pin::pin;
 
 use bytes::Bytes;
-use kafka_protocol::messages::ApiVersionsRequest;
+use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, FetchResponse};
 use kafka_protocol::protocol::Request;
-use norn_env::clock::{self, Duration, Instant};
-use norn_env::net::{ReadHalf, Stream, WriteHalf};
+use norn_env::budget::{Budget, Permit};
+use norn_env::clock::{self, Duration};
+use norn_env::net::{self, ReadHalf, Stream, WriteHalf};
+use norn_env::task;
 use norn_env::tls::{ClientTls, HandshakeError};
-use norn_protocol::client::{decode_response, encode_request};
+use norn_protocol::client::{decode_checked, decode_response, encode_request};
 use norn_protocol::frame::{FrameError, FrameReader};
 use norn_protocol::{private, versions, ApiKey, ErrorCode, StrBytes};
 
+use super::connector::Connector;
 use super::deadline::response_timeout;
 use super::error::ClientError;
 
@@ -25,6 +28,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// The same within a node, for all but a Fetch. This holds the metadata of some hundred thousand partitions.
+const CHECKED_RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// Other tasks do not wait while a longer response is decoded.
+const LONG_BYTES: usize = 256 << 10;
+/// The first versions of Fetch that are fenced by a leader epoch, and that name topics by id.
+const FETCH_WITH_EPOCHS: i16 = 9;
+const FETCH_BY_ID: i16 = 13;
 /// APIs whose later versions name topics by id, or belong to another protocol of transactions.
 const VERSIONS_MAX: [(ApiKey, i16); 6] = [
     (ApiKey::Produce, 11),
@@ -48,7 +58,7 @@ const MAY_LACK_TLS: &str = "if its listener has no TLS, set security.protocol=PL
 /// An open stream. The broker's supported versions are known.
 pub(super) struct Channel {
     pub address: String,
-    client_id: String,
+    connector: Connector,
     reader: ReadHalf,
     writer: WriteHalf,
     frames: FrameReader,
@@ -63,19 +73,15 @@ pub(super) struct Channel {
 
 impl Channel {
     /// Connects to `host:port` and requests the supported versions.
-    pub async fn open(
-        address: &str,
-        tls: Option<&ClientTls>,
-        client_id: &str,
-    ) -> Result<Channel, ClientError> {
-        let mut stream = connect(address, clock::now() + CONNECT_TIMEOUT.min(response_timeout())).await?;
+    pub async fn open(address: &str, connector: &Connector) -> Result<Channel, ClientError> {
+        let (mut stream, tls) = (connect(address).await?, connector.tls());
         if let Some(tls) = tls {
             stream = start_tls(stream, tls, address).await?;
         }
         let (reader, writer) = stream.split();
         let mut channel = Channel {
             address: address.to_owned(),
-            client_id: client_id.to_owned(),
+            connector: connector.clone(),
             reader,
             writer,
             frames: FrameReader::new(RESPONSE_BYTES_MAX),
@@ -110,14 +116,33 @@ impl Channel {
         timeout: Duration,
     ) -> Result<R::Response, ClientError> {
         let version = self.version_of::<R>()?;
-        let frame = self.exchange(version, request, timeout).await?;
+        let (frame, _) = self.exchange(version, request, timeout, None).await?;
         self.decode::<R>(version, frame)
+    }
+
+    /// Sends a Fetch that has both the names and the ids of its topics. The permit is for the length of the response.
+    pub async fn fetch(
+        &mut self,
+        request: &FetchRequest,
+        budget: &Budget,
+    ) -> Result<(FetchResponse, Permit), ClientError> {
+        let has_ids = request.topics.iter().all(|topic| !topic.topic_id.is_nil());
+        let version = match self.supported.get(&FetchRequest::KEY) {
+            Some((min, max)) if has_ids && (*min..=*max).contains(&FETCH_BY_ID) => FETCH_BY_ID,
+            _ => self.version_of::<FetchRequest>()?,
+        };
+        if version < FETCH_WITH_EPOCHS {
+            return Err(ClientError::Unsupported { address: self.address.clone(), api: ApiKey::Fetch });
+        }
+        let (frame, permit) = self.exchange(version, request, response_timeout(), Some(budget)).await?;
+        let permit = permit.unwrap_or_else(|| budget.acquire_beyond(frame.len()));
+        Ok((self.decode::<FetchRequest>(version, frame)?, permit))
     }
 
     /// Sends a request of Norn's private API, and returns the body of its response. The caller limits the time.
     pub async fn call_private(&mut self, body: &[u8]) -> Result<Bytes, ClientError> {
         self.correlation = self.correlation.wrapping_add(1);
-        let frame = self.round_trip(private::encode_request(self.correlation, body)).await?;
+        let (frame, _) = self.round_trip(private::encode_request(self.correlation, body), None).await?;
         match private::parse_response(&frame).unwrap_or((-1, Bytes::new())) {
             (received, body) if received == self.correlation => Ok(body),
             (received, _) => Err(ClientError::OutOfOrder {
@@ -133,13 +158,14 @@ impl Channel {
         let request = ApiVersionsRequest::default()
             .with_client_software_name(StrBytes::from_static_str("norn"))
             .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
-        let frame = self.exchange(NEWEST, &request, response_timeout()).await?;
+        let (frame, _) = self.exchange(NEWEST, &request, response_timeout(), None).await?;
         // A broker that does not support the version responds in version 0, with an error code in the first field (KIP-511).
         let code = frame.get(4..6).map(|code| i16::from_be_bytes([code[0], code[1]]));
         let version = if code == Some(ErrorCode::UnsupportedVersion.code()) { 0 } else { NEWEST };
         let mut response = self.decode::<ApiVersionsRequest>(version, frame)?;
         if version == 0 && response.api_keys.is_empty() {
-            let frame = self.exchange(0, &ApiVersionsRequest::default(), response_timeout()).await?;
+            let (frame, _) =
+                self.exchange(0, &ApiVersionsRequest::default(), response_timeout(), None).await?;
             response = self.decode::<ApiVersionsRequest>(0, frame)?;
         }
         if response.api_keys.is_empty() {
@@ -160,10 +186,11 @@ impl Channel {
         version: i16,
         request: &R,
         timeout: Duration,
-    ) -> Result<Bytes, ClientError> {
+        budget: Option<&Budget>,
+    ) -> Result<(Bytes, Option<Permit>), ClientError> {
         self.correlation = self.correlation.wrapping_add(1);
-        let bytes = encode_request(self.correlation, version, Some(&self.client_id), request)?;
-        let responded = with_grace(timeout, self.round_trip(bytes)).await;
+        let bytes = encode_request(self.correlation, version, Some(&self.connector.client_id), request)?;
+        let responded = with_grace(timeout, self.round_trip(bytes, budget)).await;
         match responded {
             Some(frame) => frame,
             None => Err(ClientError::Silent {
@@ -174,7 +201,18 @@ impl Channel {
         }
     }
 
-    async fn round_trip(&mut self, request: Bytes) -> Result<Bytes, ClientError> {
+    /// With a budget, a long response is only read under a permit for it.
+    async fn round_trip(
+        &mut self,
+        request: Bytes,
+        budget: Option<&Budget>,
+    ) -> Result<(Bytes, Option<Permit>), ClientError> {
+        self.frames.set_max(match budget {
+            Some(budget) => budget.limit() as usize,
+            None if self.connector.checks_responses => CHECKED_RESPONSE_BYTES_MAX,
+            None => RESPONSE_BYTES_MAX,
+        });
+        let mut permit = None;
         self.is_broken = true;
         self.writer
             .write_all(&mut VecDeque::from([request]))
@@ -184,7 +222,7 @@ impl Channel {
             match self.frames.next() {
                 Ok(Some(frame)) => {
                     (self.is_broken, self.advice) = (false, None);
-                    return Ok(frame);
+                    return Ok((frame, permit));
                 }
                 Ok(None) => {}
                 Err(FrameError::TooLarge { size, .. }) if size >> 16 == TLS_ALERT => {
@@ -194,6 +232,9 @@ impl Channel {
                     });
                 }
                 Err(source) => return Err(ClientError::Frame { address: self.address.clone(), source }),
+            }
+            if let (None, Some(budget), Some(len)) = (&permit, budget, self.frames.large_len()) {
+                permit = Some(budget.acquire(len).await);
             }
             match self.reader.read_buf(self.frames.buf()).await {
                 Ok(0) => return Err(self.ended(None)),
@@ -215,8 +256,14 @@ impl Channel {
     }
 
     fn decode<R: Request>(&self, version: i16, frame: Bytes) -> Result<R::Response, ClientError> {
-        let (correlation, response) = decode_response::<R>(version, frame).map_err(|source| {
-            ClientError::Response { address: self.address.clone(), api: api_of::<R>(), source }
+        let decoded = match self.connector.checks_responses {
+            true => task::compute(frame.len() > LONG_BYTES, || decode_checked::<R>(version, frame)),
+            false => decode_response::<R>(version, frame),
+        };
+        let (correlation, response) = decoded.map_err(|source| ClientError::Response {
+            address: self.address.clone(),
+            api: api_of::<R>(),
+            source,
         })?;
         if correlation == self.correlation {
             Ok(response)
@@ -265,31 +312,17 @@ fn is_of_tls(error: &io::Error) -> bool {
         && !matches!(HandshakeError::of(error), Some(HandshakeError::Abandoned))
 }
 
-/// Tries each address of `host:port`. Returns the last error if none is reachable.
-async fn connect(address: &str, deadline: Instant) -> Result<Stream, ClientError> {
-    let mut failure = None;
-    for resolved in resolve(address).await? {
-        match Stream::connect(resolved, deadline).await {
-            Ok(stream) => return Ok(stream),
-            Err(source) => failure = Some(source),
-        }
-    }
-    match failure {
-        Some(source) => Err(ClientError::Connect { address: address.to_owned(), source }),
-        None => Err(ClientError::Address { address: address.to_owned() }),
-    }
-}
-
-#[allow(clippy::disallowed_methods, reason = "the simulation does not run the commands")]
-async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ClientError> {
-    if let Ok(address) = address.parse() {
-        return Ok(vec![address]);
+/// Connects to whichever address of `host:port` accepts first.
+async fn connect(address: &str) -> Result<Stream, ClientError> {
+    let deadline = || clock::now() + CONNECT_TIMEOUT.min(response_timeout());
+    let failed = |source| ClientError::Connect { address: address.to_owned(), source };
+    if let Ok(numeric) = address.parse::<SocketAddr>() {
+        return Stream::connect(numeric, deadline()).await.map_err(failed);
     }
     let malformed = || ClientError::Address { address: address.to_owned() };
     let (host, port) = address.rsplit_once(':').ok_or_else(malformed)?;
     let port: u16 = port.parse().map_err(|_| malformed())?;
-    match tokio::net::lookup_host((host, port)).await {
-        Ok(found) => Ok(found.collect()),
-        Err(source) => Err(ClientError::Resolve { host: host.to_owned(), source }),
-    }
+    let resolved = net::look_up(host, clock::now() + response_timeout()).await;
+    resolved.map_err(|source| ClientError::Resolve { host: host.to_owned(), source })?;
+    Stream::connect_to(host, port, deadline()).await.map_err(failed)
 }

@@ -2,8 +2,7 @@
 
 use norn_core::acl::{Operation, ResourceType};
 
-use super::error::ClientError;
-use crate::output::printable;
+use super::error::{printable, ClientError};
 
 /// An operation on a resource.
 #[derive(Clone, Copy, Debug)]

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path};
 
-use norn_broker::config::{check_not_joined, is_secret, setting, Layer, Source};
 use norn_core::metadata::list;
 use regex_lite::Regex;
 
 use super::properties;
+use crate::config::{check_not_joined, is_secret, setting, Layer, Source};
 
 const PROVIDERS: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
@@ -192,7 +192,7 @@ impl Resolver<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::from_file;
+    use crate::config::file;
 
     struct Fake;
 
@@ -215,7 +215,7 @@ mod tests {
             "config.providers=f, d,e\nconfig.providers.f.class={PACKAGE}FileConfigProvider\n\
              config.providers.d.class={PACKAGE}DirectoryConfigProvider\nconfig.providers.e.class={PACKAGE}EnvVarConfigProvider\n{lines}"
         );
-        from_file("s.properties", text.as_bytes()).unwrap()
+        file::layers("s.properties", text.as_bytes(), properties::parse).unwrap()
     }
 
     #[test]

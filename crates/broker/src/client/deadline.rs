@@ -1,4 +1,4 @@
-//! How long a command waits for a broker's response.
+//! How long the client waits for a broker's response.
 //!
 //! An attempt may open connections and send several requests. Its deadline belongs to its future, and shortens each of those
 //! waits. Cancelling the attempt instead would lose the responses of healthy brokers, and the name of the silent one.
@@ -17,7 +17,7 @@ tokio::task_local! {
 }
 
 /// Runs an attempt whose waits for brokers end at `deadline`.
-pub(super) fn until<F: Future>(deadline: Instant, attempt: F) -> impl Future<Output = F::Output> {
+pub fn until<F: Future>(deadline: Instant, attempt: F) -> impl Future<Output = F::Output> {
     DEADLINE.scope(deadline, Box::pin(attempt))
 }
 
