@@ -12,11 +12,13 @@ mod group_record;
 mod keys;
 mod log_recovery;
 mod message_set;
+mod mirror_source;
 mod producer_snapshot;
 mod record_batch;
 mod recovery_report;
 mod sasl;
 mod share_record;
+mod tier_object;
 mod transaction_record;
 
 pub use commands::commands;
@@ -28,11 +30,13 @@ pub use group_record::group_record;
 pub use keys::keys;
 pub use log_recovery::log_recovery;
 pub use message_set::message_set;
+pub use mirror_source::mirror_source;
 pub use producer_snapshot::producer_snapshot;
 pub use record_batch::record_batch;
 pub use recovery_report::recovery_report;
 pub use sasl::sasl;
 pub use share_record::share_record;
+pub use tier_object::tier_object;
 pub use transaction_record::transaction_record;
 
 #[cfg(test)]
