@@ -81,6 +81,32 @@ impl EffectiveConfig {
         Rates::between(image, &self.static_values, self.node, follower)
     }
 
+    /// The bytes a second that this broker may copy to the object store; `None` without a limit.
+    pub fn remote_copy_rate(&self, image: &Image) -> Option<u64> {
+        self.rate(image, "remote.log.manager.copy.max.bytes.per.second")
+    }
+
+    /// The same for what it reads from there.
+    pub fn remote_fetch_rate(&self, image: &Image) -> Option<u64> {
+        self.rate(image, "remote.log.manager.fetch.max.bytes.per.second")
+    }
+
+    /// Whether a new replica of a tiered partition begins at the tiered end (KIP-1023).
+    pub fn follows_from_tiered_end(&self, image: &Image) -> bool {
+        let stated = self.stated(image, "follower.fetch.last.tiered.offset.enable");
+        stated.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    fn rate(&self, image: &Image, name: &str) -> Option<u64> {
+        self.stated(image, name)?.parse().ok().filter(|rate| *rate < i64::MAX as u64)
+    }
+
+    /// The value of a setting of this broker, unless it has its default.
+    fn stated<'a>(&'a self, image: &'a Image, name: &str) -> Option<&'a str> {
+        let ConfigLayers { broker, cluster, file, .. } = self.broker_layers(image);
+        [broker, cluster, file].into_iter().find_map(|layer| layer.get(name)).map(|value| value.trim())
+    }
+
     pub fn connection_limits(&self, image: &Image) -> ConnectionLimits {
         let broker = image.broker_configs(self.node).unwrap_or(&self.none);
         let dynamic = |name: &str| {
@@ -113,7 +139,7 @@ impl EffectiveConfig {
         {
             warn!("{warning}");
         }
-        TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
+        let config = TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
             if self.is_new_problem(topic.id, Problem::Frozen, cause.to_string()) {
                 error!(
                     topic = %topic.name,
@@ -122,7 +148,12 @@ impl EffectiveConfig {
                 );
             }
             TopicConfig::frozen()
-        })
+        });
+        match topic.mirrored() {
+            // Its log start follows that of its source.
+            Some(_) => TopicConfig { retention_ms: None, retention_bytes: None, ..config },
+            None => config,
+        }
     }
 
     /// Names those of these settings that have no effect, unless that is logged already. The brokers' own belong to no topic.

@@ -115,7 +115,7 @@ async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, dea
     }
 }
 
-/// The partitions of a request, each once. If any is denied or does not exist, none is added, and the error has the results.
+/// The partitions of a request, each once. If any is denied, mirrored or missing, none is added, and the error has the results.
 fn existing(
     image: &Image,
     topics: &[Topic],
@@ -123,13 +123,15 @@ fn existing(
 ) -> Result<Vec<TopicPartition>, Vec<TopicResult>> {
     let exists =
         |name: &str, index| image.topic_by_name(name).is_some_and(|topic| topic.partition(index).is_some());
+    let is_mirrored = |name: &str| image.topic_by_name(name).is_some_and(|topic| topic.mirrored().is_some());
     let mut partitions = BTreeSet::new();
     for topic in topics {
         let name = shared_str(&topic.name);
         for index in topic.partitions.iter().copied().map(PartitionIndex) {
-            if is_denied(&name) || !exists(&name, index) {
+            if is_denied(&name) || !exists(&name, index) || is_mirrored(&name) {
                 return Err(results(topics, |name, index| match exists(name, index) {
                     _ if is_denied(name) => ErrorCode::TopicAuthorizationFailed.code(),
+                    true if is_mirrored(name) => ErrorCode::PolicyViolation.code(),
                     true => ErrorCode::OperationNotAttempted.code(),
                     false => ErrorCode::UnknownTopicOrPartition.code(),
                 }));

@@ -29,6 +29,7 @@ use super::{
         append::{append, append_verified},
         compact::serve_cleaner,
         follow::append_received,
+        mirror::{append_mirrored, follow_source_start},
         orders::update_log,
         producers::serve_leader_request,
         retention::{delete_records, enforce_retention},
@@ -56,6 +57,7 @@ pub(super) struct ActorSetup {
     /// Changes whenever retention is due. The value is the time after which the state of an idle producer expires.
     pub retention: watch::Receiver<Duration>,
     pub assignment: Arc<metadata::Partition>,
+    pub tier: Option<metadata::Tier>,
     /// Offsets of corrupt records that were found when the log was opened.
     pub corrupt: BTreeSet<Offset>,
     /// Those that the producers' states lack.
@@ -121,8 +123,18 @@ pub(super) async fn run(setup: Box<ActorSetup>) -> PartitionExit {
 impl Actor {
     /// A partition that has its first assignment.
     pub(super) fn new(setup: ActorSetup) -> Self {
-        let ActorSetup { log, dir, queue, retention, assignment, corrupt, hidden, is_incomplete, state } =
-            setup;
+        let ActorSetup {
+            log,
+            dir,
+            queue,
+            retention,
+            assignment,
+            tier,
+            corrupt,
+            hidden,
+            is_incomplete,
+            state,
+        } = setup;
         let mut state = PartitionState::new(state, &log);
         if is_incomplete {
             state.repairs.begin_restoring(&state.context);
@@ -131,6 +143,7 @@ impl Actor {
         if dir.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
             state.appender.note_power_loss();
         }
+        state.tiering.follow(tier);
         state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
@@ -246,6 +259,11 @@ impl Actor {
             }
             Message::Leader(request) => serve_leader_request(state, *request),
             Message::Cleaner(request) => serve_cleaner(log, state, *request).await,
+            Message::Mirrored(request) => append_mirrored(log, state, *request).await,
+            Message::SourceStart { start, reply } => follow_source_start(log, state, start, reply).await,
+            Message::DeleteRecords { reply, .. } if state.context.is_mirrored() => {
+                _ = reply.send(Err(ErrorCode::PolicyViolation))
+            }
             Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {
                 // The sender may have timed out.

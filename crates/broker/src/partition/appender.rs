@@ -10,7 +10,7 @@ use norn_core::{
     Millis,
 };
 use norn_protocol::{
-    batch::{Batch, BatchHeader},
+    batch::{Batch, BatchHeader, EndMarker},
     types::{LeaderEpoch, Offset},
     ErrorCode,
 };
@@ -218,6 +218,17 @@ impl Appender {
         };
         let response = PendingResponse { reply, log_append_time: None, is_duplicate };
         Some(WritingRequest { acks, first: offset, last: offset, deadline, response })
+    }
+
+    /// Adds a batch of a mirror, which has the next offset already.
+    pub fn add_mirrored(&mut self, producers: &mut ProducerTable, batch: Batch, write: &mut Write) {
+        assert_eq!(batch.header.base_offset, self.next_offset, "a mirror keeps the offsets of its source");
+        let marker = EndMarker::of_batch(&batch.header, &batch.bytes);
+        let header = self.add(batch, write);
+        match marker {
+            Some(marker) => producers.record_marker(&header, &marker, write.now),
+            None => producers.record(&header, write.now),
+        }
     }
 
     /// Adds a batch to `write`. Returns its header as the log will have it.

@@ -19,6 +19,8 @@ pub(super) struct PartitionContext {
     pub node: NodeId,
     pub config: TopicConfig,
     pub limits: ReplicaLimits,
+    /// Whether the topic was mirrored when the log was opened. No topic becomes so later, so the others never read the image for it.
+    pub was_mirrored: bool,
     pub controller: Controller,
     pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,
@@ -31,6 +33,21 @@ pub(super) struct PartitionContext {
 }
 
 impl PartitionContext {
+    /// Whether the topic is read-only for clients, until its promotion.
+    pub fn is_mirrored(&self) -> bool {
+        self.was_mirrored
+            && self.controller.image().topic(self.id.topic_id).is_none_or(|topic| topic.mirrored().is_some())
+    }
+
+    /// Whether the topic is mirrored and has not halted.
+    pub fn is_copied(&self) -> bool {
+        let image = self.controller.image();
+        image
+            .topic(self.id.topic_id)
+            .and_then(|topic| topic.mirrored())
+            .is_some_and(|origin| origin.is_copying())
+    }
+
     /// Shows something to the simulator's checks.
     pub fn observe(&self, observation: impl FnOnce() -> ReplicaObservation) {
         norn_env::observe!(Observation::Replica(self.id.clone(), observation()));

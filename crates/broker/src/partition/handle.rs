@@ -23,8 +23,8 @@ use tracing::error;
 use super::{
     control_mailbox::{Announcement, ControlMailbox},
     message::{
-        CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, Origin, Produce,
-        ReceivedAppend,
+        CleanerRequest, CoordinatorIncarnation, LeaderQuestion, LeaderRequest, Message, MirroredAppend,
+        Origin, Produce, ReceivedAppend,
     },
     read_errors::{LogLine, ReadErrors},
     ready_set::ReadySet,
@@ -194,6 +194,22 @@ impl Partition {
         let _ = self.queue.try_send(Message::Append(Box::new(received)));
     }
 
+    /// Passes records of a mirror's source to this leader. Their reply channel closes if the queue is full.
+    pub fn append_mirrored(&self, request: MirroredAppend) {
+        let _ = self.queue.try_send(Message::Mirrored(Box::new(request)));
+    }
+
+    /// As [`Self::delete_records`], for the copier of a mirrored partition.
+    pub async fn follow_source_start(
+        &self,
+        start: Offset,
+        deadline: Instant,
+    ) -> Result<oneshot::Receiver<Result<Offset, ErrorCode>>, ErrorCode> {
+        let (reply, receiver) = oneshot::channel();
+        self.send(Message::SourceStart { start, reply }, deadline).await?;
+        Ok(receiver)
+    }
+
     /// Passes a message of another replica that has no records.
     pub fn receive_from(&self, node: NodeId, message: ReplicaMessage) {
         self.control.receive_from(node, message);
@@ -259,6 +275,11 @@ impl Partition {
     /// Has the log cleaned up to `offset` soon, however little of it is dirty.
     pub fn want_cleaned(&self, offset: Offset) {
         self.control.want_cleaned(offset);
+    }
+
+    /// Has the leader of `epoch` delete its records before `start`, as far as the object store has them.
+    pub fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {
+        self.control.want_local_start(epoch, start);
     }
 
     /// Returns once the task ends.

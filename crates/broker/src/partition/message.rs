@@ -1,9 +1,10 @@
 //! The messages that a partition's task receives through its queue, in the order in which they are sent.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{
-    producer::{Ending, ProducerState, Suspect, Verified},
+    mirror::Run,
+    producer::{Ending, ProducerState, ProducerTable, Suspect, Verified},
     replica::{Acks, Body, Message as ReplicaMessage},
     txn::Verification,
 };
@@ -33,6 +34,12 @@ pub(super) enum Message {
         before: Offset,
         reply: oneshot::Sender<Result<Offset, ErrorCode>>,
     },
+    Mirrored(Box<MirroredAppend>),
+    /// As `DeleteRecords`, for the log start of a mirror's source.
+    SourceStart {
+        start: Offset,
+        reply: oneshot::Sender<Result<Offset, ErrorCode>>,
+    },
     /// Requests the states of producers with ids above `after`, in ascending order.
     DescribeProducers {
         after: Option<ProducerId>,
@@ -55,6 +62,8 @@ pub(crate) enum LeaderQuestion {
     Clear { suspect: Suspect, reply: oneshot::Sender<()> },
     /// The committed offset below which all producers have expired.
     ActiveFrom { reply: oneshot::Sender<Offset> },
+    /// The producers' states for a replica whose log begins at `start`.
+    ProducersBefore { start: Offset, reply: oneshot::Sender<ProducerTable> },
 }
 
 /// Appends one validated batch.
@@ -64,6 +73,17 @@ pub(crate) struct Produce {
     pub acks: Acks,
     pub deadline: Instant,
     pub origin: Origin,
+    pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
+}
+
+/// Appends the records of a mirror's source, if this replica leads in `epoch` and its log ends where they begin.
+#[derive(Debug)]
+pub(crate) struct MirroredAppend {
+    pub epoch: LeaderEpoch,
+    pub run: Run,
+    /// For the memory of the records, which stay in the queue of a hanging disk after their sender has given up.
+    pub permit: Arc<Permit>,
+    pub deadline: Instant,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
 }
 

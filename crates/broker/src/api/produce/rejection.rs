@@ -124,6 +124,9 @@ impl From<ErrorCode> for Rejection {
         // Other codes need no explanation.
         let message = match code {
             ErrorCode::MessageTooLarge => Some("the batch is larger than max.message.bytes of the topic"),
+            ErrorCode::PolicyViolation => {
+                Some("the topic is mirrored and read-only: write to its source, or run `norn mirror promote`")
+            }
             ErrorCode::NotEnoughReplicas => {
                 Some("fewer replicas are in sync than min.insync.replicas requires")
             }

@@ -4,8 +4,12 @@
 use norn_core::replica::Event;
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;
-use norn_protocol::{batch::Batch, types::Offset};
+use norn_protocol::{
+    batch::Batch,
+    types::{LeaderEpoch, Offset},
+};
 
+use super::mirror::answer_unwritten;
 use crate::partition::{appender::Write, events::serve_during, message::Produce, state::PartitionState};
 use crate::DerivedObservation;
 
@@ -24,6 +28,9 @@ pub(in crate::partition) async fn append(
             return;
         }
     };
+    if state.context.is_mirrored() {
+        return requests.into_iter().for_each(|request| answer_unwritten(state, request));
+    }
     // A shutdown sends its handover only to the partitions that lead when it begins.
     if let Some(handover) = state.standing.shutdown() {
         state.step(Event::HandOver(handover));
@@ -32,6 +39,16 @@ pub(in crate::partition) async fn append(
     for request in requests {
         state.assign_offsets(request, &mut write);
     }
+    write_and_await(log, state, epoch, write).await;
+}
+
+/// Writes batches that have their offsets. Their requests then wait for acknowledgement.
+pub(super) async fn write_and_await(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    epoch: LeaderEpoch,
+    write: Write,
+) {
     let Write { batches, log_append_time, .. } = write;
     if !batches.is_empty() {
         state.context.observe_derived(|| {

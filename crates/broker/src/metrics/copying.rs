@@ -1,0 +1,79 @@
+//! How this broker copies the records of each mirror.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
+use prometheus_client::registry::Registry;
+
+/// The name of a mirror.
+pub(crate) type MirrorLabel = [(&'static str, String); 1];
+
+#[derive(Default)]
+pub(crate) struct CopyMetrics {
+    pub bytes: Family<MirrorLabel, Counter>,
+    pub records: Family<MirrorLabel, Counter>,
+    pub skipped: Family<MirrorLabel, Counter>,
+    pub errors: Family<MirrorLabel, Counter>,
+    pub failing: Family<MirrorLabel, Gauge>,
+    pub lag: Family<MirrorLabel, Gauge>,
+    /// Never locked across an await.
+    troubles: Mutex<BTreeMap<MirrorLabel, String>>,
+}
+
+impl CopyMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        for (name, help, counters) in [
+            ("norn_mirror_copied_bytes", "Bytes that this broker has copied from the source", &self.bytes),
+            (
+                "norn_mirror_copied_records",
+                "Records that this broker has copied from the source",
+                &self.records,
+            ),
+            (
+                "norn_mirror_skipped_offsets",
+                "Offsets that the source deleted before they were copied",
+                &self.skipped,
+            ),
+            ("norn_mirror_copy_errors", "Failed attempts to copy a partition", &self.errors),
+        ] {
+            registry.register(name, help, counters.clone());
+        }
+        for (name, help, gauges) in [
+            (
+                "norn_mirror_failing_partitions",
+                "Partitions led here whose copying has failed for six sync intervals",
+                &self.failing,
+            ),
+            (
+                "norn_mirror_lag_offsets",
+                "Offsets that the partitions led here lack, as of their last fetch",
+                &self.lag,
+            ),
+        ] {
+            registry.register(name, help, gauges.clone());
+        }
+    }
+
+    pub fn set_trouble(&self, mirror: &MirrorLabel, trouble: Option<String>) {
+        let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
+        match trouble {
+            Some(trouble) => troubles.insert(mirror.clone(), trouble),
+            None => troubles.remove(mirror),
+        };
+    }
+
+    /// Lines for the node's health.
+    pub fn troubles(&self) -> Vec<String> {
+        self.troubles.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    pub fn forget(&self, mirror: &MirrorLabel) {
+        for counters in [&self.bytes, &self.records, &self.skipped, &self.errors] {
+            counters.remove(mirror);
+        }
+        self.failing.remove(mirror);
+        self.lag.remove(mirror);
+        self.set_trouble(mirror, None);
+    }
+}

@@ -1,0 +1,370 @@
+//! The task that copies those partitions of one mirror that this broker leads.
+//!
+//! - It owns their cursors, and one connection to each of their leaders at the source.
+//! - Nobody sends to it. It reads the image and the partitions' views at each tick, and waits only for the work that it has started.
+//! - It sends to the partitions, within the node's budget for mirrors, and asks the controller for halts.
+//! - It ends with its mirror or its broker, at any moment: all its state follows from the logs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    sync::Arc,
+};
+
+use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use norn_core::{metadata::Mirror, mirror::Position};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select, task,
+};
+use norn_protocol::ErrorCode;
+
+use super::{
+    cursor::{Cursor, Need, Ticket},
+    exchange::{Asked, Exchange, Exchanged},
+    leaders::{self, Leaders, Original},
+    local::Local,
+    pace::Pace,
+    progress::Reporter,
+    Id, Node,
+};
+use crate::{
+    client::{Client, ClientError, Connection, Connector},
+    mirror::source::explain,
+};
+
+const TICK: Duration = Duration::from_millis(250);
+/// The source's leaders are read at least this often, since a replaced one may be silent.
+const LOOKUP_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The positions that are read at once. Each takes the memory of one batch.
+const READS_MAX: usize = 16;
+
+/// The end of some work.
+enum Outcome {
+    Located { id: Id, read: Ticket, position: Result<Position, ErrorCode> },
+    LookedUp { topics: BTreeSet<Arc<str>>, result: Box<Result<(Client, Leaders), ClientError>> },
+    Exchanged(Sent, Box<Result<Exchanged, ClientError>>),
+    Appended { id: Id, read: Option<Ticket>, bytes: u64, records: u64, result: Result<(), ErrorCode> },
+    Trimmed(Id),
+    HaltAsked,
+}
+
+/// An exchange as it was started.
+struct Sent {
+    broker: i32,
+    ticket: Ticket,
+    at: Instant,
+    asked: Vec<Asked>,
+}
+
+/// A broker of the source.
+struct Broker {
+    address: String,
+    connector: Connector,
+    connection: Option<Connection>,
+    /// When the next exchange may begin; `None` during one.
+    ready_at: Option<Instant>,
+    /// Checks and fetches take turns, so that partitions which keep failing do not stop the others.
+    has_checked: bool,
+}
+
+/// The reading of the source's leaders.
+#[derive(Default)]
+struct Lookup {
+    client: Option<Client>,
+    is_running: bool,
+    began_at: Option<Instant>,
+    /// The listed broker that answers next.
+    turn: Option<i32>,
+}
+
+struct Copier {
+    node: Arc<Node>,
+    mirror: Arc<Mirror>,
+    cursors: BTreeMap<Id, Cursor>,
+    brokers: BTreeMap<i32, Broker>,
+    lookup: Lookup,
+    pace: Pace,
+    work: FuturesUnordered<BoxFuture<'static, Outcome>>,
+    reads: usize,
+    is_halting: bool,
+    ticket: Ticket,
+}
+
+pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
+    let mut reporter = Reporter::new(node.clone(), mirror.id, &mirror.name);
+    let buffer_bytes = norn_env::limit!("the buffer of a mirror", node.budget.limit() as usize, 1600..16_000);
+    let mut copier = Copier {
+        node,
+        mirror,
+        cursors: BTreeMap::new(),
+        brokers: BTreeMap::new(),
+        lookup: Lookup::default(),
+        pace: Pace::new(buffer_bytes as u64, clock::now()),
+        work: FuturesUnordered::new(),
+        reads: 0,
+        is_halting: false,
+        ticket: 0,
+    };
+    let mut tick_at = clock::now();
+    loop {
+        let now = clock::now();
+        if tick_at <= now {
+            tick_at = now + TICK;
+            copier.tick(now);
+            reporter.report(&mut copier.cursors);
+        }
+        let wake_at = copier.begin_exchanges(now).map_or(tick_at, |at| at.min(tick_at));
+        select! {
+            Some(outcome) = copier.work.next() => copier.ended(outcome),
+            () = task::idle(|| "the next step of a mirror".into(), clock::sleep_until(wake_at)) => {}
+        }
+        // The search for the next exchanges reads all cursors, so it is done once for many outcomes.
+        while let Some(Some(outcome)) = copier.work.next().now_or_never() {
+            copier.ended(outcome);
+        }
+    }
+}
+
+impl Copier {
+    fn tick(&mut self, now: Instant) {
+        self.follow_image(now);
+        self.begin_reads(now);
+        self.begin_lookup(now);
+        self.begin_halt(now);
+        for (&id, cursor) in &mut self.cursors {
+            let Some(start) = cursor.next_start() else { continue };
+            cursor.is_trimming = true;
+            self.work.push(cursor.local.clone().trim(start).map(move |()| Outcome::Trimmed(id)).boxed());
+        }
+    }
+
+    /// Keeps a cursor for each partition that is copied, and led here. Another leader epoch gets a new one.
+    fn follow_image(&mut self, now: Instant) {
+        let (image, table) = (self.node.controller.image(), self.node.partitions.borrow().clone());
+        let mirror = image.mirror(&self.mirror.name).filter(|mirror| mirror.id == self.mirror.id);
+        let topics = mirror.map(|mirror| image.topics_of_mirror(&mirror.name)).unwrap_or_default();
+        let (mut former, mut leaders) = (std::mem::take(&mut self.cursors), BTreeSet::new());
+        for (topic, origin) in topics.into_iter().filter(|(_, origin)| origin.is_copying()) {
+            for (index, assignment) in topic.partitions() {
+                leaders.extend(assignment.leader);
+                let (id, epoch) = ((topic.id, index.0), assignment.leader_epoch);
+                let is_led = assignment.leader == Some(self.node.controller.node());
+                let open = is_led.then(|| table.resolve(None, id.0, id.1).ok()).flatten();
+                let Some(partition) = open.filter(|partition| partition.view().epoch == epoch) else {
+                    continue;
+                };
+                let local = Local { partition, epoch };
+                let original =
+                    || Original { topic: topic.name.clone(), topic_id: origin.source_id, index: index.0 };
+                let kept = former.remove(&id).filter(|cursor| cursor.local == local);
+                self.cursors.insert(id, kept.unwrap_or_else(|| Cursor::new(local, original())));
+            }
+        }
+        let rate = mirror.and_then(|mirror| mirror.options.rate);
+        self.pace.set_rate(rate.map(|rate| rate / leaders.len().max(1) as u64), now);
+        let used = BTreeSet::from_iter(self.cursors.values().filter_map(Cursor::broker));
+        self.brokers.retain(|id, broker| used.contains(id) || broker.ready_at.is_none());
+        if self.cursors.is_empty() {
+            self.lookup.client = None;
+        }
+    }
+
+    /// Runs work with the source on a task of its own, which ends with this one.
+    fn spawn(&self, what: &str, work: impl Future<Output = Outcome> + Send + 'static) {
+        let running = task::spawn(format!("{what} of mirror {}", self.mirror.name), work);
+        self.work.push(Box::pin(async move {
+            match running.await {
+                Ok(outcome) => outcome,
+                // The runtime is shutting down.
+                Err(_) => std::future::pending().await,
+            }
+        }));
+    }
+
+    fn begin_reads(&mut self, now: Instant) {
+        self.ticket += 1;
+        let read = self.ticket;
+        for (&id, cursor) in &mut self.cursors {
+            if self.reads < READS_MAX && cursor.begin_read(read, now) {
+                self.reads += 1;
+                let reading = cursor.local.clone().position();
+                self.work.push(reading.map(move |position| Outcome::Located { id, read, position }).boxed());
+            }
+        }
+    }
+
+    fn begin_lookup(&mut self, now: Instant) {
+        let interval = self.node.sync_interval.min(LOOKUP_INTERVAL_MAX);
+        let is_due = self.lookup.began_at.is_none_or(|began| began + interval <= now);
+        if self.lookup.is_running || !self.cursors.values().any(|cursor| is_due || cursor.needs_leader(now)) {
+            return;
+        }
+        (self.lookup.is_running, self.lookup.began_at) = (true, Some(now));
+        let topics = BTreeSet::from_iter(self.cursors.values().map(|cursor| cursor.original.topic.clone()));
+        let (node, mirror) = (self.node.clone(), self.mirror.clone());
+        let (client, turn) = (self.lookup.client.take(), self.lookup.turn);
+        self.spawn("leaders", async move {
+            let result = Box::new(leaders::read(&node, &mirror, client, (&topics, turn)).await);
+            Outcome::LookedUp { topics, result }
+        });
+    }
+
+    fn begin_halt(&mut self, now: Instant) {
+        if self.is_halting {
+            return;
+        }
+        let Some(suspicion) = self.cursors.values_mut().find_map(|cursor| cursor.take_suspicion(now)) else {
+            return;
+        };
+        self.is_halting = true;
+        let (node, mirror) = (self.node.clone(), self.mirror.clone());
+        self.spawn("halt", async move {
+            leaders::halt_if_confirmed(&node, &mirror, suspicion).await;
+            Outcome::HaltAsked
+        });
+    }
+
+    /// Begins an exchange with each broker that is ready. Returns when the next of the others will be.
+    fn begin_exchanges(&mut self, now: Instant) -> Option<Instant> {
+        let allowed_at = self.pace.allowed_at();
+        let idle =
+            self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.ready_at?.max(allowed_at))));
+        let (ready, later): (Vec<_>, Vec<_>) = idle.partition(|(_, at)| *at <= now);
+        for (id, _) in ready {
+            self.begin_exchange(id, now);
+        }
+        later.into_iter().map(|(_, at)| at).min()
+    }
+
+    fn begin_exchange(&mut self, id: i32, now: Instant) {
+        let Some(broker) = self.brokers.get_mut(&id) else { return };
+        let window = self.pace.window_bytes();
+        let led = self.cursors.values_mut().filter(|cursor| cursor.broker() == Some(id));
+        let mut led = Vec::from_iter(led.filter_map(|cursor| Some((cursor.need(window, now)?, cursor))));
+        let turns = if broker.has_checked { [Need::Fetch, Need::Check] } else { [Need::Check, Need::Fetch] };
+        let Some(turn) = turns.into_iter().find(|turn| led.iter().any(|(need, _)| need == turn)) else {
+            return;
+        };
+        let is_any_missing = led.iter().any(|(need, _)| *need != turn);
+        led.retain(|(need, _)| *need == turn);
+        led.sort_by_key(|(_, cursor)| cursor.served);
+        let behind = led.iter().filter(|(_, cursor)| cursor.is_behind()).count();
+
+        self.ticket += 1;
+        let ticket = self.ticket;
+        let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
+        let sent = Sent { broker: id, ticket, at: now, asked };
+        (broker.ready_at, broker.has_checked) = (None, turn == Need::Check);
+        let exchange = Exchange {
+            mirror: self.mirror.clone(),
+            address: broker.address.clone(),
+            connector: broker.connector.clone(),
+            connection: broker.connection.take().filter(|open| open.address() == broker.address),
+            budget: self.node.budget.clone(),
+            fetch: (turn == Need::Fetch).then(|| self.pace.size(behind, is_any_missing)),
+        };
+        self.spawn("fetch", async move {
+            let result = Box::new(exchange.run(&sent.asked).await);
+            Outcome::Exchanged(sent, result)
+        });
+    }
+
+    fn ended(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Located { id, read, position } => {
+                if let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.read_ticket() == Some(read)) {
+                    cursor.located(position);
+                }
+                self.reads -= 1;
+                if self.reads == 0 {
+                    self.begin_reads(clock::now());
+                }
+            }
+            Outcome::LookedUp { topics, result } => self.looked_up(&topics, *result),
+            Outcome::Exchanged(sent, result) => match *result {
+                Ok(exchanged) => self.exchanged(sent, exchanged),
+                Err(error) => self.exchange_failed(sent, &error),
+            },
+            Outcome::Appended { id, read, bytes, records, result } => {
+                if let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.read_ticket() == read) {
+                    cursor.appended(bytes, records, result);
+                }
+            }
+            Outcome::Trimmed(id) => {
+                _ = self.cursors.entry(id).and_modify(|cursor| cursor.is_trimming = false)
+            }
+            Outcome::HaltAsked => self.is_halting = false,
+        }
+    }
+
+    fn looked_up(&mut self, topics: &BTreeSet<Arc<str>>, result: Result<(Client, Leaders), ClientError>) {
+        self.lookup.is_running = false;
+        let explained = |error: ClientError| Arc::<str>::from(explain(&self.mirror.name, &error));
+        let result = result.map_err(explained);
+        for cursor in self.cursors.values_mut().filter(|cursor| topics.contains(&cursor.original.topic)) {
+            let said = result.as_ref().map_err(Arc::clone);
+            let leader = said.and_then(|(_, leaders)| leaders.of(&cursor.original).map_err(explained));
+            cursor.learn_leader(leader);
+        }
+        let Ok((client, Leaders { connector, addresses, .. })) = result else { return };
+        let next = addresses.keys().find(|id| Some(**id) > self.lookup.turn).or(addresses.keys().next());
+        (self.lookup.client, self.lookup.turn) = (Some(client), next.copied());
+        for (id, address) in addresses {
+            let (connection, ready_at, has_checked) = match self.brokers.remove(&id) {
+                Some(known) => (known.connection, known.ready_at, known.has_checked),
+                None => (None, Some(clock::now()), false),
+            };
+            self.brokers.insert(
+                id,
+                Broker { address, connector: connector.clone(), connection, ready_at, has_checked },
+            );
+        }
+    }
+
+    fn exchanged(&mut self, sent: Sent, Exchanged { connection, answers, mut permit }: Exchanged) {
+        let mut total = 0;
+        for (&Asked { id, at, .. }, answer) in sent.asked.iter().zip(answers) {
+            let Some(cursor) = self.cursors.get_mut(&id) else { continue };
+            if !cursor.end_exchange(sent.ticket) {
+                continue;
+            }
+            for run in cursor.answered(&self.mirror.name, at, answer) {
+                let (read, bytes, records) = (cursor.read_ticket(), run.bytes.len() as u64, run.records);
+                (cursor.served, total) = (sent.ticket, total + bytes);
+                let committed = cursor.local.append(run, permit.split(bytes as usize));
+                self.work.push(
+                    committed
+                        .map(move |result| Outcome::Appended { id, read, bytes, records, result })
+                        .boxed(),
+                );
+            }
+        }
+        let ready_at = self.pace.received(sent.at, sent.asked.len(), total);
+        if let Some(broker) = self.brokers.get_mut(&sent.broker) {
+            (broker.connection, broker.ready_at) = (Some(connection), Some(ready_at));
+        }
+    }
+
+    fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
+        let explained = Arc::<str>::from(explain(&self.mirror.name, error));
+        for (place, asked) in sent.asked.iter().enumerate() {
+            let Some(cursor) = self.cursors.get_mut(&asked.id) else { continue };
+            if cursor.end_exchange(sent.ticket) {
+                cursor.source_failed(explained.clone());
+            }
+            // Only the first partition with records can make a response too long. The next fetch begins with others.
+            if place < sent.asked.len() / 2 {
+                cursor.served = sent.ticket;
+            }
+        }
+        // A new client reads the mirror's file again, which may have a new password or key.
+        if matches!(
+            error,
+            ClientError::Login { .. } | ClientError::Tls { .. } | ClientError::NotAdmitted { .. }
+        ) {
+            self.lookup.client = None;
+        }
+        self.brokers.entry(sent.broker).and_modify(|broker| broker.ready_at = Some(clock::now()));
+    }
+}

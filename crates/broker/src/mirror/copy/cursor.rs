@@ -1,0 +1,308 @@
+//! How far one partition is copied, and what comes next for it.
+//!
+//! A cursor is located in the local log, checked against the source's leader, and then advances with each fetch. It does not wait for
+//! its appends. A failure at the source leads back to the check, and one here back to the log.
+
+use std::sync::Arc;
+
+use norn_core::mirror::{skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::{types::Offset, ErrorCode};
+use tracing::{debug, warn};
+
+use super::{
+    exchange::{Answer, Asked},
+    leaders::{Leader, Original, Suspicion},
+    local::Local,
+    progress::{Counts, Progress},
+};
+use crate::{backoff::Backoff, mirror::source::explain};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
+/// The uncommitted appends of a partition. More would only wait in its queue, and make small writes.
+const APPENDS_MAX: usize = 16;
+
+/// Numbers the work that a copier starts, so that a cursor ignores the outcomes that it no longer waits for.
+pub(super) type Ticket = u64;
+
+#[derive(Clone, PartialEq)]
+enum Stage {
+    Unchecked,
+    Checked,
+    /// The topic has to halt for this reason, if the leader is the current one.
+    Suspected(Arc<str>),
+}
+
+/// What a cursor needs from its leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Check,
+    Fetch,
+    /// Nothing until some of its appends are committed.
+    Space,
+}
+
+pub(super) struct Cursor {
+    pub local: Local,
+    pub original: Original,
+    /// The position after all appends under way; `None` until it is read from the log.
+    at: Option<Position>,
+    /// The read of that position, from which the appends descend.
+    read: Option<Ticket>,
+    appends: usize,
+    append_bytes: u64,
+    leader: Option<Leader>,
+    stage: Stage,
+    exchange: Option<Ticket>,
+    /// The last exchange that brought records. Partitions with an earlier one come first in a fetch.
+    pub served: Ticket,
+    source_start: Offset,
+    pub is_trimming: bool,
+    backoff: Backoff,
+    retry_at: Instant,
+    failing_since: Option<Instant>,
+    /// The log has not committed anything since it has rejected something.
+    is_rejected: bool,
+    progress: Progress,
+    counts: Counts,
+}
+
+impl Cursor {
+    pub fn new(local: Local, original: Original) -> Cursor {
+        Cursor {
+            local,
+            original,
+            at: None,
+            read: None,
+            appends: 0,
+            append_bytes: 0,
+            leader: None,
+            stage: Stage::Unchecked,
+            exchange: None,
+            served: 0,
+            source_start: Offset::ZERO,
+            is_trimming: false,
+            backoff: BACKOFF,
+            retry_at: clock::now(),
+            failing_since: None,
+            is_rejected: false,
+            progress: Progress::default(),
+            counts: Counts::default(),
+        }
+    }
+
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub fn take_counts(&mut self) -> Counts {
+        std::mem::take(&mut self.counts)
+    }
+
+    pub fn failing_since(&self) -> Option<Instant> {
+        self.failing_since
+    }
+
+    pub fn lag(&self) -> i64 {
+        self.progress
+            .source_end
+            .map_or(0, |end| (end.0 - self.local.partition.view().high_watermark.0).max(0))
+    }
+
+    /// Whether the source has committed records that are not fetched.
+    pub fn is_behind(&self) -> bool {
+        self.at.map(|at| at.end) < self.progress.source_stable
+    }
+
+    /// Returns whether the position has to be read now, under this ticket.
+    pub fn begin_read(&mut self, ticket: Ticket, now: Instant) -> bool {
+        // An append of an earlier cursor, or the tier, may have moved the end. With an idle source no append would reveal that.
+        if self.appends == 0 && self.at.is_some_and(|at| at.end != self.local.partition.view().log.end) {
+            (self.at, self.read, self.exchange, self.stage) = (None, None, None, Stage::Unchecked);
+        }
+        let is_due = self.read.is_none() && self.retry_at <= now;
+        self.read = self.read.or(is_due.then_some(ticket));
+        is_due
+    }
+
+    pub fn read_ticket(&self) -> Option<Ticket> {
+        self.read
+    }
+
+    pub fn located(&mut self, position: Result<Position, ErrorCode>) {
+        match position {
+            Ok(position) => self.at = Some(position),
+            Err(code) => self.log_failed(code),
+        }
+    }
+
+    pub fn broker(&self) -> Option<i32> {
+        self.leader.map(|leader| leader.broker)
+    }
+
+    pub fn needs_leader(&self, now: Instant) -> bool {
+        self.leader.is_none() && self.retry_at <= now
+    }
+
+    /// A broker with old metadata does not take a cursor from a leader that serves it.
+    pub fn learn_leader(&mut self, said: Result<Leader, Arc<str>>) {
+        match (self.leader, said) {
+            (Some(known), Ok(leader)) if leader.epoch <= known.epoch => {}
+            (_, Ok(leader)) => {
+                (self.leader, self.stage, self.exchange) = (Some(leader), Stage::Unchecked, None)
+            }
+            (None, Err(error)) => self.source_failed(error),
+            (Some(_), Err(_)) => {}
+        }
+    }
+
+    pub fn need(&self, window_bytes: u64, now: Instant) -> Option<Need> {
+        match self.stage {
+            _ if self.at.is_none() || self.exchange.is_some() || now < self.retry_at => None,
+            Stage::Suspected(_) => None,
+            _ if self.appends >= APPENDS_MAX || self.append_bytes >= window_bytes => Some(Need::Space),
+            Stage::Unchecked => Some(Need::Check),
+            Stage::Checked => Some(Need::Fetch),
+        }
+    }
+
+    pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<Asked> {
+        let (id, at, leader) =
+            ((self.local.partition.topic_id(), self.original.index), self.at?, self.leader?);
+        self.exchange = Some(ticket);
+        Some(Asked { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
+    }
+
+    /// Returns whether the cursor has waited for this exchange.
+    pub fn end_exchange(&mut self, ticket: Ticket) -> bool {
+        self.exchange.take_if(|awaited| *awaited == ticket).is_some()
+    }
+
+    /// Takes the answer for its position `at`, and returns what has to be appended.
+    pub fn answered(&mut self, mirror: &str, at: Position, answer: Answer) -> Vec<Run> {
+        let converted = match answer {
+            Answer::Nothing => return vec![],
+            Answer::Failed(error) => {
+                self.source_failed(explain(mirror, &error).into());
+                return vec![];
+            }
+            Answer::Log(log) => self.compare(at, log),
+            Answer::Records { start, last_stable, high_watermark, converted } => {
+                self.source_start = start;
+                (self.progress.source_stable, self.progress.source_end) =
+                    (Some(last_stable), Some(high_watermark));
+                self.progress.contact_at = Some(clock::now());
+                // An append that has timed out may have succeeded, and then no other one proves that the log works.
+                if converted.is_ok()
+                    && (!self.is_rejected || self.local.partition.view().high_watermark >= last_stable)
+                {
+                    self.recovered();
+                }
+                converted
+            }
+        };
+        match converted {
+            Ok(Converted { runs, next }) => {
+                self.at = Some(next);
+                self.appends += runs.len();
+                self.append_bytes += runs.iter().map(|run| run.bytes.len() as u64).sum::<u64>();
+                return runs;
+            }
+            Err(error @ ConvertError::OldFormat) => {
+                self.suspect(format!("{} at offset {}: {error}", self.local, at.end))
+            }
+            Err(error) => self.source_failed(format!("at offset {}, {error}", at.end).into()),
+        }
+        vec![]
+    }
+
+    fn compare(&mut self, at: Position, log: SourceLog) -> Result<Converted, ConvertError> {
+        match log.continuity(at) {
+            Continuity::Continues => self.stage = Stage::Checked,
+            Continuity::Diverged(from) => self.suspect(format!(
+                "the source has diverged: {} is copied up to offset {}, and the source has lost or replaced offset {from}",
+                self.local, at.end
+            )),
+            Continuity::StartsLater => {
+                let gap = skip_to(at, log.start)?;
+                // What the source had deleted before the copying began is no loss. That gap is filled in multiples of 2^31 offsets.
+                if at.end.0 % (1 << 31) != 0 || self.progress.contact_at.is_some() {
+                    warn!(partition = %self.local, "the source has deleted the offsets from {} to {} before they were copied", at.end, gap.next.end);
+                    let skipped = gap.next.end.0.abs_diff(at.end.0);
+                    self.progress.skipped += skipped;
+                    self.counts.skipped += skipped;
+                }
+                self.source_start = log.start;
+                if gap.next.end == log.start {
+                    self.stage = Stage::Checked;
+                }
+                return Ok(gap);
+            }
+        }
+        Ok(Converted { runs: vec![], next: at })
+    }
+
+    /// One of the runs from [`Cursor::answered`] is committed, or has failed.
+    pub fn appended(&mut self, bytes: u64, records: u64, result: Result<(), ErrorCode>) {
+        if let Err(code) = result {
+            return self.log_failed(code);
+        }
+        (self.appends, self.append_bytes) = (self.appends - 1, self.append_bytes - bytes);
+        self.counts.bytes += bytes;
+        self.counts.records += records;
+        if self.is_rejected && self.stage == Stage::Checked {
+            self.recovered();
+        }
+    }
+
+    /// The offset to which the log start has to advance: the source's, as far as the log is committed.
+    pub fn next_start(&self) -> Option<Offset> {
+        let view = self.local.partition.view();
+        Some(self.source_start.min(view.high_watermark))
+            .filter(|start| *start > view.log_start && !self.is_trimming)
+    }
+
+    /// The reason to halt the topic, if it is time to have it confirmed.
+    pub fn take_suspicion(&mut self, now: Instant) -> Option<Suspicion> {
+        let Stage::Suspected(reason) = self.stage.clone() else { return None };
+        let leader = self.leader.filter(|_| self.retry_at <= now)?;
+        self.retry_at = now + self.backoff.next_pause();
+        Some(Suspicion {
+            topic: self.local.partition.topic_id(),
+            original: self.original.clone(),
+            leader,
+            reason,
+        })
+    }
+
+    pub fn source_failed(&mut self, error: Arc<str>) {
+        self.leader = None;
+        self.failed(Stage::Unchecked, error);
+    }
+
+    fn suspect(&mut self, reason: String) {
+        let reason = Arc::<str>::from(reason);
+        self.failed(Stage::Suspected(reason.clone()), reason);
+    }
+
+    fn log_failed(&mut self, code: ErrorCode) {
+        (self.at, self.read, self.appends, self.append_bytes, self.is_rejected) = (None, None, 0, 0, true);
+        let error =
+            format!("this cluster cannot store its records ({code:?}): check its disks and its replicas");
+        self.failed(Stage::Unchecked, error.into());
+    }
+
+    fn failed(&mut self, stage: Stage, error: Arc<str>) {
+        debug!(partition = %self.local, "copying has failed: {error}");
+        let now = clock::now();
+        (self.stage, self.exchange, self.retry_at) = (stage, None, now + self.backoff.next_pause());
+        self.failing_since.get_or_insert(now);
+        self.progress.error = Some(error);
+        self.counts.errors += 1;
+    }
+
+    fn recovered(&mut self) {
+        (self.backoff, self.failing_since, self.progress.error, self.is_rejected) =
+            (BACKOFF, None, None, false);
+    }
+}

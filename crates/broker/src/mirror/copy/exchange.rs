@@ -1,0 +1,284 @@
+//! One exchange with a broker of the source: a check of some partitions' positions, or a fetch from them. It runs as a task of its own,
+//! so that brokers do not wait for each other, and several cores convert their records.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use kafka_protocol::messages::{
+    fetch_request::{FetchPartition, FetchTopic},
+    fetch_response::PartitionData,
+    list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
+    offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
+    FetchRequest, FetchResponse, ListOffsetsRequest, OffsetForLeaderEpochRequest,
+};
+use norn_core::{
+    acl::Operation,
+    metadata::Mirror,
+    mirror::{convert, ConvertError, Converted, Fetched, Position, SourceLog},
+};
+use norn_env::{
+    budget::{Budget, Permit},
+    clock, task,
+};
+use norn_protocol::{
+    client::topic_name,
+    types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId},
+    ErrorCode,
+};
+
+use super::{
+    leaders::{self, Original},
+    pace::FetchSize,
+    Id,
+};
+use crate::client::{by_topic, ClientError, Connection, Connector, Grant};
+
+const READ_COMMITTED: i8 = 1;
+/// The timestamp in ListOffsets that requests the log start.
+const EARLIEST: i64 = -2;
+const LIST_TIMEOUT_MS: i32 = 15_000;
+/// A longer throttle time is not taken at its word. The broker enforces its quota anyway.
+const THROTTLE_MS_MAX: i32 = 30_000;
+/// Other tasks do not wait while a longer response is converted.
+const LONG_BYTES: usize = 256 << 10;
+
+/// One partition of an exchange.
+#[derive(Clone)]
+pub(super) struct Asked {
+    pub id: Id,
+    pub original: Original,
+    pub leader_epoch: LeaderEpoch,
+    pub at: Position,
+}
+
+/// What a broker has said of one partition.
+pub(super) enum Answer {
+    Log(SourceLog),
+    Records {
+        start: Offset,
+        last_stable: Offset,
+        high_watermark: Offset,
+        converted: Result<Converted, ConvertError>,
+    },
+    /// The response has nothing of it, as under a quota.
+    Nothing,
+    Failed(ClientError),
+}
+
+pub(super) struct Exchange {
+    pub mirror: Arc<Mirror>,
+    pub address: String,
+    pub connector: Connector,
+    pub connection: Option<Connection>,
+    pub budget: Budget,
+    /// `None` for a check.
+    pub fetch: Option<FetchSize>,
+}
+
+pub(super) struct Exchanged {
+    pub connection: Connection,
+    /// In the order of the partitions that were asked.
+    pub answers: Vec<Answer>,
+    /// For the length of a fetch's response.
+    pub permit: Permit,
+}
+
+impl Exchange {
+    pub async fn run(self, asked: &[Asked]) -> Result<Exchanged, ClientError> {
+        let Exchange { mirror, address, connector, connection, budget, fetch } = self;
+        let mut connection = match connection {
+            Some(connection) => connection,
+            None => Box::pin(open(&address, &connector, &mirror)).await?,
+        };
+        let Some(size) = fetch else {
+            let answers = Box::pin(check(&mut connection, asked)).await?;
+            return Ok(Exchanged { connection, answers, permit: budget.acquire_beyond(0) });
+        };
+        let (response, permit) = connection.fetch(&fetch_request(asked, size), &budget).await?;
+        ClientError::check(|| format!("{address} rejected a fetch"), response.error_code, None)?;
+        connection.throttle(response.throttle_time_ms.min(THROTTLE_MS_MAX));
+        let answers = convert_all(asked, response, permit.amount() as usize);
+        if let Some(delay) = norn_env::fail_point!("mirror append is late") {
+            clock::sleep(delay).await;
+        }
+        Ok(Exchanged { connection, answers, permit })
+    }
+}
+
+/// Another cluster may have taken over the address since the metadata named it.
+async fn open(address: &str, connector: &Connector, mirror: &Mirror) -> Result<Connection, ClientError> {
+    let mut connection = Connection::open(address, connector).await?;
+    let request = leaders::request([]);
+    leaders::require_cluster(&connection.call(&request).await?, mirror)?;
+    Ok(connection)
+}
+
+fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
+    Grant::topic(Operation::Read, &asked.original.topic).check(
+        || "its leader at the source".to_owned(),
+        code,
+        None,
+    )
+}
+
+/// A broker fills its response in the order of the request, so the request keeps that of `asked`.
+fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
+    let partition = |it: &Asked| {
+        FetchPartition::default()
+            .with_partition(it.original.index)
+            .with_current_leader_epoch(it.leader_epoch.0)
+            .with_fetch_offset(it.at.end.0)
+            .with_partition_max_bytes(size.partition_bytes as i32)
+    };
+    let topics = asked.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
+        FetchTopic::default()
+            .with_topic(topic_name(&same[0].original.topic))
+            .with_topic_id(same[0].original.topic_id.0)
+            .with_partitions(same.iter().map(partition).collect())
+    });
+    FetchRequest::default()
+        .with_isolation_level(READ_COMMITTED)
+        .with_min_bytes(1)
+        .with_max_bytes(size.bytes as i32)
+        .with_max_wait_ms(size.wait.as_millis() as i32)
+        .with_topics(topics.collect())
+}
+
+fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<Answer> {
+    let names: BTreeMap<_, _> =
+        asked.iter().map(|it| (it.original.topic_id.0, &*it.original.topic)).collect();
+    let mut sent: BTreeMap<(&str, i32), &PartitionData> = BTreeMap::new();
+    for topic in &response.responses {
+        let by_id = names.get(&topic.topic_id).copied().filter(|_| !topic.topic_id.is_nil());
+        let name = by_id.unwrap_or(topic.topic.as_str());
+        sent.extend(topic.partitions.iter().map(|data| ((name, data.partition_index), data)));
+    }
+    // Gaps and a split batch make the result longer than the response. The partitions beyond its length are fetched again.
+    let mut space = bytes;
+    let answers = asked.iter().map(|asked| {
+        let data = sent.get(&(&*asked.original.topic, asked.original.index)).filter(|_| space > 0);
+        let answer = data.map_or(Answer::Nothing, |data| convert_one(asked, data));
+        if let Answer::Records { converted: Ok(converted), .. } = &answer {
+            space = space.saturating_sub(converted.runs.iter().map(|run| run.bytes.len()).sum());
+        }
+        answer
+    });
+    task::compute(bytes > LONG_BYTES, || answers.collect())
+}
+
+fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
+    if let Err(error) = accept(asked, data.error_code) {
+        return Answer::Failed(error);
+    }
+    let [start, last_stable, high_watermark] =
+        [data.log_start_offset, data.last_stable_offset, data.high_watermark]
+            .map(|offset| Offset(offset.max(0)));
+    let aborted = data.aborted_transactions.iter().flatten();
+    let fetched = Fetched {
+        records: data.records.clone().unwrap_or_default(),
+        aborted: aborted.map(|it| (ProducerId(it.producer_id.0), Offset(it.first_offset))).collect(),
+        last_stable,
+        leader_epoch: asked.leader_epoch,
+    };
+    let may_decompress = asked.at.epoch == LeaderEpoch::NONE && !fetched.records.is_empty();
+    let converted = task::compute(may_decompress, || convert(asked.at, &fetched));
+    // A start above an offset that is being read would delete records on the word of a contradictory response.
+    let start = if start <= asked.at.end { start } else { Offset::ZERO };
+    Answer::Records { start, last_stable, high_watermark, converted }
+}
+
+/// The error code, epoch and offset that a broker has named for each partition that was asked.
+type Offsets = Vec<(i16, LeaderEpoch, Offset)>;
+
+fn in_order<'a>(asked: &'a [Asked], found: BTreeMap<(&'a str, i32), (i16, i32, i64)>) -> Offsets {
+    let missing = (ErrorCode::UnknownTopicOrPartition.code(), -1, -1);
+    let each = asked
+        .iter()
+        .map(|it| found.get(&(&*it.original.topic, it.original.index)).copied().unwrap_or(missing));
+    each.map(|(code, epoch, offset)| (code, LeaderEpoch(epoch), Offset(offset))).collect()
+}
+
+/// The order matters. The start explains epochs that were missing before it was read, and cannot exceed an end that is read later.
+async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answer>, ClientError> {
+    let epoch_ends = end_offsets(connection, asked, |it| it.at.epoch).await?;
+    let starts = start_offsets(connection, asked).await?;
+    let ends = end_offsets(connection, asked, |it| it.leader_epoch).await?;
+    // Those requests name no topic id. The start of a recreated topic would delete the copy of the former one.
+    let request = leaders::request(BTreeSet::from_iter(asked.iter().map(|it| &it.original.topic)));
+    let metadata = connection.call(&request).await?;
+    let ids =
+        BTreeSet::from_iter(metadata.topics.iter().map(|it| TopicId(it.topic_id)).chain([TopicId::NONE]));
+    let log = |(at, asked): (usize, &Asked)| {
+        [epoch_ends[at], starts[at], ends[at]].iter().try_for_each(|(code, ..)| accept(asked, *code))?;
+        if !ids.contains(&asked.original.topic_id) {
+            accept(asked, ErrorCode::InconsistentTopicId.code())?;
+        }
+        let ((_, epoch, epoch_end), (.., start), (.., end)) = (epoch_ends[at], starts[at], ends[at]);
+        if !(Offset::ZERO..=end).contains(&start) {
+            accept(asked, ErrorCode::OffsetNotAvailable.code())?;
+        }
+        let is_known = asked.at.epoch.0 >= 0 && epoch.0 >= 0 && epoch_end.0 >= 0;
+        Ok::<_, ClientError>(SourceLog {
+            leader_epoch: asked.leader_epoch,
+            start,
+            end,
+            epoch_end: is_known.then_some((epoch, epoch_end)),
+        })
+    };
+    Ok(asked.iter().enumerate().map(log).map(|log| log.map_or_else(Answer::Failed, Answer::Log)).collect())
+}
+
+async fn end_offsets(
+    connection: &mut Connection,
+    asked: &[Asked],
+    epoch: fn(&Asked) -> LeaderEpoch,
+) -> Result<Offsets, ClientError> {
+    let mut request = OffsetForLeaderEpochRequest::default().with_replica_id(NodeId::NONE.0.into());
+    let partition = |it: &Asked| {
+        OffsetForLeaderPartition::default()
+            .with_partition(it.original.index)
+            .with_current_leader_epoch(it.leader_epoch.0)
+            .with_leader_epoch(epoch(it).0)
+    };
+    for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
+        request.topics.push(OffsetForLeaderTopic::default().with_topic(name).with_partitions(partitions));
+    }
+    let response = connection.call(&request).await?;
+    let mut found = BTreeMap::new();
+    for topic in &response.topics {
+        for it in &topic.partitions {
+            found.insert(
+                (topic.topic.as_str(), it.partition),
+                (it.error_code, it.leader_epoch, it.end_offset),
+            );
+        }
+    }
+    Ok(in_order(asked, found))
+}
+
+async fn start_offsets(connection: &mut Connection, asked: &[Asked]) -> Result<Offsets, ClientError> {
+    let mut request =
+        ListOffsetsRequest::default().with_replica_id(NodeId::NONE.0.into()).with_timeout_ms(LIST_TIMEOUT_MS);
+    let partition = |it: &Asked| {
+        ListOffsetsPartition::default()
+            .with_partition_index(it.original.index)
+            .with_current_leader_epoch(it.leader_epoch.0)
+            .with_timestamp(EARLIEST)
+    };
+    for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
+        request.topics.push(ListOffsetsTopic::default().with_name(name).with_partitions(partitions));
+    }
+    let response = connection.call(&request).await?;
+    let mut found = BTreeMap::new();
+    for topic in &response.topics {
+        for it in &topic.partitions {
+            found.insert(
+                (topic.name.as_str(), it.partition_index),
+                (it.error_code, it.leader_epoch, it.offset),
+            );
+        }
+    }
+    Ok(in_order(asked, found))
+}

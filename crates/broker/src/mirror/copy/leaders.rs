@@ -1,0 +1,175 @@
+//! Reads who leads the partitions at a source, and halts a topic once its brokers agree on that.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use kafka_protocol::messages::{metadata_request::MetadataRequestTopic, MetadataRequest, MetadataResponse};
+use norn_core::{
+    acl::Operation,
+    controller::{MirrorRequest, Request},
+    metadata::Mirror,
+};
+use norn_env::clock::{self, Duration};
+use norn_protocol::{
+    client::topic_name,
+    types::{LeaderEpoch, TopicId},
+    ErrorCode,
+};
+
+use super::Node;
+use crate::{
+    client::{host_port, until, Client, ClientError, Connector, Grant},
+    mirror::source::explain,
+};
+
+/// After this time any other broker may answer in place of the one whose turn it is.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+const HALT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A partition at the source.
+#[derive(Clone)]
+pub(super) struct Original {
+    pub topic: Arc<str>,
+    /// `NONE` if the source had no ids when the topic was first copied.
+    pub topic_id: TopicId,
+    pub index: i32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Leader {
+    pub broker: i32,
+    pub epoch: LeaderEpoch,
+}
+
+/// What one broker of the source has said of some topics.
+pub(super) struct Leaders {
+    pub connector: Connector,
+    pub addresses: BTreeMap<i32, String>,
+    topics: BTreeMap<String, Topic>,
+}
+
+struct Topic {
+    error_code: i16,
+    id: TopicId,
+    leaders: BTreeMap<i32, Leader>,
+}
+
+impl Leaders {
+    fn new(client: &Client, response: MetadataResponse, mirror: &Mirror) -> Result<Leaders, ClientError> {
+        require_cluster(&response, mirror)?;
+        let topics = response.topics.iter().filter_map(|topic| {
+            let leaders = topic.partitions.iter().map(|it| {
+                (it.partition_index, Leader { broker: it.leader_id.0, epoch: LeaderEpoch(it.leader_epoch) })
+            });
+            let (error_code, id) = (topic.error_code, TopicId(topic.topic_id));
+            Some((topic.name.as_ref()?.0.to_string(), Topic { error_code, id, leaders: leaders.collect() }))
+        });
+        Ok(Leaders {
+            connector: Connector::clone(client.settings()),
+            addresses: response
+                .brokers
+                .iter()
+                .map(|it| (it.node_id.0, host_port(&it.host, it.port)))
+                .collect(),
+            topics: topics.collect(),
+        })
+    }
+
+    pub fn of(&self, original: &Original) -> Result<Leader, ClientError> {
+        let what = || format!("topic {} at the source", original.topic);
+        let error = |code, message: &str| ClientError::Rejected {
+            what: what(),
+            code,
+            message: Some(message.to_owned()),
+        };
+        let topic = self.topics.get(&*original.topic);
+        let topic = topic.ok_or_else(|| error(ErrorCode::UnknownTopicOrPartition, "it is not listed"))?;
+        Grant::topic(Operation::Read, &original.topic).check(what, topic.error_code, None)?;
+        if original.topic_id != TopicId::NONE && topic.id != original.topic_id {
+            return Err(error(
+                ErrorCode::InconsistentTopicId,
+                "it has another id than the one that was copied",
+            ));
+        }
+        match topic.leaders.get(&original.index).filter(|leader| self.addresses.contains_key(&leader.broker))
+        {
+            Some(leader) if leader.epoch.0 >= 0 => Ok(*leader),
+            Some(_) => {
+                Err(error(ErrorCode::UnknownLeaderEpoch, "it has no leader epochs, which a mirror needs"))
+            }
+            None => Err(error(ErrorCode::LeaderNotAvailable, "the partition has no leader now")),
+        }
+    }
+}
+
+pub(super) fn request<'a>(topics: impl IntoIterator<Item = &'a Arc<str>>) -> MetadataRequest {
+    let topics =
+        topics.into_iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+    MetadataRequest::default().with_topics(Some(topics.collect())).with_allow_auto_topic_creation(false)
+}
+
+pub(super) fn require_cluster(response: &MetadataResponse, mirror: &Mirror) -> Result<(), ClientError> {
+    match response.cluster_id.as_deref().unwrap_or_default() {
+        id if id == mirror.source_cluster => Ok(()),
+        id => Err(ClientError::Rejected {
+            what: "the source".to_owned(),
+            code: ErrorCode::InconsistentClusterId,
+            message: Some(format!("it is the cluster {id}, and not {}", mirror.source_cluster)),
+        }),
+    }
+}
+
+/// Reads the leaders of some topics. The brokers take turns, since an isolated one goes on naming itself, and causes no error.
+pub(super) async fn read(
+    node: &Node,
+    mirror: &Mirror,
+    client: Option<Client>,
+    (topics, turn): (&BTreeSet<Arc<str>>, Option<i32>),
+) -> Result<(Client, Leaders), ClientError> {
+    let mut client = match client {
+        Some(client) => client,
+        None => node.sources.connect(&mirror.name, mirror.options.from.as_deref()).await?,
+    };
+    if let Some(broker) = turn {
+        until(clock::now() + TURN_TIMEOUT, client.prefer(broker)).await;
+    }
+    let response = client.metadata(&request(topics)).await?;
+    let leaders = Leaders::new(&client, response, mirror)?;
+    Ok((client, leaders))
+}
+
+/// A reason to halt a topic, and the leader that has given it.
+pub(super) struct Suspicion {
+    pub topic: TopicId,
+    pub original: Original,
+    pub leader: Leader,
+    pub reason: Arc<str>,
+}
+
+/// Halts the topic if all brokers of the source name that leader. One that was replaced may lack records without knowing it.
+pub(super) async fn halt_if_confirmed(node: &Node, mirror: &Mirror, suspicion: Suspicion) {
+    match is_confirmed(node, mirror, &suspicion).await {
+        Ok(true) => {
+            let halt = MirrorRequest::Halt { topic: suspicion.topic, reason: suspicion.reason.to_string() };
+            // The partition stays suspected until the image has the halt, so a failure is repeated.
+            let _ = node.controller.request(Request::ChangeMirrors(halt), clock::now() + HALT_TIMEOUT).await;
+        }
+        Ok(false) => {}
+        Err(error) => tracing::debug!("a halt is not confirmed: {}", explain(&mirror.name, &error)),
+    }
+}
+
+async fn is_confirmed(node: &Node, mirror: &Mirror, suspicion: &Suspicion) -> Result<bool, ClientError> {
+    let mut client = node.sources.connect(&mirror.name, mirror.options.from.as_deref()).await?;
+    let (brokers, request) = (client.brokers().await?, request([&suspicion.original.topic]));
+    for broker in &brokers {
+        let response = client.broker(*broker).await?.call(&request).await?;
+        let said = Leaders::new(&client, response, mirror)?;
+        if said.of(&suspicion.original)? != suspicion.leader || !said.addresses.keys().eq(&brokers) {
+            return Ok(false);
+        }
+    }
+    Ok(!brokers.is_empty())
+}

@@ -1,0 +1,107 @@
+//! Decides how much a copier fetches at once, and when. Pure.
+
+use norn_env::clock::{Duration, Instant};
+
+/// How long a source may hold a fetch. The short time is for one that lacks a partition which is about to be ready.
+const WAIT: Duration = Duration::from_millis(500);
+const SHORT_WAIT: Duration = Duration::from_millis(20);
+/// A fetch names all its partitions, also the idle ones. Short responses are this far apart for each of them.
+const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(100);
+/// A longer response is worth its request, and the next one follows at once.
+const WORTHWHILE_BYTES_PER_PARTITION: u64 = 256;
+/// The partitions with a backlog that share one response. More would make the writes small.
+const SHARING_MAX: u64 = 4;
+
+/// The limits of one fetch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct FetchSize {
+    pub bytes: u64,
+    pub partition_bytes: u64,
+    pub wait: Duration,
+}
+
+pub(super) struct Pace {
+    buffer_bytes: u64,
+    /// This broker's share of the mirror's bytes per second.
+    rate: Option<u64>,
+    /// What was fetched is within the rate at this time.
+    paid_at: Instant,
+}
+
+impl Pace {
+    pub fn new(buffer_bytes: u64, now: Instant) -> Pace {
+        Pace { buffer_bytes, rate: None, paid_at: now }
+    }
+
+    /// A new rate applies at once, however long the old one would have paused.
+    pub fn set_rate(&mut self, rate: Option<u64>, now: Instant) {
+        let rate = rate.map(|rate| rate.max(1));
+        if std::mem::replace(&mut self.rate, rate) != rate {
+            self.paid_at = now;
+        }
+    }
+
+    /// A partition with so many uncommitted bytes is not fetched, so that a slow one leaves memory for the others.
+    pub fn window_bytes(&self) -> u64 {
+        self.buffer_bytes / 4
+    }
+
+    /// The earliest time of the next fetch from any broker.
+    pub fn allowed_at(&self) -> Instant {
+        self.paid_at
+    }
+
+    pub fn size(&self, partitions_behind: usize, is_any_missing: bool) -> FetchSize {
+        let bytes = (self.buffer_bytes / 8).min(self.rate.map_or(u64::MAX, |rate| rate.div_ceil(4)));
+        let partition_bytes = bytes.div_ceil((partitions_behind as u64).clamp(1, SHARING_MAX));
+        FetchSize { bytes, partition_bytes, wait: if is_any_missing { SHORT_WAIT } else { WAIT } }
+    }
+
+    /// Counts the batches of a response. Returns the earliest time of the next request to its broker.
+    pub fn received(&mut self, sent_at: Instant, partitions: usize, bytes: u64) -> Instant {
+        if let Some(rate) = self.rate {
+            self.paid_at = self.paid_at.max(sent_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
+        let interval = (INTERVAL_PER_PARTITION * partitions as u32).min(WAIT);
+        match bytes {
+            0 => sent_at + interval.max(SHORT_WAIT),
+            _ if bytes < WORTHWHILE_BYTES_PER_PARTITION * partitions as u64 => sent_at + interval,
+            _ => sent_at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::{clock, testing::run};
+
+    use super::*;
+
+    #[test]
+    fn a_batch_above_the_rate_delays_the_next_fetch_until_the_rate_changes() {
+        run(|| async {
+            let now = clock::now();
+            let mut pace = Pace::new(32 << 20, now);
+            pace.set_rate(Some(1000), now);
+            assert_eq!(pace.size(2, false), FetchSize { bytes: 250, partition_bytes: 125, wait: WAIT });
+            pace.received(now, 1, 3000);
+            pace.received(now, 1, 1000);
+            pace.set_rate(Some(1000), now);
+            assert_eq!(pace.allowed_at(), now + Duration::from_secs(4));
+            pace.set_rate(None, now);
+            assert_eq!(pace.allowed_at(), now);
+        });
+    }
+
+    #[test]
+    fn only_short_responses_are_spaced_out() {
+        run(|| async {
+            let now = clock::now();
+            let pause = |partitions, bytes| Pace::new(32 << 20, now).received(now, partitions, bytes) - now;
+            assert_eq!(
+                [pause(1, 0), pause(1000, 100), pause(1000, 1 << 20)],
+                [20, 100, 0].map(Duration::from_millis)
+            );
+        });
+    }
+}

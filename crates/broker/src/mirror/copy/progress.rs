@@ -1,0 +1,99 @@
+//! Shows how copying goes: to the supervisor, in metrics and health, and in the log.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::{Offset, TopicId};
+use tokio::sync::watch;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use super::{cursor::Cursor, Id, Node};
+use crate::{budgets::label_value, metrics::MirrorLabel};
+
+/// A failure is a trouble after so many sync intervals. With the default, that outlasts an election at the source.
+const TROUBLE_INTERVALS: u32 = 6;
+const TROUBLE_AFTER_MAX: Duration = Duration::from_secs(60);
+
+/// What the leader of a mirrored partition knows of its source.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// The source's high watermark.
+    pub source_end: Option<Offset>,
+    pub source_stable: Option<Offset>,
+    /// The time of the last successful fetch.
+    pub contact_at: Option<Instant>,
+    /// The offsets that the source has deleted before they were copied, since this broker leads.
+    pub skipped: u64,
+    pub error: Option<Arc<str>>,
+}
+
+/// What a cursor has done since the last report.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub bytes: u64,
+    pub records: u64,
+    pub skipped: u64,
+    pub errors: u64,
+}
+
+/// The progress of the partitions that this broker copies. Each copier writes the entry of its mirror.
+#[derive(Default)]
+pub(crate) struct Copying(watch::Sender<BTreeMap<Uuid, BTreeMap<Id, Progress>>>);
+
+impl Copying {
+    pub fn progress(&self, topic: TopicId, index: i32) -> Option<Progress> {
+        self.0.borrow().values().find_map(|partitions| partitions.get(&(topic, index))).cloned()
+    }
+}
+
+/// Reports on one mirror, until it is dropped.
+pub(super) struct Reporter {
+    node: Arc<Node>,
+    id: Uuid,
+    label: MirrorLabel,
+    has_trouble: bool,
+}
+
+impl Reporter {
+    pub fn new(node: Arc<Node>, id: Uuid, name: &str) -> Reporter {
+        Reporter { node, id, label: [("mirror", label_value(name))], has_trouble: false }
+    }
+
+    pub fn report(&mut self, cursors: &mut BTreeMap<Id, Cursor>) {
+        let (metrics, label) = (&self.node.metrics.copying, &self.label);
+        let counts = Vec::from_iter(cursors.values_mut().map(Cursor::take_counts));
+        metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|it| it.bytes).sum());
+        metrics.records.get_or_create(label).inc_by(counts.iter().map(|it| it.records).sum());
+        metrics.skipped.get_or_create(label).inc_by(counts.iter().map(|it| it.skipped).sum());
+        metrics.errors.get_or_create(label).inc_by(counts.iter().map(|it| it.errors).sum());
+        metrics.lag.get_or_create(label).set(cursors.values().map(Cursor::lag).fold(0, i64::saturating_add));
+
+        let (now, name) = (clock::now(), &label[0].1);
+        let after = (self.node.sync_interval * TROUBLE_INTERVALS).min(TROUBLE_AFTER_MAX);
+        let failing = Vec::from_iter(
+            cursors.values().filter(|it| it.failing_since().is_some_and(|at| at + after <= now)),
+        );
+        let trouble = failing.first().map(|first| {
+            let (count, error) = (failing.len(), first.progress().error.as_deref().unwrap_or_default());
+            format!("mirror {name} cannot copy {count} of its partitions, such as {}: {error}", first.local)
+        });
+        match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {
+            (false, Some(trouble)) => warn!("{trouble}"),
+            (true, None) => info!("mirror {name} no longer fails to copy a partition"),
+            _ => {}
+        }
+        metrics.failing.get_or_create(label).set(failing.len() as i64);
+        metrics.set_trouble(label, trouble);
+
+        let progress = cursors.iter().map(|(id, cursor)| (*id, cursor.progress().clone())).collect();
+        self.node.copying.0.send_modify(|all| _ = all.insert(self.id, progress));
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.node.metrics.copying.forget(&self.label);
+        self.node.copying.0.send_modify(|all| _ = all.remove(&self.id));
+    }
+}

@@ -1,0 +1,81 @@
+//! What differs while a partition is mirrored: its records and its log start come from the copier, and from nobody else.
+
+use norn_core::replica::{Acks, Event, Service};
+use norn_env::clock;
+use norn_log::PartitionLog;
+use norn_protocol::{types::Offset, ErrorCode};
+
+use super::{append::write_and_await, retention::delete_records};
+use crate::partition::{
+    appender::Write,
+    message::{MirroredAppend, Origin, Produce},
+    pending_acks::{reject, DeletionReply, PendingResponse, WritingRequest},
+    state::PartitionState,
+};
+
+/// Appends a run at its own offsets, and answers as for `acks=all`. The source has applied the rules for sizes, keys and timestamps.
+pub(in crate::partition) async fn append_mirrored(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    request: MirroredAppend,
+) {
+    if let Some(handover) = state.standing.shutdown().filter(|_| state.leader_epoch().is_ok()) {
+        state.step(Event::HandOver(handover));
+    }
+    if let Err(error) = admit(state, &request) {
+        return reject(request.reply, error);
+    }
+    norn_env::sometimes!("mirror appends records");
+    let MirroredAppend { epoch, run, permit: _permit, deadline, reply } = request;
+    let mut write = Write::new(&state.context.config, clock::wall_ms(), 1);
+    write.log_append_time = None;
+    run.batches().for_each(|batch| state.appender.add_mirrored(&mut state.producers, batch, &mut write));
+    let (first, last) = (run.first, state.appender.next_offset().plus(-1));
+    let response = PendingResponse { reply, log_append_time: None, is_duplicate: false };
+    state.acks.add_writing(WritingRequest { acks: Acks::All, first, last, deadline, response });
+    write_and_await(log, state, epoch, write).await;
+}
+
+fn admit(state: &PartitionState, request: &MirroredAppend) -> Result<(), ErrorCode> {
+    let context = &state.context;
+    if state.leader_epoch()? != request.epoch
+        || !context.is_copied()
+        || state.standing.service() != Service::Full
+    {
+        Err(ErrorCode::NotLeaderOrFollower)
+    } else if request.run.first != state.appender.next_offset() {
+        Err(ErrorCode::OffsetOutOfRange)
+    } else if context.config.is_frozen
+        || !context.free_space.admits_clients()
+        || state.repairs.blocks_producers()
+    {
+        Err(ErrorCode::KafkaStorageError)
+    } else {
+        state.replica.admit(Acks::All)
+    }
+}
+
+/// Answers a local write, which would take an offset of the source. A marker has no transaction to end here, and its coordinator
+/// would repeat it after any error.
+pub(super) fn answer_unwritten(state: &mut PartitionState, request: Produce) {
+    if matches!(request.origin, Origin::Marker(_)) {
+        let bounds = state.replica.bounds();
+        let response = PendingResponse { reply: request.reply, log_append_time: None, is_duplicate: true };
+        response.send(Ok(bounds.high_watermark), bounds.start);
+    } else {
+        state.appender.reject(&state.producers, request, ErrorCode::PolicyViolation);
+    }
+}
+
+/// Deletes what the source has deleted, unless the topic has halted or was promoted since the copier asked.
+pub(in crate::partition) async fn follow_source_start(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    start: Offset,
+    reply: DeletionReply,
+) {
+    if state.context.is_copied() {
+        norn_env::sometimes!("mirror follows the log start of its source");
+        delete_records(log, state, start, reply).await;
+    }
+}
