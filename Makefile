@@ -20,6 +20,7 @@ JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
 COVERED ?= 1..201
 MINUTES ?= 5
+MB    ?= 2000
 VENV  := .venv
 PYTEST := $(VENV)/bin/python -m pytest -q -p no:cacheprovider
 # The deadlock of `acks=all`, and that of a write that is forwarded to the controller.
@@ -70,7 +71,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full monitoring-test page-test sweep-short corpus deadlocks
+.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test s3-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -83,7 +84,9 @@ test-all: ## run both, then fresh seeds, all known bugs, coverage and long runs 
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
+	$(MAKE) mirror-test
 	$(MAKE) monitoring-test
+	$(MAKE) s3-test
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
 	$(MAKE) sim-coverage
@@ -119,9 +122,18 @@ blackbox-full: build-old ## run the black-box tests at full size, and upgrade fr
 	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
 	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn $(MAKE) blackbox
 
+kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
+	mvn -q -B -f tests/kafka/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka
+
+mirror-test: build-quick tools kafka-libs ## move from a real Apache Kafka to three nodes, and kill their leaders meanwhile
+	KAFKA_LIBS=$(CURDIR)/target/kafka NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/mirrors/test_mirror_kafka.py
+
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
 	program=$$(tests/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
+
+s3-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
+	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3.py
 
 page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page
@@ -192,7 +204,7 @@ model-mutants: ## put known bugs into the state machines, and check that their m
 	tests/model-mutants.sh quorum
 
 FUZZ  ?= frame_decoder
-fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|transaction_record (needs cargo-fuzz and nightly)
+fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|mirror_source|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|tier_object|transaction_record (needs cargo-fuzz and nightly)
 	$(CARGO) +nightly fuzz run --fuzz-dir fuzz $(FUZZ)
 
 bench: build tools ## measure throughput and latency

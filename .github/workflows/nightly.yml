@@ -92,7 +92,9 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/toolchain
       - run: make blackbox-full
+      - run: make mirror-test
       - run: make monitoring-test
+      - run: make s3-test
       - run: make chaos-real MINUTES=30
   summary:
     needs: sweep
