@@ -16,7 +16,7 @@ LARGE, SMALL = 100_000, 1_000
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    """A cluster at feature level 4, whose nodes allow level 5."""
+    """A cluster at feature level 4, whose nodes allow higher ones."""
     settings = {"num.replica.fetchers": LANES, "internal.feature.level.max": 4, "broker.silence.timeout.ms": 30_000}
     with linked_cluster(tmp_path_factory.mktemp("path"), **settings) as brokers:
         start_all(brokers)

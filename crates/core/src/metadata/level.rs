@@ -23,8 +23,10 @@ impl FeatureLevel {
     pub const SECURITY: FeatureLevel = FeatureLevel(4);
     /// Groups use the consumer and share protocols and have settings, and changes of ISRs travel in batches.
     pub const GROUPS: FeatureLevel = FeatureLevel(5);
+    /// Topics keep their older records in an object store, and mirrors copy topics from other clusters.
+    pub const TIERS_AND_MIRRORS: FeatureLevel = FeatureLevel(6);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::GROUPS;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::TIERS_AND_MIRRORS;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {
