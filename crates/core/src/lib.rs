@@ -13,6 +13,7 @@ pub mod format1;
 pub mod group;
 pub mod health;
 pub mod metadata;
+pub mod mirror;
 pub mod nodes;
 pub mod producer;
 pub mod quota;
@@ -25,6 +26,7 @@ pub mod replica;
 pub mod share;
 pub mod share_state;
 pub mod throttle;
+pub mod tier;
 mod time;
 pub mod txn;
 

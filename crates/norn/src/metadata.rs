@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use norn_broker::{StoredMetadata, StoredMetadataError};
 use norn_core::controller::Response;
 use norn_core::metadata::{
-    Broker, ConfigResource, CredentialId, Endpoint, NodeChanges, Partition, PartitionChange, Record,
+    Broker, ConfigResource, CredentialId, Endpoint, MirrorRecord, NodeChanges, Partition, PartitionChange,
+    Record,
 };
 use norn_core::quota::{Entity, Rates};
 use norn_env::disk::Disk;
@@ -133,11 +134,35 @@ fn data(record: &Record) -> Value {
             json!({ "resourceType": "group", "resourceName": group, "name": name, "value": value })
         }
         Record::ClientQuota { entity, rates } => quotas(entity, rates),
+        Record::Mirror(record) => of_mirror(record),
+        Record::Tier { topic, index, tier } => {
+            json!({ "topicId": topic.to_string(), "partitionId": index, "tier": tier })
+        }
+        Record::TierStore(store) => json!(store),
+        Record::DeletedTier { topic, is_purged } => {
+            json!({ "topicId": topic.to_string(), "purged": is_purged })
+        }
         Record::NoOp => json!({}),
         Record::SnapshotHeader { applied, last_broker_epoch } => {
             json!({ "lastAppliedIndex": applied, "lastBrokerEpoch": last_broker_epoch })
         }
         Record::SnapshotFooter { records } => json!({ "records": records }),
+    }
+}
+
+fn of_mirror(record: &MirrorRecord) -> Value {
+    match record {
+        MirrorRecord::Mirror { name, mirror } => json!({ "name": name, "mirror": mirror }),
+        MirrorRecord::Acl { acl, mirror } => json!({ "acl": acl.to_string(), "mirror": mirror }),
+        MirrorRecord::Topic { id, origin: None } => json!({ "topicId": id.to_string(), "mirror": null }),
+        MirrorRecord::Topic { id, origin: Some(origin) } => json!({
+            "topicId": id.to_string(),
+            "mirror": origin.mirror,
+            "sourceTopicId": origin.source_id.to_string(),
+            "stage": format!("{:?}", origin.stage),
+            "caughtUpAt": origin.caught_up_at.0,
+            "mayLackTombstones": origin.may_lack_tombstones,
+        }),
     }
 }
 

@@ -11,9 +11,10 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::protect_from_expiry;
 use super::message::{Failure, Response};
+use super::mirrors::protect_settings;
 use super::reassignment::complete_ready;
 use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
-use super::{ControllerConfig, NO_CONFIGS};
+use super::{tiers, ControllerConfig, NO_CONFIGS};
 use crate::acl::MODE_SETTING;
 use crate::metadata::{
     bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
@@ -124,13 +125,18 @@ pub(super) fn alter_configs(
             ConfigTarget::ClusterDefault => broker_changes(config, draft.image(), None, &resource.wanted)?,
             ConfigTarget::Group(group) => return Ok(alter_group(draft, group, &resource.wanted)?),
         };
+        if let ConfigTarget::Topic(name) = &resource.target {
+            protect_settings(draft.image(), name, &changes)?;
+        }
         if changes.iter().any(|change| [MIN_INSYNC_REPLICAS, FLUSH_MODE].contains(&change.name.as_str())) {
             clear_eligible(draft, target);
             concerns_moves = true;
         }
+        let switched_off = tiers::switch_off(draft.image(), target, &changes);
         let records: Vec<Record> = changes
             .into_iter()
             .map(|ConfigChange { name, value }| Record::Config { resource: target, name, value })
+            .chain(switched_off)
             .collect();
         Ok(draft.write(&records)?)
     });
@@ -171,7 +177,7 @@ fn group_changes(image: &Image, group: &str, wanted: &Wanted) -> Result<Vec<Conf
 }
 
 /// The changes of a topic's settings.
-fn topic_changes(
+pub(super) fn topic_changes(
     config: &ControllerConfig,
     image: &Image,
     name: &str,
@@ -188,6 +194,7 @@ fn topic_changes(
     let layers_then = ConfigLayers { topic: &next, ..layers };
     TopicConfig::resolve(&layers_then).map_err(ControllerError::from)?;
     check_sync_intervals(&inherited, &layers_then).map_err(ControllerError::from)?;
+    tiers::check_configs(image, name, &layers_then)?;
     bounds::check_configs(image, &topic.configs, &changes)?;
     if !config.change_internal_topics && !changes.is_empty() {
         protect_from_expiry(name, &next, &layers)?;
@@ -224,12 +231,15 @@ fn broker_changes(
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
     let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
     let changes = without_early_cleaner(image, table, changes)?;
+    let changes = tiers::without_early_settings(image, table, changes)?;
     if changes.iter().any(|change| change.name == MODE_SETTING) {
         check_mode_change(image, node)?;
     }
 
     // Topics inherit these settings, and each must stay valid with the new values.
-    let bears_on_topics = |name: &str| bears_on_sync_intervals(name) || name.ends_with(".compaction.lag.ms");
+    let bears_on_topics = |name: &str| {
+        bears_on_sync_intervals(name) || name.ends_with(".compaction.lag.ms") || name == "log.cleanup.policy"
+    };
     if changes.iter().any(|change| bears_on_topics(&change.name)) {
         let next = changed(present, &changes);
         match node {

@@ -13,12 +13,14 @@ use super::configs::ResourceEdits;
 use super::elections::Election;
 use super::error::ControllerError;
 use super::levels::Upgrade;
+use super::mirrors::MirrorRequest;
 use super::nodes::NodeRequest;
 use super::reassignment::PartitionMove;
+use super::tiers::TierRequest;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use super::users::UserRequest;
 use crate::acl::Acl;
-use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State};
+use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State, Tier};
 use crate::quota::{Payer, QuotaChange};
 
 /// The most topics or resources that one request may name: its outcome is one record.
@@ -98,6 +100,8 @@ impl Request {
             | Request::UnfenceBroker { .. }
             | Request::BeginShutdown { .. }
             | Request::ChangeNodes(_)
+            | Request::ChangeMirrors(_)
+            | Request::RestoreTopic { .. }
             | Request::SetDirectories { .. } => return true,
             Request::Charged { request, .. } => return request.is_long(),
             Request::AlterQuotas { changes, .. } => changes.len(),
@@ -108,6 +112,8 @@ impl Request {
                 topics.iter().map(|topic| topic.total.max(1) as usize).sum()
             }
             Request::ChangeUsers(request) => request.items(),
+            Request::Tier(TierRequest::Yield(_) | TierRequest::RegisterStore { .. }) => return true,
+            Request::Tier(request) => request.items(),
             Request::DeleteTopics { ids } => ids.len(),
             Request::AlterConfigs { resources, .. } => match resources.iter().all(ResourceEdits::is_of_topic)
             {
@@ -297,6 +303,14 @@ pub enum Request {
     },
     /// A step of a node's removal, or of a balance.
     ChangeNodes(NodeRequest),
+    /// A step of tiered storage.
+    Tier(TierRequest),
+    /// A new tiered topic, with a tier for each partition. The store has their manifests.
+    RestoreTopic {
+        topic: CreatableTopic,
+        tiers: Vec<Tier>,
+    },
+    ChangeMirrors(MirrorRequest),
     CreateAcls {
         acls: Vec<Acl>,
     },

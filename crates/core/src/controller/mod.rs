@@ -15,6 +15,7 @@ mod internal;
 mod invariants;
 mod levels;
 mod message;
+mod mirrors;
 mod mutations;
 mod nodes;
 mod placement;
@@ -26,6 +27,7 @@ mod response;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod tiers;
 mod topics;
 mod users;
 
@@ -43,11 +45,14 @@ pub use message::{
     Action, Asked, CreatedTopic, Event, Failure, IsrChange, LogCapacity, Registration, Request,
     RequestHeader, Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
+pub use mirrors::{MirrorRequest, MirrorStep, Promotion};
 pub(crate) use nodes::check_remaining_brokers;
 pub use nodes::{NodeError, NodeRequest};
 use reassignment::reassign;
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
+pub(crate) use tiers::superseding_records;
+pub use tiers::TierRequest;
 pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
 pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 
@@ -347,6 +352,7 @@ impl Request {
             Request::CreateTopics { topics, .. } => topics.len(),
             Request::CreatePartitions { topics, .. } => topics.len(),
             Request::ChangeUsers(request) => request.items(),
+            Request::Tier(request) => request.items(),
             Request::DeleteTopics { ids } => ids.len(),
             Request::AlterConfigs { resources, .. } => resources.len(),
             Request::AssignDirectories { replicas, .. } => replicas.len(),
@@ -423,6 +429,9 @@ fn decide(
         }
         Request::Reassign { moves, may_change_factor } => Ok(reassign(draft, &moves, may_change_factor)),
         Request::ChangeNodes(request) => nodes::decide(draft, request),
+        Request::Tier(request) => tiers::decide(draft, request),
+        Request::RestoreTopic { topic, tiers } => Ok(topics::restore_topic(config, draft, &topic, &tiers)),
+        Request::ChangeMirrors(request) => mirrors::decide(config, draft, meter, request),
         Request::CreateAcls { acls } => acls::create(draft, acls),
         Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),

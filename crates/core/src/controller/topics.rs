@@ -10,13 +10,14 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::{protect_from_deletion, protect_from_expiry, protect_from_growth};
 use super::message::{CreatedTopic, Failure, LogCapacity, Response};
+use super::mirrors;
 use super::mutations::Meter;
 use super::nodes::NodeError;
 use super::placement::Placement;
-use super::ControllerConfig;
+use super::{tiers, ControllerConfig};
 use crate::metadata::{
-    check_sync_intervals, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition, Record,
-    TopicConfig, TOPIC_CONFIGS,
+    check_sync_intervals, is_tiered, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition,
+    Record, Tier, TopicConfig, TOPIC_CONFIGS,
 };
 use serde::{Deserialize, Serialize};
 
@@ -67,17 +68,43 @@ pub(super) fn create_topics(
     let mut settings = CheckedConfigs::default();
     let mut placement = Placement::of(draft.image());
     let create = |topic: &CreatableTopic| {
-        check_name(draft.image(), &topic.name)?;
-        if draft.image().topic(topic.id).is_some() {
-            return Err(ControllerError::TopicIdExists { id: topic.id });
-        }
-        let configs = settings.of(&topic.configs, &config.layers(draft.image()))?;
+        let configs = check_new(config, draft.image(), &mut settings, topic)?;
         if protect_internal && !config.change_internal_topics {
             protect_from_expiry(&topic.name, &configs, &config.layers(draft.image()))?;
         }
-        meter.charge(draft, |draft| create_topic(config, draft, &mut placement, capacity, topic, configs))
+        meter
+            .charge(draft, |draft| create_topic(config, draft, &mut placement, capacity, topic, configs, &[]))
     };
     Response::Topics(asked.iter().map(create).map(|created| created.map_err(Failure::from)).collect())
+}
+
+/// Creates a topic whose partitions begin with these tiers.
+pub(super) fn restore_topic(
+    config: &ControllerConfig,
+    draft: &mut Draft<'_>,
+    asked: &CreatableTopic,
+    tiers: &[Tier],
+) -> Response {
+    let mut placement = Placement::of(draft.image());
+    let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), asked)
+        .and_then(|configs| create_topic(config, draft, &mut placement, None, asked, configs, tiers));
+    Response::Topics(vec![created.map_err(Failure::from)])
+}
+
+/// Checks the name, the id and the settings of a new topic. Returns the settings in canonical form.
+fn check_new(
+    config: &ControllerConfig,
+    image: &Image,
+    settings: &mut CheckedConfigs,
+    topic: &CreatableTopic,
+) -> Result<ConfigMap, ControllerError> {
+    check_name(image, &topic.name)?;
+    if image.topic(topic.id).is_some() {
+        return Err(ControllerError::TopicIdExists { id: topic.id });
+    }
+    let configs = settings.of(&topic.configs, &config.layers(image))?;
+    tiers::check_configs(image, &topic.name, &ConfigLayers { topic: &configs, ..config.layers(image) })?;
+    Ok(configs)
 }
 
 fn create_topic(
@@ -87,7 +114,9 @@ fn create_topic(
     capacity: Option<LogCapacity>,
     asked: &CreatableTopic,
     configs: ConfigMap,
+    restored: &[Tier],
 ) -> Result<CreatedTopic, ControllerError> {
+    let restored = if is_tiered(&configs) { restored } else { &[] };
     let image = draft.image();
     let configs: Vec<(String, String)> = configs.into_iter().collect();
     let assignments = assignments(config, image, placement, asked)?;
@@ -102,6 +131,7 @@ fn create_topic(
         name,
         value: Some(value),
     }));
+    tiers::add_restored(&mut records, restored)?;
     draft.write(&records)?;
     *placement = placed;
     Ok(CreatedTopic {
@@ -307,11 +337,16 @@ pub(super) fn create_partitions(
     asked: &[PartitionsToCreate],
 ) -> Response {
     let mut placement = Placement::of(draft.image());
-    let grow = |asked| meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked));
-    Response::Items(asked.iter().map(grow).map(|grown| grown.map_err(Failure::from)).collect())
+    let grow = |asked: &PartitionsToCreate| {
+        mirrors::protect(draft.image(), &asked.name, "its partitions")?;
+        meter
+            .charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))
+            .map_err(Failure::from)
+    };
+    Response::Items(asked.iter().map(grow).collect())
 }
 
-fn grow(
+pub(super) fn grow(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     placement: &mut Placement,
@@ -362,7 +397,9 @@ pub(super) fn delete_topics(
         if !config.change_internal_topics {
             protect_from_deletion(topic)?;
         }
-        meter.charge(draft, |draft| draft.write(&[Record::RemoveTopic { id: *id }]))
+        let records =
+            Vec::from_iter(tiers::deletion(topic).into_iter().chain([Record::RemoveTopic { id: *id }]));
+        meter.charge(draft, |draft| draft.write(&records))
     };
     Response::Items(ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect())
 }

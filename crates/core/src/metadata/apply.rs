@@ -76,6 +76,9 @@ impl Image {
             }
             Record::RemoveTopic { id } => self.topics.remove(*id),
 
+            Record::Tier { topic, index, tier } => self.topics.set_tier(*topic, *index, *tier),
+            Record::TierStore(store) => Ok(self.tiers.set_store(*store)),
+            Record::DeletedTier { topic, is_purged } => Ok(self.tiers.set_deleted(*topic, *is_purged)),
             Record::Config { resource, name, value } => self.set_config(*resource, name, value.as_deref()),
             Record::GroupConfig { group, name, value } => {
                 Ok(self.configs.set_for_group(group, name, value.as_deref()))
@@ -86,6 +89,7 @@ impl Image {
             Record::Credential { id, credential } => self.users.set_credential(id, credential),
             Record::RemoveCredential { user, mechanism } => self.users.remove_credential(user, *mechanism),
             Record::CredentialCount { created } => self.users.set_created(*created),
+            Record::Mirror(record) => self.change_mirrors(record),
             Record::ClientQuota { entity, rates } => Ok(self.set_quotas(entity, *rates)),
 
             Record::ProducerIds { next, .. } if *next < self.next_producer_id => {
@@ -127,7 +131,7 @@ impl Image {
 
     fn remove_acl(&mut self, acl: &Acl) -> Applied {
         match Arc::make_mut(&mut self.acls).remove(acl) {
-            true => Ok(Resize::removed(acl.bytes())),
+            true => Ok(Resize::removed(acl.bytes() + self.mirrors.release(acl))),
             false => Err("there is no such ACL"),
         }
     }

@@ -33,9 +33,9 @@ pub struct ImageDelta {
 pub struct TopicDelta {
     /// The topic in its new state.
     pub topic: Arc<Topic>,
-    /// New and changed partitions, by index.
+    /// New and changed partitions, also those with another tier, by index.
     pub partitions: Vec<PartitionIndex>,
-    /// Whether the topic's own settings changed. False for a new topic.
+    /// Whether the topic's own settings changed, or its mirror has halted or promoted it. False for a new topic.
     pub configs: bool,
 }
 
@@ -58,7 +58,7 @@ impl ImageDelta {
                 }),
                 DiffItem::Update { old: (_, old), new: (_, new) } => delta.changed.push(TopicDelta {
                     partitions: partitions(old, new),
-                    configs: old.configs != new.configs,
+                    configs: old.configs != new.configs || is_copying(old) != is_copying(new),
                     topic: new.clone(),
                 }),
             }
@@ -72,17 +72,24 @@ impl ImageDelta {
     }
 }
 
+/// `None` for an ordinary topic.
+fn is_copying(topic: &Topic) -> Option<bool> {
+    topic.mirrored().map(|origin| origin.is_copying())
+}
+
 /// New and changed partitions. Partitions are never removed from a topic.
 fn partitions(old: &Topic, new: &Topic) -> Vec<PartitionIndex> {
     let index = |item| match item {
         DiffItem::Add(index, _) | DiffItem::Update { new: (index, _), .. } => Some(*index),
         DiffItem::Remove(..) => None,
     };
-    old.partitions.diff(&new.partitions).filter_map(index).collect()
+    let mut changed: BTreeSet<_> = keys(old.tiers.diff(&new.tiers));
+    changed.extend(old.partitions.diff(&new.partitions).filter_map(index));
+    changed.into_iter().collect()
 }
 
 /// The keys whose values differ.
-fn keys<'a, V: 'a>(items: impl Iterator<Item = DiffItem<'a, 'a, NodeId, V>>) -> BTreeSet<NodeId> {
+fn keys<'a, K: Copy + Ord + 'a, V: 'a>(items: impl Iterator<Item = DiffItem<'a, 'a, K, V>>) -> BTreeSet<K> {
     let key = |item| match item {
         DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => *key,
     };

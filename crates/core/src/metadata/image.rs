@@ -16,12 +16,14 @@ use super::broker::Broker;
 use super::config_def::ConfigMap;
 use super::configs::ConfigsImage;
 use super::level::{FeatureLevel, LevelTooLow};
+use super::mirrors::MirrorsImage;
 use super::node_changes::{Departure, NodeChanges};
 use super::partition::Partition;
 use super::partition_summary::{PartitionTotals, ReplicaCount};
 use super::reassignment::MoveWait;
 use super::registrations::Registrations;
 use super::size::Resize;
+use super::tiers::TiersImage;
 use super::topics::{Topic, TopicsImage};
 use super::users::Users;
 use crate::acl::{Acls, Mode, MODE_SETTING};
@@ -35,12 +37,14 @@ pub struct Image {
     pub(super) feature_level: u16,
     pub(super) registrations: Registrations,
     pub(super) topics: TopicsImage,
+    pub(super) tiers: TiersImage,
     pub(super) configs: ConfigsImage,
     pub(super) users: Users,
     pub(super) quotas: Quotas,
     pub(super) next_producer_id: ProducerId,
     pub(super) node_changes: Arc<NodeChanges>,
     pub(super) acls: Arc<Acls>,
+    pub(super) mirrors: MirrorsImage,
     /// The size of the image that its bound limits; see [`size`](super::size).
     bytes: usize,
 }
@@ -305,6 +309,8 @@ impl Image {
             + self.topics().map(|topic| size::topic(topic)).sum::<usize>()
             + self.configs.bytes()
             + self.users.bytes()
+            + self.tiers.bytes()
+            + self.mirrors.bytes()
             + self.acls.iter().map(|acl| acl.bytes()).sum::<usize>()
             + self.quotas.iter().map(|(entity, _)| size::quota(entity)).sum::<usize>();
         self.topics.recount();

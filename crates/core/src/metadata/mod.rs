@@ -14,6 +14,7 @@ mod group_config;
 mod group_config_table;
 mod image;
 mod level;
+mod mirrors;
 mod node_changes;
 mod partition;
 mod partition_summary;
@@ -27,6 +28,8 @@ mod state;
 mod sync_intervals;
 #[cfg(test)]
 mod tests;
+mod tier_config;
+mod tiers;
 mod topic_config;
 mod topic_config_table;
 mod topics;
@@ -46,6 +49,7 @@ pub use group_config::{
 pub use group_config_table::GROUP_CONFIGS;
 pub use image::Image;
 pub use level::{FeatureLevel, LevelTooLow};
+pub use mirrors::{Mirror, MirrorOptions, MirrorRecord, MirrorStage, Mirrored};
 pub use node_changes::{Balance, Departure, NodeChanges};
 pub(crate) use partition::KNOWN_MEMBER;
 pub use partition::{Partition, PartitionChange, PartitionEpoch};
@@ -64,6 +68,9 @@ pub use sync_intervals::unkept as unkept_sync_interval;
 pub(crate) use sync_intervals::{
     bears_on_them as bears_on_sync_intervals, check_change as check_sync_intervals,
 };
+pub(crate) use tier_config::{check_change as check_tier_change, is_tiered};
+pub use tier_config::{TierConfig, TIERED_SETTING};
+pub use tiers::{Tier, TierStore};
 pub use topic_config::{CleanupPolicy, FlushMode, TimestampSource, TopicConfig};
 pub use topic_config_table::TOPIC_CONFIGS;
 pub use topics::{is_internal, Topic};

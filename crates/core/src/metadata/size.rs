@@ -4,6 +4,7 @@
 use super::broker::Broker;
 use super::config_def::ConfigMap;
 use super::partition::Partition;
+use super::tiers::TIER_BYTES;
 use super::topics::Topic;
 use crate::quota::Entity;
 
@@ -39,7 +40,12 @@ impl Resize {
 
 pub(super) fn topic(topic: &Topic) -> usize {
     let partitions = topic.partitions().map(|(_, partition)| self::partition(partition)).sum::<usize>();
-    ENTRY + 2 * topic.name.len() + partitions + configs(&topic.configs)
+    ENTRY
+        + 2 * topic.name.len()
+        + partitions
+        + topic.tiers.len() * TIER_BYTES
+        + configs(&topic.configs)
+        + topic.origin().map_or(0, |origin| origin.bytes())
 }
 
 pub(super) fn partition(partition: &Partition) -> usize {

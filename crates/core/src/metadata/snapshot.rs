@@ -10,6 +10,7 @@ use norn_protocol::types::NodeId;
 
 use super::apply::ApplyError;
 use super::config_def::ConfigMap;
+use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::record::{put_record, records, Batch, ConfigResource, Record, RecordError, RequestId};
 use super::registrations::Registrations;
@@ -115,8 +116,10 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain([level, producer_ids])
         .chain(brokers)
         .chain(node_changes)
+        .chain(image.tiers.clone().records())
         .chain(image.users().records())
         .chain(acls)
+        .chain(image.mirrors.records())
         .chain(topics.into_iter().flat_map(records_of_topic))
         .chain(of_brokers)
         .chain(image.configs.group_records())
@@ -126,6 +129,8 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
 
 fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
     let (id, shared) = (topic.id, topic.clone());
+    let origin =
+        topic.origin().map(|it| Record::Mirror(MirrorRecord::Topic { id, origin: Some(it.clone()) }));
     let head = Record::Topic { id, name: topic.name.clone() };
     let partitions = topic.partitions.clone().into_iter().map(move |(index, partition)| Record::Partition {
         topic: id,
@@ -137,7 +142,12 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
         let value = Some(shared.configs.get(&name)?.clone());
         Some(Record::Config { resource: ConfigResource::Topic(id), name, value })
     });
-    std::iter::once(head).chain(partitions).chain(configs)
+    let tiers = topic.tiers.clone().into_iter().map(move |(index, tier)| Record::Tier {
+        topic: id,
+        index,
+        tier: *tier,
+    });
+    std::iter::once(head).chain(partitions).chain(tiers).chain(configs).chain(origin)
 }
 
 /// The settings in a shared map, one copied at a time.

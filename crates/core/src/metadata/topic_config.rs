@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::config_def::{list, ConfigError, ConfigMap};
 use super::config_layers::ConfigLayers;
 use super::sync_intervals;
+use super::tier_config::is_tiered;
 use super::topic_config_table::TOPIC_CONFIGS;
 use crate::throttle::{ThrottledReplicas, FOLLOWER_REPLICAS, LEADER_REPLICAS};
 
@@ -109,6 +110,15 @@ impl TopicConfig {
             unclean_leader_election: get.flag("unclean.leader.election.enable")?,
             is_frozen: false,
         };
+        if config.cleanup_policy.compact && is_tiered(layers.topic) {
+            let allowed =
+                "delete, since a topic with remote.storage.enable=true cannot be compacted".to_owned();
+            return Err(ConfigError::Value {
+                name: "cleanup.policy",
+                value: get.text("cleanup.policy")?,
+                allowed,
+            });
+        }
         if config.min_compaction_lag_ms > config.max_compaction_lag_ms {
             return Err(ConfigError::Above {
                 name: "min.compaction.lag.ms",
@@ -155,13 +165,13 @@ impl Default for TopicConfig {
 }
 
 /// Kafka takes any negative limit as none.
-fn unlimited(limit: i64) -> Option<i64> {
+pub(super) fn unlimited(limit: i64) -> Option<i64> {
     (limit >= 0).then_some(limit)
 }
 
 /// Typed access to settings that the table gives a default.
-struct Typed<'a> {
-    layers: &'a ConfigLayers<'a>,
+pub(super) struct Typed<'a> {
+    pub layers: &'a ConfigLayers<'a>,
 }
 
 impl Typed<'_> {
@@ -172,7 +182,7 @@ impl Typed<'_> {
         Ok(value.trim().to_owned())
     }
 
-    fn long(&self, name: &'static str) -> Result<i64, ConfigError> {
+    pub fn long(&self, name: &'static str) -> Result<i64, ConfigError> {
         let def = TOPIC_CONFIGS.get(name)?;
         def.number(&self.layers.value(def).expect("the table has a default").value)
     }
@@ -188,7 +198,7 @@ impl Typed<'_> {
         }
     }
 
-    fn flag(&self, name: &'static str) -> Result<bool, ConfigError> {
+    pub fn flag(&self, name: &'static str) -> Result<bool, ConfigError> {
         self.long(name).map(|number| number != 0)
     }
 

@@ -5,7 +5,6 @@ use super::config_def::ConfigType::{Boolean, Double, Int, List, Long, String};
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
 
 const RECOMPRESS: &str = "batches stay as their producer compressed them";
-const TIERED: &str = "there is no tiered storage";
 
 const fn topic(
     name: &'static str,
@@ -166,8 +165,7 @@ const DEFS: &[ConfigDef] = &[
         AtLeast(-2),
         &[same("log.local.retention.bytes")],
         "Of a tiered topic, how much stays on the local disk; -2 takes retention.bytes.",
-    )
-    .without_effect(TIERED),
+    ),
     topic(
         "local.retention.ms",
         Long,
@@ -175,8 +173,7 @@ const DEFS: &[ConfigDef] = &[
         AtLeast(-2),
         &[same("log.local.retention.ms")],
         "Of a tiered topic, how long records stay on the local disk; -2 takes retention.ms.",
-    )
-    .without_effect(TIERED),
+    ),
     topic(
         "max.compaction.lag.ms",
         Long,
@@ -258,19 +255,16 @@ const DEFS: &[ConfigDef] = &[
         Any,
         &[],
         "Of a tiered topic, whether copying to the remote storage has stopped.",
-    )
-    .without_effect(TIERED),
+    ),
     topic(
         "remote.log.delete.on.disable",
         Boolean,
         "false",
         Any,
         &[],
-        "Of a tiered topic, whether disabling it deletes what is remote.",
-    )
-    .without_effect(TIERED),
-    topic("remote.storage.enable", Boolean, "false", OneOf(&["false"]), &[], "Whether the topic is tiered.")
-        .without_effect(TIERED),
+        "Allows remote.storage.enable=false for a tiered topic, which deletes its records in the remote storage.",
+    ),
+    topic("remote.storage.enable", Boolean, "false", Any, &[], "Whether the topic is tiered: its records are copied to the remote storage."),
     topic(
         "retention.bytes",
         Long,

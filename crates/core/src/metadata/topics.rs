@@ -11,9 +11,12 @@ use uuid::Uuid;
 use super::apply::Applied;
 use super::config_def::ConfigMap;
 use super::configs::set_value;
+use super::mirrors::Mirrored;
 use super::partition::{Partition, PartitionChange};
 use super::partition_summary::PartitionSummary;
 use super::size::{self, Resize};
+use super::tier_config::is_tiered;
+use super::tiers::{Tier, TIER_BYTES};
 
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,8 +25,11 @@ pub struct Topic {
     pub id: TopicId,
     /// Numbered from 0 on, without gaps.
     pub(super) partitions: OrdMap<PartitionIndex, Arc<Partition>>,
+    /// The tiers that have changed since their partitions were created.
+    pub(super) tiers: OrdMap<PartitionIndex, Arc<Tier>>,
     /// The topic's own settings.
     pub configs: ConfigMap,
+    pub(super) origin: Option<Arc<Mirrored>>,
 }
 
 impl Topic {
@@ -53,6 +59,27 @@ impl Topic {
     /// How many replicas the first partition has. Moves can give others another number.
     pub fn replication_factor(&self) -> usize {
         self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replication_factor())
+    }
+
+    /// Whether `remote.storage.enable` is true.
+    pub fn is_tiered(&self) -> bool {
+        is_tiered(&self.configs)
+    }
+
+    /// Whether the topic is tiered, or still has objects from that time.
+    pub fn uses_store(&self) -> bool {
+        self.is_tiered() || self.tiers.values().any(|tier| tier.is_trimmed)
+    }
+
+    /// What the object store has of a partition. It has no records once the topic is no longer tiered.
+    pub fn tier(&self, index: PartitionIndex) -> Option<Tier> {
+        let initial = || (self.is_tiered() && self.partitions.contains_key(&index)).then(Tier::default);
+        self.tiers.get(&index).map(|tier| **tier).or_else(initial)
+    }
+
+    /// All tiers, by index.
+    pub fn tiers(&self) -> impl Iterator<Item = (PartitionIndex, Tier)> + '_ {
+        self.partitions.keys().filter_map(|index| Some((*index, self.tier(*index)?)))
     }
 
     /// Whether clients should not write to it.
@@ -109,7 +136,14 @@ impl TopicsImage {
         if self.by_id.contains_key(&id) || self.by_name(name).is_some() || self.colliding(name).is_some() {
             return Err("two topics of one name");
         }
-        let topic = Topic { name: name.clone(), id, partitions: OrdMap::new(), configs: ConfigMap::new() };
+        let topic = Topic {
+            name: name.clone(),
+            id,
+            partitions: OrdMap::new(),
+            tiers: OrdMap::new(),
+            configs: ConfigMap::new(),
+            origin: None,
+        };
         let bytes = size::topic(&topic);
         self.ids.insert(name.clone(), id);
         if has_collisions(name) {
@@ -132,6 +166,19 @@ impl TopicsImage {
     pub fn set_config(&mut self, id: TopicId, name: &str, value: Option<&str>) -> Applied {
         let topic = self.topic_mut(id).ok_or("a setting of a topic that does not exist")?;
         Ok(set_value(&mut topic.configs, name, value))
+    }
+
+    pub fn set_origin(&mut self, id: TopicId, origin: Option<&Mirrored>) -> Applied {
+        let topic = self.topic_mut(id).ok_or("there is no such topic")?;
+        let before = topic.origin().map_or(0, Mirrored::bytes);
+        topic.origin = origin.cloned().map(Arc::new);
+        Ok(Resize { before, after: origin.map_or(0, Mirrored::bytes) })
+    }
+
+    pub fn set_tier(&mut self, id: TopicId, index: PartitionIndex, tier: Tier) -> Applied {
+        let topic = self.topic_mut(id).filter(|topic| topic.partitions.contains_key(&index));
+        let before = topic.ok_or("there is no such partition")?.tiers.insert(index, Arc::new(tier));
+        Ok(Resize::added(if before.is_none() { TIER_BYTES } else { 0 }))
     }
 
     pub fn add_partition(&mut self, id: TopicId, index: PartitionIndex, partition: &Partition) -> Applied {

@@ -6,6 +6,7 @@
 //! duplicate always names records that exist. The same holds for the [`Transactions`] in the table.
 
 mod aborted;
+mod earlier;
 mod entry;
 mod expiry;
 mod markers;

@@ -40,6 +40,22 @@ fn append(table: &mut ProducerTable, header: BatchHeader, now: Millis) {
 const NOW: Millis = Millis(1_000);
 
 #[test]
+fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and_the_later_batches() {
+    let batches =
+        [batch(1, 0, 0, 1), batch(2, 0, 0, 1), batch(2, 0, 1, 1), batch(3, 0, 0, 1), batch(3, 1, 0, 1)];
+    let mut leader = ProducerTable::new();
+    batches.iter().for_each(|header| append(&mut leader, *header, NOW));
+    for start in 0..=batches.len() {
+        let mut late = ProducerTable::decode(&leader.before(Offset(start as i64)).encode()).unwrap();
+        batches[start..].iter().for_each(|header| append(&mut late, *header, NOW));
+        assert_eq!(late, leader, "from {start}");
+    }
+    let mut rebuilt = ProducerTable::new();
+    assert!(rebuilt.keep_earlier(leader.clone(), leader.end()));
+    assert_eq!(rebuilt, leader);
+}
+
+#[test]
 fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
     let (mut table, mut rejections, error) =
         (ProducerTable::new(), Rejections::default(), ErrorCode::NotEnoughReplicas);

@@ -9,6 +9,7 @@ use norn_protocol::topic::TopicName;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
 
 use super::report::{LogEnd, MetadataCopy, Report};
+use crate::controller::superseding_records;
 use crate::metadata::{
     ApplyError, Batch, Broker, Departure, FeatureLevel, Image, Partition, PartitionChange, PartitionEpoch,
     Record, State,
@@ -62,6 +63,7 @@ pub(super) fn recovered(
     let mut changes = image.node_changes().clone();
     changes.departures.retain(|node, stage| *stage == Departure::Removed || !survivors.contains_key(node));
     records.push(Record::NodeChanges(changes));
+    records.extend(superseding_records(image));
     for topic in image.topics_by_name() {
         for (index, partition) in topic.partitions() {
             let mut ends = ends.remove(&(topic.id, index)).unwrap_or_default();

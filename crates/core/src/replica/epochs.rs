@@ -52,6 +52,11 @@ impl Epochs {
         }
     }
 
+    /// The epoch that has begun last at or before `offset`.
+    pub fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.0.iter().rev().find(|known| known.start <= offset).map(|known| known.epoch)
+    }
+
     /// The largest epoch not above `epoch` that has records, and its end offset.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<EpochEnd> {
         let after = self.0.partition_point(|known| known.epoch <= epoch && known.start < log_end);

@@ -29,6 +29,7 @@ mod stuck;
 mod successors;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
 pub use cleaned::{Cleaned, LeaderCleaned};

@@ -13,6 +13,7 @@ mod histories;
 mod internal;
 mod invariants;
 mod levels;
+mod mirrors;
 mod model_of_names;
 mod placement;
 mod quotas;
@@ -22,6 +23,7 @@ mod replication;
 mod responses;
 mod retries;
 mod sessions;
+mod tiers;
 mod topics;
 mod users;
 

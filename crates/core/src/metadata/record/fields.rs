@@ -6,12 +6,15 @@ use norn_protocol::topic::TopicName;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId};
 
 use super::super::broker::{Broker, FeatureRange};
+use super::super::mirrors::MirrorRecord;
 use super::super::partition::{PartitionChange, PartitionEpoch};
 use super::acl_fields::AclFields;
 use super::encoding::{put_fields, take_fields};
+use super::mirror_fields::{MirrorFields, MirroredAclFields, MirroredTopicFields};
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::quota_fields::ClientQuotaFields;
+use super::tier_fields::{DeletedTierFields, TierFields, TierStoreFields};
 use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
@@ -71,6 +74,12 @@ kinds! {
     62, 1, "UserScramCredentialCountRecord" => CredentialCountFields for Record::CredentialCount { .. },
     70, 1, "ClientQuotaRecord" => ClientQuotaFields for Record::ClientQuota { .. },
     71, 1, "GroupConfigRecord" => GroupConfigFields for Record::GroupConfig { .. },
+    80, 1, "TierRecord" => TierFields for Record::Tier { .. },
+    81, 1, "TierStoreRecord" => TierStoreFields for Record::TierStore(_),
+    82, 1, "DeletedTierRecord" => DeletedTierFields for Record::DeletedTier { .. },
+    90, 1, "MirrorRecord" => MirrorFields for Record::Mirror(MirrorRecord::Mirror { .. }),
+    91, 1, "MirroredTopicRecord" => MirroredTopicFields for Record::Mirror(MirrorRecord::Topic { .. }),
+    92, 1, "MirroredAclRecord" => MirroredAclFields for Record::Mirror(MirrorRecord::Acl { .. }),
     100, 1, "SnapshotHeaderRecord" => SnapshotHeaderFields for Record::SnapshotHeader { .. },
     101, 1, "SnapshotFooterRecord" => SnapshotFooterFields for Record::SnapshotFooter { .. },
 }

@@ -7,9 +7,11 @@
 mod acl_fields;
 mod encoding;
 mod fields;
+mod mirror_fields;
 mod node_fields;
 mod partition_fields;
 mod quota_fields;
+mod tier_fields;
 mod user_fields;
 mod values;
 
@@ -20,8 +22,10 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::broker::Broker;
+use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
+use super::tiers::{Tier, TierStore};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
 use crate::acl::Acl;
 use crate::quota::{Entity, Rates};
@@ -63,6 +67,12 @@ pub enum Record {
     ReplicaDirectory { topic: TopicId, index: PartitionIndex, node: NodeId, directory: Uuid },
     /// A topic and its partitions and settings are gone.
     RemoveTopic { id: TopicId },
+    /// The object store has this part of a partition.
+    Tier { topic: TopicId, index: PartitionIndex, tier: Tier },
+    /// Tiered topics use this store.
+    TierStore(TierStore),
+    /// A deleted topic may have objects in the store, or has none any more.
+    DeletedTier { topic: TopicId, is_purged: bool },
     /// A setting has this value; `None`: it is not set.
     Config { resource: ConfigResource, name: String, value: Option<String> },
     /// The same for a setting of a group.
@@ -75,6 +85,8 @@ pub enum Record {
     CredentialCount { created: u64 },
     /// An entity has these client quotas, and no others.
     ClientQuota { entity: Entity, rates: Rates },
+    /// A mirror, or what it has copied, has changed.
+    Mirror(MirrorRecord),
     /// Producer ids below `next` belong to brokers; the newest block to this one.
     ProducerIds { node: NodeId, broker_epoch: BrokerEpoch, next: ProducerId },
     /// A request was executed by the batch that ends with this record, and has this encoded

@@ -1,0 +1,102 @@
+//! Tiered topics: their settings, and the commits of their leaders.
+
+use norn_protocol::types::Offset;
+
+use super::*;
+use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
+use crate::tier::{Claim, ObjectId, TierChange, TierCommit};
+
+fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> {
+    let edits = Vec::from_iter(settings.iter().map(|(name, value)| edit(name, ConfigOp::Set, Some(*value))));
+    cluster.item(alter_topic("t", &edits))
+}
+
+/// One broker, which leads the tiered topic with id 1.
+fn tiered() -> Cluster {
+    let (mut cluster, level) = (Cluster::with(settings()), FeatureLevel::TIERS_AND_MIRRORS);
+    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
+    cluster.start(Request::RegisterBroker(Registration {
+        features: level.and_below(),
+        ..registration(1, 1, &[])
+    }));
+    cluster.assign("t", 1, &[&[1]]).unwrap();
+    assert_eq!(
+        code(set(&mut cluster, &[(TIERED_SETTING, "true")])),
+        ErrorCode::InvalidConfig,
+        "it has no store"
+    );
+    cluster.ask(Request::Tier(TierRequest::RegisterStore { id: Uuid::from_u128(5), replaces: None }));
+    set(&mut cluster, &[(TIERED_SETTING, "true")]).unwrap();
+    cluster
+}
+
+fn tier(cluster: &Cluster) -> Tier {
+    cluster.image().topic(id(1)).unwrap().tier(PartitionIndex(0)).unwrap()
+}
+
+fn written(sequence: u64, epoch: i32, end: i64) -> Tier {
+    Tier {
+        end: Offset(end),
+        manifest: Some(ObjectId { sequence, epoch: LeaderEpoch(epoch), nonce: 1 }),
+        ..Tier::default()
+    }
+}
+
+fn commit(cluster: &mut Cluster, epoch: i32, generation: u32, change: TierChange) -> Result<(), Failure> {
+    let commit = TierCommit {
+        topic: id(1),
+        partition: PartitionIndex(0),
+        leader_epoch: LeaderEpoch(epoch),
+        generation,
+        change,
+    };
+    cluster.item(Request::Tier(TierRequest::Commit(vec![commit])))
+}
+
+#[test]
+fn a_manifest_needs_the_present_epoch_and_base_and_keeps_a_start_that_has_overtaken_it() {
+    let mut cluster = tiered();
+    let first = TierChange::Manifest { base: None, written: written(1, 0, 10) };
+    assert_eq!(code(commit(&mut cluster, 1, 0, first)), ErrorCode::FencedLeaderEpoch);
+    commit(&mut cluster, 0, 0, TierChange::Start(Offset(4))).unwrap();
+    commit(&mut cluster, 0, 0, first).unwrap();
+    assert_eq!(tier(&cluster), Tier { start: Offset(4), is_trimmed: true, ..written(1, 0, 10) });
+    assert!(
+        commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: written(2, 0, 20) }).is_err()
+    );
+    let shorter = TierChange::Manifest { base: tier(&cluster).manifest, written: written(2, 0, 9) };
+    assert!(commit(&mut cluster, 0, 0, shorter).is_err());
+}
+
+#[test]
+fn switching_off_needs_consent_and_voids_commits_under_way() {
+    let mut cluster = tiered();
+    assert_eq!(code(set(&mut cluster, &[(TIERED_SETTING, "false")])), ErrorCode::InvalidConfig);
+    set(&mut cluster, &[(TIERED_SETTING, "false"), ("remote.log.delete.on.disable", "true")]).unwrap();
+    assert!(
+        commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: written(1, 0, 10) }).is_err()
+    );
+    assert!(cluster.image().topic(id(1)).unwrap().uses_store());
+    commit(&mut cluster, 0, 1, TierChange::Cleared).unwrap();
+    assert!(!cluster.image().topic(id(1)).unwrap().uses_store());
+}
+
+#[test]
+fn a_deleted_topic_is_remembered_until_it_is_purged() {
+    let mut cluster = tiered();
+    cluster.item(delete(1)).unwrap();
+    assert_eq!(Vec::from_iter(cluster.image().deleted_tiers()), [id(1)]);
+    cluster.ask(Request::Tier(TierRequest::Purged(id(1))));
+    assert_eq!(cluster.image().deleted_tiers().count(), 0);
+}
+
+#[test]
+fn old_metadata_commits_nothing_before_the_found_manifest_and_leads_above_its_epoch() {
+    let mut cluster = tiered();
+    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    assert!(cluster.image().tier_store().unwrap().is_superseded);
+    assert!(commit(&mut cluster, 0, 1, TierChange::Start(Offset(1))).is_err());
+    commit(&mut cluster, 0, 1, TierChange::Found { newest: written(9, 5, 30), is_continued: true }).unwrap();
+    assert_eq!(tier(&cluster), Tier { generation: 2, ..written(9, 5, 30) });
+    assert_eq!(cluster.partition(1, 0).leader_epoch, LeaderEpoch(6));
+}

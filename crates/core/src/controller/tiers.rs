@@ -1,0 +1,200 @@
+//! Tiered storage in the controller: the commits of leaders, the store's identity, and topics that begin or cease to be tiered.
+
+use norn_protocol::types::{LeaderEpoch, TopicId};
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::configs::ConfigChange;
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Response};
+use super::replication::{min_insync_replicas, record_of_change};
+use crate::metadata::{
+    check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, ConfigTable,
+    FeatureLevel, Image, Partition, Record, Tier, TierStore, Topic, TIERED_SETTING,
+};
+use crate::tier::{Claim, TierChange, TierCommit};
+
+/// A restored partition keeps epochs for its own elections.
+const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
+
+/// A request about tiered storage. One about the store does nothing if another has come first, so its sender reads the image.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum TierRequest {
+    /// Each commit succeeds or fails by itself.
+    Commit(Vec<TierCommit>),
+    /// All live brokers have read the marker with this id. A store is replaced only while no topic is tiered.
+    RegisterStore { id: Uuid, replaces: Option<Uuid> },
+    /// The sender is about to write the claim `next`.
+    Claim { present: Claim, next: Claim, takes_over: bool },
+    /// The store has this claim.
+    Yield(Claim),
+    /// The store has no object of this deleted topic any more.
+    Purged(TopicId),
+}
+
+impl TierRequest {
+    pub(super) fn items(&self) -> usize {
+        match self {
+            TierRequest::Commit(commits) => commits.len(),
+            _ => 1,
+        }
+    }
+}
+
+pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Response, ControllerError> {
+    let image = draft.image();
+    image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Tiered storage")?;
+    let records = match (request, image.tier_store()) {
+        (TierRequest::Commit(commits), _) => {
+            // The outcome stays in the metadata, and no leader reads a text.
+            let failure = |code| Failure { code, message: String::new() };
+            return Ok(Response::Items(
+                commits.iter().map(|asked| commit(draft, asked).map_err(failure)).collect(),
+            ));
+        }
+        (TierRequest::RegisterStore { id, replaces }, store)
+            if replaces == store.map(|store| store.id) && !image.topics().any(|topic| topic.is_tiered()) =>
+        {
+            vec![Record::TierStore(TierStore { id, claim: Claim::default(), is_superseded: false })]
+        }
+        (TierRequest::Claim { present, next, takes_over }, Some(store))
+            if (store.claim, store.is_superseded) == (present, takes_over) && next > present =>
+        {
+            vec![Record::TierStore(TierStore { claim: next, is_superseded: false, ..store })]
+        }
+        (TierRequest::Yield(seen), Some(store)) if seen > store.claim && !store.is_superseded => {
+            superseding_records(image)
+        }
+        (TierRequest::Purged(topic), _) => vec![Record::DeletedTier { topic, is_purged: true }],
+        _ => vec![],
+    };
+    records.iter().for_each(|record| draft.write_splitting(record));
+    Ok(Response::Done)
+}
+
+fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
+    let (image, index) = (draft.image(), asked.partition);
+    let topic = image.topic(asked.topic).ok_or(ErrorCode::UnknownTopicId)?;
+    let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let leader = partition.leader.filter(|_| partition.leader_epoch == asked.leader_epoch);
+    let leader = leader.ok_or(ErrorCode::FencedLeaderEpoch)?;
+    let present = topic.tier(index);
+    let tier = present.and_then(|present| present.committed(asked)).ok_or(ErrorCode::InvalidUpdateVersion)?;
+    if present == Some(tier) {
+        return Ok(());
+    }
+    let mut records = vec![Record::Tier { topic: topic.id, index, tier }];
+    if let TierChange::Found { is_continued, .. } = asked.change {
+        // The lost commits may have later epochs than this metadata knows, and records that no replica here has.
+        let known = tier.manifest.map_or(LeaderEpoch::NONE, |id| id.epoch).max(tier.end_epoch);
+        if known.0 == i32::MAX {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        if !is_continued || known >= partition.leader_epoch {
+            let later =
+                Partition { leader_epoch: known.max(partition.leader_epoch), ..Partition::clone(partition) };
+            let min_isr = min_insync_replicas(image, topic.id);
+            records.push(record_of_change(
+                (topic.id, index),
+                partition,
+                later.elect_uncleanly(leader),
+                min_isr,
+            ));
+        }
+    }
+    draft.write_splitting_before(&records);
+    Ok(())
+}
+
+/// Gives the partitions among the `records` of a new topic their restored tiers, and leader epochs above those of the old records.
+pub(super) fn add_restored(records: &mut Vec<Record>, tiers: &[Tier]) -> Result<(), ControllerError> {
+    let mut added = vec![];
+    for record in records.iter_mut() {
+        let Record::Partition { topic, index, partition } = record else { continue };
+        let Some(&tier @ Tier { manifest: Some(id), .. }) = tiers.get(index.0 as usize) else { continue };
+        if !(0..RESTORED_EPOCH_MAX).contains(&id.epoch.0) || !(0..=tier.end.0).contains(&tier.start.0) {
+            let allowed = format!("false, since the manifest of partition {index} is invalid");
+            return Err(ConfigError::Value { name: TIERED_SETTING, value: "true".to_owned(), allowed }.into());
+        }
+        partition.leader_epoch = LeaderEpoch(id.epoch.0 + 1);
+        added.push(Record::Tier { topic: *topic, index: *index, tier });
+    }
+    records.extend(added);
+    Ok(())
+}
+
+/// The records which say that this metadata is an old copy. That of the store comes last, since it tells that all others are there.
+pub(crate) fn superseding_records(image: &Image) -> Vec<Record> {
+    let mut records = vec![];
+    for topic in image.topics().filter(|topic| topic.is_tiered()) {
+        records.extend(topic.tiers().map(|(index, tier)| Record::Tier {
+            topic: topic.id,
+            index,
+            tier: tier.outdated(),
+        }));
+    }
+    records.extend(
+        image.tier_store().map(|store| Record::TierStore(TierStore { is_superseded: true, ..store })),
+    );
+    records
+}
+
+/// Checks the settings that a new or present topic is about to get.
+pub(super) fn check_configs(
+    image: &Image,
+    name: &str,
+    layers: &ConfigLayers<'_>,
+) -> Result<(), ControllerError> {
+    check_tier_change(image.topic_by_name(name).is_some_and(|topic| topic.is_tiered()), layers)?;
+    if !is_tiered(layers.topic) {
+        return Ok(());
+    }
+    let reason = match image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "tiered storage") {
+        Err(too_low) => too_low.to_string(),
+        Ok(()) if is_internal(name) => "the topic is internal".to_owned(),
+        Ok(()) if image.tier_store().is_none() => {
+            "no broker has checked the remote storage yet: try again".to_owned()
+        }
+        Ok(()) => return Ok(()),
+    };
+    let allowed = format!("false, since {reason}");
+    Err(ConfigError::Value { name: TIERED_SETTING, value: "true".to_owned(), allowed }.into())
+}
+
+/// Rejects a broker's setting of tiered storage below its level. The default is accepted, and not stored.
+pub(super) fn without_early_settings(
+    image: &Image,
+    table: &ConfigTable,
+    mut changes: Vec<ConfigChange>,
+) -> Result<Vec<ConfigChange>, ControllerError> {
+    let Err(too_low) = image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Tiered storage") else {
+        return Ok(changes);
+    };
+    let is_of_tier = |change: &ConfigChange| {
+        ["remote.log.", "log.local.", "follower.fetch.last.tiered."]
+            .iter()
+            .any(|start| change.name.starts_with(start))
+    };
+    changes.retain(|it| {
+        !(is_of_tier(it) && table.get(&it.name).is_ok_and(|def| def.default == it.value.as_deref()))
+    });
+    match changes.iter().any(is_of_tier) {
+        true => Err(too_low.into()),
+        false => Ok(changes),
+    }
+}
+
+/// The records that must take effect together with these changes of settings.
+pub(super) fn switch_off(image: &Image, target: ConfigResource, changes: &[ConfigChange]) -> Vec<Record> {
+    let ConfigResource::Topic(id) = target else { return vec![] };
+    let is_switched = changes.iter().any(|change| change.name == TIERED_SETTING);
+    let Some(topic) = image.topic(id).filter(|topic| is_switched && topic.is_tiered()) else { return vec![] };
+    topic.tiers().map(|(index, tier)| Record::Tier { topic: id, index, tier: tier.switched_off() }).collect()
+}
+
+/// The record that keeps a deleted topic's id until its objects are gone, if it may have any.
+pub(super) fn deletion(topic: &Topic) -> Option<Record> {
+    topic.uses_store().then_some(Record::DeletedTier { topic: topic.id, is_purged: false })
+}

@@ -1,0 +1,86 @@
+//! Decides which of several copies of one cluster may change the store.
+//!
+//! A cluster that is started from a backup has all ids of its original, and would delete the original's objects. So one
+//! broker keeps writing a claim into the store, whose number it commits first. A higher claim than the metadata's proves that the
+//! metadata is an old copy. That cluster only reads, until the claim has stood still for so long that the original must be gone.
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::cluster_folder;
+use crate::metadata::TierStore;
+
+/// For so many checks in a row another's claim must stay as it is, before the store is taken over.
+pub const SILENT_CHECKS: u32 = 10;
+/// So many renewals show that the original runs. One or two may be puts that have outlived it.
+const RENEWALS_OF_LIVING: u32 = 3;
+
+/// A counter in the upper half, and a random number in the lower, by which two copies with the same counter differ.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Claim(pub u64);
+
+impl Claim {
+    /// A higher claim.
+    pub fn next(self, random: u32) -> Claim {
+        Claim((self.0 | u64::from(u32::MAX)).saturating_add(1) | u64::from(random))
+    }
+
+    /// The name of an object with this claim. Each renewal has another `nonce`.
+    pub fn name(self, folder: &str, nonce: u64) -> String {
+        format!("{folder}/claim-{:016x}-{nonce:016x}", self.0)
+    }
+
+    /// Reverses [`Claim::name`].
+    pub fn of_name(name: &str) -> Option<Claim> {
+        let (number, _) = name.rsplit_once("/claim-")?.1.split_once('-')?;
+        u64::from_str_radix(number, 16).ok().map(Claim)
+    }
+}
+
+/// The folder with the marker and the claims of a cluster's store. Unrelated clusters may have the same cluster id.
+pub fn store_folder(cluster: &str, store: Uuid) -> String {
+    format!("{}/store-{}", cluster_folder(cluster), store.simple())
+}
+
+/// What a broker does after it has listed the claims.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClaimStep {
+    /// Write the cluster's claim again.
+    Renew,
+    /// Commit that the store has this higher claim.
+    Yield(Claim),
+    Wait,
+    /// Commit a claim above this one, and write it.
+    TakeOver(Claim),
+}
+
+/// What one node has seen of another cluster's claims.
+#[derive(Debug, Default)]
+pub struct ClaimWatch {
+    seen: Vec<String>,
+    silent_checks: u32,
+    renewals: u32,
+}
+
+impl ClaimWatch {
+    /// `names` were listed before `store` was read from the current metadata.
+    pub fn step(&mut self, store: &TierStore, names: &[String]) -> ClaimStep {
+        let higher =
+            names.iter().filter_map(|name| Claim::of_name(name)).max().filter(|claim| *claim > store.claim);
+        if !store.is_superseded {
+            *self = ClaimWatch::default();
+            return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
+        }
+        if self.seen == names {
+            self.silent_checks = self.silent_checks.saturating_add(1);
+        } else {
+            self.renewals = self.renewals.saturating_add(u32::from(!self.seen.is_empty()));
+            (self.seen, self.silent_checks) = (names.to_vec(), 0);
+        }
+        // An original that has run beside this copy may only be restarting.
+        match self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
+            true => ClaimStep::TakeOver(higher.unwrap_or(store.claim)),
+            false => ClaimStep::Wait,
+        }
+    }
+}

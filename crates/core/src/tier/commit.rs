@@ -1,0 +1,88 @@
+//! How a partition's [`Tier`] changes. Its leader asks, and the controller applies these rules.
+
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::ObjectId;
+use crate::metadata::Tier;
+
+/// A leader's request. The controller accepts it only in the partition's current leader epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TierCommit {
+    pub topic: TopicId,
+    pub partition: PartitionIndex,
+    pub leader_epoch: LeaderEpoch,
+    /// The [`Tier::generation`] on which the leader has decided.
+    pub generation: u32,
+    pub change: TierChange,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TierChange {
+    /// The records below this offset are deleted.
+    Start(Offset),
+    /// The store has a new manifest, which was made from `base`.
+    Manifest { base: Option<ObjectId>, written: Tier },
+    /// The partition is no longer tiered, and the store has no object of it any more.
+    Cleared,
+    /// The store's newest manifest, which metadata from a backup may not know.
+    Found {
+        newest: Tier,
+        /// Whether the leader's log continues it.
+        is_continued: bool,
+    },
+}
+
+impl Tier {
+    /// The tier after a commit; `None` if the commit was decided on an older one.
+    pub fn committed(&self, commit: &TierCommit) -> Option<Tier> {
+        if commit.generation != self.generation {
+            return None;
+        }
+        let (next, generation) = match commit.change {
+            TierChange::Found { newest, .. } if newest.manifest >= self.manifest => {
+                (newest, self.generation.wrapping_add(1))
+            }
+            _ if self.is_outdated => return None,
+            TierChange::Start(start) => return Some(self.starting_at(start)),
+            TierChange::Manifest { base, written } if base == self.manifest && written.manifest > base => {
+                // Replicas may have deleted all that the tier has.
+                if written.end.max(self.start) < self.end {
+                    return None;
+                }
+                (written, self.generation)
+            }
+            TierChange::Cleared if self.manifest.is_none() => {
+                return Some(Tier { is_trimmed: false, ..*self })
+            }
+            TierChange::Cleared | TierChange::Manifest { .. } | TierChange::Found { .. } => return None,
+        };
+        let next = Tier { generation, is_outdated: false, ..next }.starting_at(self.start);
+        (next.start <= next.end).then_some(next)
+    }
+
+    /// The tier without the records below `start`, which pulls the end along.
+    pub fn starting_at(&self, start: Offset) -> Tier {
+        if start <= self.start {
+            return *self;
+        }
+        let bytes = if start < self.end { self.bytes } else { 0 };
+        Tier { start, end: self.end.max(start), bytes, is_trimmed: true, ..*self }
+    }
+
+    /// The tier of a topic that is no longer tiered. Its leader then deletes all objects.
+    pub fn switched_off(&self) -> Tier {
+        Tier { is_trimmed: true, generation: self.generation.wrapping_add(1), ..Tier::default() }
+    }
+
+    /// The tier in metadata that may have lost commits.
+    pub fn outdated(&self) -> Tier {
+        Tier { is_outdated: true, generation: self.generation.wrapping_add(1), ..*self }
+    }
+
+    /// Whether a log has the tier's history. `epoch` is that of its record before the tiered end, if it has one.
+    pub fn is_continued_by(&self, log_end: Offset, epoch: Option<LeaderEpoch>) -> bool {
+        let is_known = self.has_records() && self.end_epoch != LeaderEpoch::NONE;
+        log_end >= self.end && epoch.is_none_or(|epoch| !is_known || epoch == self.end_epoch)
+    }
+}

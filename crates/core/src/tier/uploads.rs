@@ -1,0 +1,128 @@
+//! What a leader puts into the store, and what it may delete there.
+//!
+//! Each put has its own sequence, whose upper half is the leader epoch. So the newest manifest has the highest sequence, whatever a
+//! deposed leader still writes. An object that a committed manifest has passed over is never named by a later one.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+use super::{EpochStart, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix};
+use crate::metadata::Tier;
+
+/// The objects that the leader of one epoch has put since its last manifest.
+#[derive(Debug)]
+pub struct Uploads {
+    epoch: LeaderEpoch,
+    puts: u32,
+    /// The generation and the manifest of the tier that `pending` continues.
+    base: (u32, Option<ObjectId>),
+    pending: Vec<(ObjectEntry, Vec<EpochStart>)>,
+}
+
+impl Uploads {
+    pub fn new(epoch: LeaderEpoch) -> Uploads {
+        Uploads { epoch, puts: 0, base: (0, None), pending: vec![] }
+    }
+
+    /// The id for the next put, also for one that is repeated. `nonce` is random.
+    pub fn next_id(&mut self, nonce: u64) -> ObjectId {
+        self.puts = self.puts.saturating_add(1);
+        ObjectId {
+            sequence: (u64::from(self.epoch.0.unsigned_abs()) << 32) | u64::from(self.puts),
+            epoch: self.epoch,
+            nonce,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Whether the next manifest makes this uncommitted object garbage.
+    pub fn passes_over(&self, id: ObjectId) -> bool {
+        id.epoch <= self.epoch && self.pending.iter().all(|(object, _)| object.id != id)
+    }
+
+    /// Must be called with the newest tier before each decision. Returns whether objects have become void.
+    pub fn follow(&mut self, tier: &Tier, local_start: Offset) -> bool {
+        let base = (tier.generation, tier.manifest);
+        let is_void = std::mem::replace(&mut self.base, base) != base;
+        if let Some(id) = tier.manifest.filter(|id| id.epoch == self.epoch) {
+            self.puts = self.puts.max(id.sequence as u32);
+        }
+        let before = self.pending.len();
+        self.pending.retain(|(object, _)| !is_void && object.next > tier.log_start(local_start));
+        self.pending.len() < before
+    }
+
+    /// The first offset of the next object.
+    pub fn next_offset(&self, tier: &Tier, local_start: Offset) -> Offset {
+        self.pending.last().map_or(tier.end.max(tier.log_start(local_start)), |(object, _)| object.next)
+    }
+
+    /// The store has confirmed the put of the next object.
+    pub fn add(&mut self, object: ObjectEntry, epochs: Vec<EpochStart>) {
+        assert!(
+            self.pending.last().is_none_or(|(last, _)| last.next == object.first),
+            "objects are adjacent"
+        );
+        self.pending.push((object, epochs));
+    }
+
+    /// The manifest after `base`, which is the tier's, with the pending objects and without deleted ones.
+    pub fn next_manifest(&self, base: &Manifest, tier: &Tier, local_start: Offset) -> Manifest {
+        let start = tier.log_start(local_start);
+        let mut next = match tier.has_records() {
+            true => base.ending_at(tier.end),
+            false => {
+                let first = self.pending.first().map_or(start, |(object, _)| object.first);
+                Manifest { origins: base.origins.clone(), ..Manifest::new(base.prefix.clone(), first) }
+            }
+        };
+        for (object, epochs) in &self.pending {
+            next.add(*object, epochs);
+        }
+        next.trim(start);
+        next
+    }
+
+    /// That manifest is committed.
+    pub fn committed(&mut self) {
+        self.pending.clear();
+    }
+}
+
+impl Manifest {
+    /// The manifest without the objects beyond `end`, which another copy of the cluster has added.
+    pub fn ending_at(&self, end: Offset) -> Manifest {
+        let mut shorter = Manifest { start: self.start.min(end), end, ..self.clone() };
+        shorter.objects.retain(|object| object.next <= end);
+        shorter.epochs.retain(|epoch| epoch.start < end);
+        shorter
+    }
+
+    /// The partition's own prefix, and those that it has taken over.
+    pub fn owned_prefixes(&self) -> Vec<Prefix> {
+        let taken_over =
+            self.origins.iter().filter(|origin| origin.is_owned).map(|origin| origin.prefix.clone());
+        taken_over.chain([self.prefix.clone()]).collect()
+    }
+
+    /// Those of the names that are garbage for ever, if this manifest has been committed. Manifests come first, so that none is
+    /// left without its objects.
+    pub fn garbage_among(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
+        let mut needed = BTreeSet::from_iter(self.objects.iter().map(|object| self.name_of(object)));
+        needed.insert(self.prefix.manifest(self.id));
+        let owned = self.owned_prefixes();
+        let mut garbage = vec![];
+        for name in names.into_iter().filter(|name| !needed.contains(name)) {
+            let Some(ObjectName { prefix, id, kind }) = ObjectName::parse(&name) else { continue };
+            if owned.contains(&prefix) && (prefix != self.prefix || id.sequence <= self.id.sequence) {
+                garbage.push((kind != ObjectKind::Manifest, name));
+            }
+        }
+        garbage.sort();
+        garbage.into_iter().map(|(_, name)| name).collect()
+    }
+}
