@@ -7,10 +7,12 @@ use std::{
 
 use norn_core::{
     controller::{
-        Failure, IsrChange, NodeError, Registration, Request, RequestHeader, Response, Upgrade, OUTCOMES_MAX,
+        Failure, IsrChange, NodeError, Registration, Request, RequestHeader, Response, TierRequest, Upgrade,
+        OUTCOMES_MAX,
     },
     metadata::{Broker, FeatureLevel, Image, RequestId},
     replica::AlterOutcome,
+    tier::TierCommit,
 };
 use norn_env::{
     budget::Budget,
@@ -27,6 +29,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::{
+    batches::Batches,
     catch_up::SharedRead,
     isr_batches::IsrBatches,
     request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
@@ -64,6 +67,7 @@ struct Inner {
     calls: Calls,
     shared_read: SharedRead,
     isr_batches: IsrBatches,
+    tier_batches: Batches<TierCommit, AlterOutcome>,
 }
 
 impl Controller {
@@ -125,6 +129,7 @@ impl Controller {
             calls,
             shared_read: SharedRead::default(),
             isr_batches: IsrBatches::default(),
+            tier_batches: Batches::default(),
         };
         Ok(Controller { inner: Arc::new(inner) })
     }
@@ -234,6 +239,25 @@ impl Controller {
         let (this, may_batch) = (self.clone(), self.image().has_level(FeatureLevel::GROUPS));
         let send = move |request, deadline| async move { this.request(request, deadline).await };
         self.inner.isr_batches.alter(change, may_batch, send).await
+    }
+
+    /// Requests a change of the tier of a partition that this broker leads. Those of many partitions share a request.
+    pub async fn commit_tier(&self, commit: TierCommit) -> AlterOutcome {
+        let this = self.clone();
+        let (position, batch) =
+            self.inner.tier_batches.join(commit, move |commits| this.commit_tiers(commits));
+        batch.await.get(position).copied().unwrap_or(AlterOutcome::Unknown)
+    }
+
+    /// Returns no outcomes if the controller has not decided.
+    async fn commit_tiers(self, commits: Vec<TierCommit>) -> Arc<[AlterOutcome]> {
+        let response =
+            self.request(Request::Tier(TierRequest::Commit(commits)), clock::now() + DECISION_TIMEOUT).await;
+        let Ok(Response::Items(items)) = response else { return Arc::default() };
+        items
+            .iter()
+            .map(|item| if item.is_ok() { AlterOutcome::Committed } else { AlterOutcome::Rejected })
+            .collect()
     }
 
     /// Raises the feature level. Returns when the other brokers know it, or a second after it has risen.

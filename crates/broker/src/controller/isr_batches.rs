@@ -1,40 +1,20 @@
 //! Sends the ISR changes of many partitions in one request. When a broker leaves or returns, all its leaders ask at once.
-//!
-//! A change goes at once if no other is under way. Otherwise it joins the next batch, which waits for the answer to the previous one.
-//! The callers poll their batch, so no task is needed, and each partition bounds its own changes.
 
-use std::{
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::Future, sync::Arc};
 
-use futures::{
-    future::{BoxFuture, Shared, WeakShared},
-    FutureExt,
-};
 use norn_core::{
     controller::{IsrChange, Request, Response},
     replica::AlterOutcome,
 };
 use norn_env::clock::{self, Duration, Instant};
 
-use super::request::RequestError;
+use super::{batches::Batches, request::RequestError};
 
 /// How long the controller may take to answer. The outcome is unknown then, and the leader asks again.
 const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a batch waits for the previous one, whose answer may be lost.
-const GATHERING_MAX: Duration = Duration::from_millis(50);
-/// The changes in one batch. The controller decides on them in a few milliseconds.
-const CHANGES_MAX: usize = 1000;
-
-/// Gives an outcome for each change of a batch.
-type Sending = BoxFuture<'static, Arc<[AlterOutcome]>>;
-/// The changes of a batch; `None` once it is sent.
-type Gathered = Arc<Mutex<Option<Vec<IsrChange>>>>;
-
-/// The latest batch; see the module.
+/// See the module.
 #[derive(Default)]
-pub(super) struct IsrBatches(Mutex<Option<(Gathered, WeakShared<Sending>)>>);
+pub(super) struct IsrBatches(Batches<IsrChange, AlterOutcome>);
 
 impl IsrBatches {
     /// Requests a change. `send` is called if it begins a batch. Without `may_batch`, it goes alone and at once.
@@ -50,38 +30,8 @@ impl IsrBatches {
         if !may_batch {
             return request(vec![change], send).await[0];
         }
-        let (position, batch) = self.join(change, send);
+        let (position, batch) = self.0.join(change, move |changes| request(changes, send));
         batch.await[position]
-    }
-
-    fn join<F>(
-        &self,
-        change: IsrChange,
-        send: impl FnOnce(Request, Instant) -> F + Send + 'static,
-    ) -> (usize, Shared<Sending>)
-    where
-        F: Future<Output = Result<Response, RequestError>> + Send + 'static,
-    {
-        let mut latest = lock(&self.0);
-        let previous = latest.as_ref().and_then(|(_, batch)| batch.upgrade());
-        if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous) {
-            if let Some(changes) = lock(gathered).as_mut().filter(|changes| changes.len() < CHANGES_MAX) {
-                changes.push(change);
-                return (changes.len() - 1, batch.clone());
-            }
-        }
-        let gathered: Gathered = Arc::new(Mutex::new(Some(vec![change])));
-        let own = gathered.clone();
-        let sending: Sending = Box::pin(async move {
-            if let Some(previous) = previous {
-                let _ = clock::timeout_at(clock::now() + GATHERING_MAX, previous).await;
-            }
-            let changes = lock(&own).take().unwrap_or_default();
-            request(changes, send).await
-        });
-        let batch = sending.shared();
-        *latest = batch.downgrade().map(|batch| (gathered, batch));
-        (0, batch)
     }
 }
 
@@ -109,12 +59,10 @@ where
     vec![of_all; count].into()
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use futures::future::join_all;
     use norn_core::{controller::Failure, metadata::PartitionEpoch};
     use norn_protocol::{
@@ -123,6 +71,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::controller::batches::{lock, ITEMS_MAX};
 
     /// The sizes of the requests for so many changes at once. The controller rejects those of odd partitions.
     async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
@@ -166,7 +115,7 @@ mod tests {
     fn changes_share_requests_if_the_level_allows_it_and_each_gets_its_own_outcome() {
         norn_env::testing::run(|| async {
             let sizes = request_sizes(2500, true).await;
-            assert!(sizes.len() < 250 && sizes.iter().all(|size| *size <= CHANGES_MAX), "{sizes:?}");
+            assert!(sizes.len() < 250 && sizes.iter().all(|size| *size <= ITEMS_MAX), "{sizes:?}");
             assert_eq!(sizes.iter().sum::<usize>(), 2500);
             assert_eq!(request_sizes(5, false).await, [1; 5]);
         });

@@ -5,6 +5,7 @@
 //! [`Controller`] for both.
 
 mod actor;
+mod batches;
 mod catch_up;
 mod forwarded;
 mod handle;

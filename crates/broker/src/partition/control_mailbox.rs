@@ -9,7 +9,7 @@ use std::{
 };
 
 use norn_core::{
-    metadata::{self, TopicConfig},
+    metadata::{self, Tier, TopicConfig},
     repair::CORRUPT_MAX,
     replica::Message as ReplicaMessage,
 };
@@ -49,6 +49,10 @@ pub(super) struct Announcement {
 pub(super) struct ControlMessages {
     /// The partition's state in the metadata image.
     pub assignment: Option<Arc<metadata::Partition>>,
+    /// Its tier in the same image, if it has one. It counts only together with an assignment.
+    pub tier: Option<Box<Tier>>,
+    /// The offset below which the leader of this epoch need not keep tiered records.
+    pub local_start: Option<(LeaderEpoch, Offset)>,
     pub config: Option<Box<TopicConfig>>,
     pub announcement: Option<Announcement>,
     pub stop: Option<StopReason>,
@@ -67,6 +71,8 @@ impl ControlMessages {
     fn is_empty(&self) -> bool {
         let ControlMessages {
             assignment,
+            tier: _,
+            local_start,
             config,
             announcement,
             stop,
@@ -80,6 +86,7 @@ impl ControlMessages {
         !is_changed
             && corrupt.is_empty()
             && wanted_cleaned.is_none()
+            && local_start.is_none()
             && connections.is_empty()
             && received.is_empty()
             && standing.is_empty()
@@ -98,8 +105,16 @@ impl ControlMailbox {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn assign(&self, partition: Arc<metadata::Partition>) {
-        self.messages().assignment = Some(partition);
+    pub(super) fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {
+        self.messages().local_start = Some((epoch, start));
+        self.added.notify_one();
+    }
+
+    /// Both arrive together: a replica that is elected must not compare its log with the tier of a later leader.
+    pub(super) fn assign(&self, partition: Arc<metadata::Partition>, tier: Option<Tier>) {
+        let mut messages = self.messages();
+        (messages.assignment, messages.tier) = (Some(partition), tier.map(Box::new));
+        drop(messages);
         self.added.notify_one();
     }
 

@@ -53,6 +53,12 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
         () = state.expiry.answered(), if state.expiry.is_asking() => {}
         () = state.compaction.left(), if state.compaction.is_leaving() => {}
+        committed = state.tiering.start_committed(), if state.tiering.commit_count() > 0 => {
+            if let Some((start, reply)) = committed {
+                state.publisher.invalidate();
+                state.await_log_start(start, reply);
+            }
+        }
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),
         _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() => tick(state),
         // Only for the wait-for report: the other arms bring what pending acks wait for.
@@ -66,7 +72,7 @@ fn show_pending(state: &PartitionState) {
         let resignations =
             usize::from(state.leadership.is_resigning()) + usize::from(state.compaction.is_leaving());
         [
-            ("unanswered requests", state.acks.count()),
+            ("unanswered requests", state.acks.count() + state.tiering.commit_count()),
             ("unverified batches", state.verifications.count()),
             ("pending acks", state.replica.waiting()),
             ("operations on the log", usize::from(state.availability.is_busy()) + state.log.order_count()),
@@ -113,7 +119,11 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
     }
     if let Some(partition) = assignment {
+        state.tiering.follow(messages.tier.map(|tier| *tier));
         state.assign(partition);
+    }
+    if let Some((epoch, start)) = messages.local_start {
+        state.tiering.want_local_start(epoch, start);
     }
     if !corrupt.is_empty() {
         state.add_corrupt(corrupt);

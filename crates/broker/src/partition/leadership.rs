@@ -47,6 +47,10 @@ impl Leadership {
         Some(partition)
     }
 
+    pub fn defer(&mut self, partition: Arc<metadata::Partition>) {
+        self.deferred_assignment = Some(partition);
+    }
+
     pub fn has_deferred(&self) -> bool {
         self.deferred_assignment.is_some()
     }

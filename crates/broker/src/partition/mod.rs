@@ -50,6 +50,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod throttling;
+mod tiering;
 mod traffic;
 mod verifications;
 mod verify;
@@ -61,8 +62,8 @@ pub(crate) use control_mailbox::ControlMailbox;
 pub(crate) use handle::Partition;
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use message::{
-    Claim, CleanerRequest, CoordinatorIncarnation, LeaderQuestion, Origin, PassStart, Produce, Produced,
-    ReceivedAppend,
+    Claim, CleanerRequest, CoordinatorIncarnation, LeaderQuestion, MirroredAppend, Origin, PassStart,
+    Produce, Produced, ReceivedAppend,
 };
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readable::readable_offsets;

@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, future::Future};
 
 use norn_core::replica::{Acks, Event, Replica, Slot};
-use norn_env::{clock::Instant, task};
+use norn_env::{
+    clock::{Duration, Instant},
+    task,
+};
 use norn_protocol::{types::Offset, ErrorCode};
 use tokio::sync::oneshot;
 use tracing::debug;
@@ -42,6 +45,9 @@ impl PendingResponse {
         }));
     }
 }
+
+/// How long the other replicas may take to delete records. Their sender has a deadline of its own.
+pub(super) const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Receives the new log start offset.
 pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;

@@ -12,11 +12,14 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{wait_until_topics_led, Partition, PartitionTable};
+use super::{wait_until_topics_led, LeaderQuestion, Partition, PartitionTable};
 use crate::{
     controller::Controller,
     replication::{read_batches, Records},
-    rpc::{topic_id, Answer, AwaitLeadersRequest, Handler, ReadRecordsRequest, ReadRecordsResponse},
+    rpc::{
+        topic_id, Answer, AwaitLeadersRequest, Handler, ReadProducersRequest, ReadProducersResponse,
+        ReadRecordsRequest, ReadRecordsResponse,
+    },
 };
 
 /// Also handles the calls of the modules above that need nothing but the partitions.
@@ -43,6 +46,17 @@ impl Handler<AwaitLeadersRequest> for PartitionService {
         };
         let led = task::wait(|| "new partitions to lead".into(), clock::timeout_at(deadline, led)).await;
         led.map_err(|_| Status::deadline_exceeded("they do not lead yet"))
+    }
+}
+
+impl Handler<ReadProducersRequest> for PartitionService {
+    async fn handle(&self, asked: ReadProducersRequest, deadline: Instant) -> Answer<ReadProducersRequest> {
+        let topic = topic_id(&asked.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+        let not_led = |_| Status::unavailable("the partition is not led here");
+        let partition = self.table().resolve(None, topic, asked.partition).map_err(not_led)?;
+        let question = |reply| LeaderQuestion::ProducersBefore { start: Offset(asked.before), reply };
+        let producers = partition.ask_leader(LeaderEpoch(asked.leader_epoch), question, deadline).await;
+        Ok(ReadProducersResponse { snapshot: producers.map_err(not_led)?.encode() })
     }
 }
 

@@ -29,7 +29,7 @@ use super::{
     leadership::Leadership,
     log_state::{opened_log, LogOrder, LogState},
     message::Produce,
-    pending_acks::PendingAcks,
+    pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
     producer_expiry::ProducerExpiry,
     producer_replay::forget_aborted,
     publisher::Publisher,
@@ -39,6 +39,7 @@ use super::{
     settings::replica_settings,
     stall::StallDetector,
     standing::Standing,
+    tiering::Tiering,
     verifications::Verifications,
     view::{PublishedView, View},
 };
@@ -68,6 +69,7 @@ pub(super) struct PartitionState {
     pub leadership: Leadership,
     pub repairs: Repairs,
     pub compaction: Compaction,
+    pub tiering: Tiering,
     pub publisher: Publisher,
     pub standing: Standing,
     pub control: Arc<ControlMailbox>,
@@ -102,6 +104,7 @@ impl PartitionState {
             leadership: Leadership::default(),
             repairs: Repairs::default(),
             compaction: Compaction::default(),
+            tiering: Tiering::default(),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
             standing: Standing::new(context.id.clone(), context.board.clone()),
             control,
@@ -114,11 +117,21 @@ impl PartitionState {
 
     /// Applies the partition's newest state in the metadata image, or defers it.
     pub fn assign(&mut self, partition: Arc<metadata::Partition>) {
+        let is_new_epoch =
+            self.replica.partition().is_none_or(|known| known.leader_epoch < partition.leader_epoch);
+        let is_elected = is_new_epoch && partition.leader == Some(self.context.node);
+        let tier = self.tiering.tier().filter(|_| is_elected);
+        if tier.is_some() && self.replica.is_writing() {
+            // Only a log at rest can be compared with the tier.
+            return self.leadership.defer(partition);
+        }
         let accepted = self.leadership.accept(&self.context, &self.replica, &self.availability, partition);
         let Some(partition) = accepted else { return };
         let previous = self.replica.leads_in();
         self.publisher.invalidate();
         self.replication.watch(&self.context, &partition, &self.control);
+        self.actions
+            .extend(tier.and_then(|tier| self.replica.yield_to_tier(&partition, &tier, clock::now())));
         self.step(Event::Assigned(partition));
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
@@ -137,6 +150,7 @@ impl PartitionState {
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
         match self.availability.is_offline() {
             true => Err(ErrorCode::KafkaStorageError),
+            false if self.tiering.is_outdated() => Err(ErrorCode::NotLeaderOrFollower),
             false => self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower),
         }
     }
@@ -166,6 +180,12 @@ impl PartitionState {
         let (replica, actions) = (&mut self.replica, &mut self.actions);
         self.acks.write_ended(|event| replica.step(event, clock::now(), actions));
         self.execute_actions();
+    }
+
+    /// Has a DeleteRecords request wait until all replicas in sync have deleted the records before `start`.
+    pub fn await_log_start(&mut self, start: Offset, reply: DeletionReply) {
+        let (slot, deadline) = (self.acks.await_deletion(reply), clock::now() + DELETION_TIMEOUT);
+        self.step(Event::AwaitLogStart { slot, start, deadline });
     }
 
     /// Passes an Append of the leader to the replica. Returns whether its records continue the log.
@@ -206,7 +226,8 @@ impl PartitionState {
             Action::Answer { slot, result } => {
                 // A producer with a response must be able to read its records.
                 self.publish();
-                self.acks.answer(&self.context, slot, result, self.log.snapshot().view.start);
+                let log_start = self.tiering.log_start(self.log.snapshot().view.start);
+                self.acks.answer(&self.context, slot, result, log_start);
             }
             Action::Resign { epoch, is_offline } => {
                 self.leadership.resign(&self.context, epoch, is_offline);
@@ -358,6 +379,7 @@ impl PartitionState {
             self.producers.all_restored();
         }
         if restored.log {
+            self.publisher.invalidate();
             self.step(Event::Repairing(false));
         }
     }
@@ -430,6 +452,7 @@ impl PartitionState {
         let before_repair =
             self.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
         let stable = transactions.last_stable(bounds.high_watermark);
+        let log_start = self.tiering.log_start(bounds.start).min(bounds.high_watermark);
         View {
             epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
@@ -439,8 +462,12 @@ impl PartitionState {
             is_abandoned,
             reads: self.replication.reads().clone(),
             service: self.standing.service(),
-            log_start: bounds.start,
-            last_stable: before_repair.map_or(stable, |bound| bound.min(stable)).max(bounds.start),
+            log_start,
+            tier: self.tiering.tier(),
+            last_stable: before_repair
+                .map_or(stable, |bound| bound.min(stable))
+                .max(bounds.start)
+                .max(log_start),
             aborted: transactions.aborted().clone(),
             in_doubt: transactions.in_doubt().filter(|unread| unread.at >= bounds.start).collect(),
             oldest_open: transactions.oldest_open(),
@@ -450,6 +477,7 @@ impl PartitionState {
             log_end: bounds.end,
             record_rules: RecordRules::of(&self.context.config),
             missing: self.repairs.missing(&self.context, &self.replica),
+            is_restoring: self.repairs.is_restoring(),
             compaction: self.compaction.shown().clone(),
             log: log.view.clone(),
         }

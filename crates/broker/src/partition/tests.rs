@@ -154,6 +154,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     let control = Arc::new(ControlMailbox::default());
     let partition = Partition::new(&id, 0, control.clone(), queue.clone(), published.clone());
     let context = PartitionContext {
+        was_mirrored: false,
         id,
         node: NODE,
         config,
@@ -184,6 +185,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         queue: receiver,
         retention: retention.subscribe(),
         assignment,
+        tier: None,
         corrupt: Default::default(),
         hidden: Default::default(),
         is_incomplete: false,
@@ -273,14 +275,14 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
             let mut next = (*assignment).clone();
             next.leader_epoch = LeaderEpoch(epoch.0 + 1);
             next.partition_epoch.0 += 1;
-            senders.control.assign(Arc::new(next.clone()));
+            senders.control.assign(Arc::new(next.clone()), None);
             clock::sleep(Duration::from_millis(20)).await;
             assert_eq!(senders.published.view().epoch, epoch);
             assert!(waiting.try_recv().is_err(), "the former epoch continues");
             next.leader = None;
             next.leader_epoch.0 += 1;
             next.partition_epoch.0 += 1;
-            senders.control.assign(Arc::new(next));
+            senders.control.assign(Arc::new(next), None);
             assert_eq!(waiting.await.unwrap().unwrap_err(), ErrorCode::NotLeaderOrFollower);
         };
         norn_env::select! {

@@ -13,6 +13,7 @@ use std::{
 
 use norn_core::{
     cleaner::Rules,
+    metadata::Tier,
     producer::{Aborted, Unread},
     record_rules::RecordRules,
     replica::{Cleaned, Following, ReadReplica, Service},
@@ -49,7 +50,10 @@ pub(crate) struct View {
     pub reads: FollowerReads,
     /// What the leader still does for clients, if this node has no controller.
     pub service: Service,
+    /// The first offset that clients can read. Those below `log.start` are only in the object store.
     pub log_start: Offset,
+    /// `None` unless the topic is tiered.
+    pub tier: Option<Tier>,
     /// The last stable offset: all transactions that begin below it have a committed marker.
     pub last_stable: Offset,
     pub aborted: Aborted,
@@ -67,6 +71,8 @@ pub(crate) struct View {
     pub record_rules: RecordRules,
     /// The corrupt offsets that no other replica has; `None` if there is no other.
     pub missing: Option<Arc<BTreeSet<Offset>>>,
+    /// Whether the log has lost records, which it gets from other replicas.
+    pub is_restoring: bool,
     pub compaction: CompactionView,
     pub log: LogView,
 }
@@ -108,6 +114,7 @@ impl View {
             reads: FollowerReads::default(),
             service: Service::Full,
             log_start: log.start(),
+            tier: None,
             last_stable: log.start(),
             aborted: Aborted::default(),
             in_doubt: vec![],
@@ -118,6 +125,7 @@ impl View {
             log_end: log.end(),
             record_rules,
             missing: None,
+            is_restoring: false,
             compaction: CompactionView::default(),
             log: log.view(),
         }
@@ -130,6 +138,7 @@ impl View {
             self.unavailable,
             self.reads.following,
             self.log_start,
+            self.tier.as_ref().and_then(|tier| tier.manifest),
             self.last_stable,
             self.high_watermark,
         )
@@ -142,6 +151,13 @@ impl View {
             Some(missing) if !missing.contains(&first) => ErrorCode::KafkaStorageError,
             _ => ErrorCode::CorruptMessage,
         }
+    }
+
+    /// The local log from the log start on. That of a tiered partition rises in the metadata first, and in the log a moment later.
+    pub fn visible_log(&self) -> LogView {
+        let mut log = self.log.clone();
+        log.start = log.start.max(self.log_start);
+        log
     }
 
     /// Whether the log failed. It serves nothing until it is opened again.

@@ -190,6 +190,25 @@ impl PartitionLog {
         Ok(self.start)
     }
 
+    /// As [`PartitionLog::delete_before`], for records that are kept elsewhere. It also works on a full disk, since whole segments
+    /// go first, and it removes the active segment if no record of that is left.
+    pub async fn discard_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
+        self.begin_operation()?;
+        let count = self.segments[1..].partition_point(|next| next.base() <= offset);
+        self.remove_first_segments(count).await?;
+        if offset == self.end && self.writer.segment().base() < offset {
+            self.roll_segment().await?;
+            self.remove_first_segments(1).await?;
+        }
+        self.in_operation = false;
+        self.delete_before(offset).await
+    }
+
+    /// Whether a snapshot has the producers of all records before `offset`.
+    pub fn has_snapshot_from(&self, offset: Offset) -> bool {
+        self.snapshots.latest() >= Some(offset)
+    }
+
     /// Removes the oldest segments that the configuration no longer retains, but no records at or above `limit`, the
     /// high watermark. If all segments expire, the log continues in a new, empty one. `now_ms` is the wall clock.
     ///

@@ -37,7 +37,7 @@ use futures::{
 };
 use log_opening::{LogOpening, OpenOutcome};
 use name_reservations::NameReservations;
-use norn_core::metadata::{self, Image, TopicConfig};
+use norn_core::metadata::{self, Image, Tier, TopicConfig};
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
@@ -98,6 +98,7 @@ struct OpenPartition {
     dir: usize,
     /// The state in the image that was last sent to the task.
     assignment: Arc<metadata::Partition>,
+    tier: Option<Box<Tier>>,
     /// The settings that were last sent to the task.
     config: TopicConfig,
     /// Whether the task was ordered to stop because its topic is deleted or its replica has left. It gets no further state of the
@@ -297,4 +298,9 @@ fn assigned_to(image: &Image, id: Id, node: NodeId) -> Option<&Arc<metadata::Par
 /// The state of a partition in the image.
 fn assigned(image: &Image, (topic, index): Id) -> Option<&Arc<metadata::Partition>> {
     image.topic(topic)?.partition(PartitionIndex(index))
+}
+
+/// The tier of a partition in the image, if its topic is tiered.
+fn tier_of(image: &Image, (topic, index): Id) -> Option<Tier> {
+    image.topic(topic).filter(|topic| topic.is_tiered())?.tier(PartitionIndex(index))
 }

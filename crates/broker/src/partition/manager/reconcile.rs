@@ -9,7 +9,9 @@ use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 use tracing::info;
 
-use super::{assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, Id, PartitionManager};
+use super::{
+    assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, tier_of, Id, PartitionManager,
+};
 use crate::{metrics::PartitionCount, partition::control_mailbox::StopReason};
 
 impl PartitionManager {
@@ -143,8 +145,10 @@ impl PartitionManager {
             open.partition.control.configure(config.clone());
             open.config = config;
         }
-        if open.assignment != assignment {
-            open.partition.control.assign(assignment.clone());
+        let tier = tier_of(&self.image, id);
+        if open.assignment != assignment || open.tier.as_deref() != tier.as_ref() {
+            open.partition.control.assign(assignment.clone(), tier);
+            open.tier = tier.map(Box::new);
             let is_elsewhere = open.assignment.directory_on(node) != assignment.directory_on(node);
             open.assignment = assignment;
             // The replica was removed and added again between two images, and keeps its log.

@@ -17,7 +17,7 @@ use super::{
     lost_records::{Origin, ReplicaToOpen},
     offline::OfflineCause,
     reconcile::log_id,
-    Id, OpenPartition, PartitionManager,
+    tier_of, Id, OpenPartition, PartitionManager,
 };
 use crate::partition::{
     actor::{self, ActorSetup},
@@ -146,6 +146,7 @@ impl PartitionManager {
             controller: self.setup.controller.clone(),
             board: self.setup.board.clone(),
             metrics: self.setup.metrics.clone(),
+            was_mirrored: self.image.topic(log.topic_id).is_some_and(|topic| topic.mirrored().is_some()),
             free_space: self.disk_space.of(dir),
             limits: ReplicaLimits {
                 stall: self.setup.storage.stall_timeout,
@@ -165,12 +166,14 @@ impl PartitionManager {
             published: published.clone(),
             dir_stalls,
         };
+        let tier = tier_of(&self.image, id);
         let setup = Box::new(ActorSetup {
             log: opened.log,
             dir: self.setup.dirs[dir].clone(),
             queue,
             retention: self.retention.subscribe(),
             assignment: assignment.clone(),
+            tier,
             corrupt: opened.corrupt,
             hidden: opened.hidden,
             is_incomplete: opened.is_incomplete,
@@ -178,7 +181,16 @@ impl PartitionManager {
         });
         self.tasks.spawn(format!("partition {log}"), async move { (id, actor::run(setup).await) });
         self.names.reserve(&log, dir);
-        let open = OpenPartition { partition, published, log, dir, assignment, config, is_deleted: false };
+        let open = OpenPartition {
+            partition,
+            published,
+            log,
+            dir,
+            assignment,
+            tier: tier.map(Box::new),
+            config,
+            is_deleted: false,
+        };
         self.open.insert(id, open);
     }
 

@@ -14,7 +14,10 @@ use norn_protocol::{
 };
 use tracing::{trace, warn};
 
-use super::compact::save_if_due;
+use super::{
+    compact::save_if_due,
+    tier::{lacks_producers, seed_producers},
+};
 use crate::partition::{events::serve_during, message::ReceivedAppend, state::PartitionState};
 
 /// Appends the leader's records, if they continue this log.
@@ -24,6 +27,9 @@ pub(in crate::partition) async fn append_received(
     received: ReceivedAppend,
     producer_ttl: Duration,
 ) {
+    if lacks_producers(log, state) && !Box::pin(seed_producers(log, state, &received)).await {
+        return;
+    }
     let ReceivedAppend { from, message, batches, permit: _permit } = received;
     trace!(log = %state.context.id, %from, ?message, "records of the leader");
     if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {

@@ -6,8 +6,10 @@
 pub(super) mod append;
 pub(super) mod compact;
 pub(super) mod follow;
+pub(super) mod mirror;
 pub(super) mod orders;
 pub(super) mod producers;
 pub(super) mod repair;
 pub(super) mod retention;
+pub(super) mod tier;
 pub(super) mod truncate;

@@ -6,6 +6,7 @@ use norn_log::{LogError, PartitionLog};
 use super::{
     compact::{report_cleaned, roll, save_if_due},
     repair::{finish_replay, repair, rewrite},
+    tier::discard,
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -58,7 +59,12 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
 /// Executes the orders of the replica core. They may lead to further ones.
 pub(in crate::partition) async fn execute_orders(log: &mut PartitionLog, state: &mut PartitionState) {
     while !state.availability.is_offline() {
-        let Some(order) = state.log.next_order() else { return };
+        let local_start = |start| LogOrder::DeleteRecords { start };
+        let order = state
+            .log
+            .next_order()
+            .or_else(|| state.tiering.next_local_start(&state.replica).map(local_start));
+        let Some(order) = order else { return };
         let changes_producers = !matches!(order, LogOrder::DeleteRecords { .. } | LogOrder::Roll);
         match Box::pin(execute(log, state, order)).await {
             Ok(()) if changes_producers => state.show_derived(log),
@@ -82,6 +88,7 @@ async fn execute(
         LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
         LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
+        LogOrder::DeleteRecords { start } if state.tiering.is_on() => discard(log, state, start).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };
             deleted?;

@@ -24,6 +24,13 @@ pub(in crate::partition) fn serve_leader_request(state: &mut PartitionState, req
             state.publish();
             _ = reply.send(());
         }
+        LeaderQuestion::ProducersBefore { start, reply } => {
+            let mut producers = state.producers.before(start);
+            if state.repairs.hidden_from().is_some_and(|hidden| hidden < start) {
+                producers.accept_gaps();
+            }
+            _ = reply.send(producers);
+        }
         LeaderQuestion::ActiveFrom { reply } => _ = reply.send(state.producers_active_from()),
     }
 }

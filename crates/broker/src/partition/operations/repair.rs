@@ -6,7 +6,10 @@ use norn_log::{CleaningStep, LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::info;
 
-use super::compact::{apply, make_sparse};
+use super::{
+    compact::{apply, make_sparse},
+    tier::{earlier_producers, keep_producers},
+};
 use crate::partition::{
     events::serve_during,
     producer_replay::replay,
@@ -62,11 +65,16 @@ async fn prepare_replay(
 }
 
 /// Rebuilds the producers' states after such repairs, and goes on with the searches.
-pub(super) async fn finish_replay(log: &PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
+pub(super) async fn finish_replay(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+) -> Result<(), LogError> {
     let Some(replayed) = serve_during(state, replay(log)).await else { return Ok(()) };
     let (producers, hidden) = replayed?;
     state.expiry.raise(state.producers_active_from());
+    let earlier = earlier_producers(state, log.end());
     state.producers = producers;
+    keep_producers(log, state, earlier);
     state.log_changed(log);
     state.repairs.replayed();
     state.hide_producers(hidden);

@@ -1,6 +1,6 @@
 //! Deletes records at the start of the log: when they expire, or on a DeleteRecords request.
 
-use norn_core::{replica::Event, Millis};
+use norn_core::Millis;
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
@@ -9,9 +9,6 @@ use tracing::info;
 use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
 use crate::DerivedObservation;
 
-/// How long the other replicas may take to delete records. Their sender has a deadline of its own.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Advances the log start offset. The reply waits until all replicas in sync have done so.
 pub(in crate::partition) async fn delete_records(
     log: &mut PartitionLog,
@@ -19,15 +16,26 @@ pub(in crate::partition) async fn delete_records(
     before: Offset,
     reply: DeletionReply,
 ) {
+    if state.tiering.is_on() {
+        return delete_tiered(state, before, reply);
+    }
     let deleted = delete_before(log, state, before).await;
     state.publish();
     match deleted {
-        Ok(start) => {
-            let (slot, deadline) = (state.acks.await_deletion(reply), clock::now() + DELETION_TIMEOUT);
-            state.step(Event::AwaitLogStart { slot, start, deadline });
-        }
+        Ok(start) => state.await_log_start(start, reply),
         // The sender may have timed out.
         Err(error) => _ = reply.send(Err(error)),
+    }
+}
+
+/// The log start of a tiered partition is in the metadata. The logs follow once it is committed, and the store later.
+fn delete_tiered(state: &mut PartitionState, before: Offset, reply: DeletionReply) {
+    let mut bounds = state.replica.bounds();
+    bounds.start = state.tiering.log_start(bounds.start);
+    match (state.leader_epoch(), bounds.delete_before(before)) {
+        (Ok(epoch), Ok(start)) => state.tiering.commit_start(&state.context, epoch, start, reply),
+        // The sender may have timed out.
+        (Err(error), _) | (_, Err(error)) => _ = reply.send(Err(error)),
     }
 }
 
@@ -39,7 +47,7 @@ async fn delete_before(
     state.leader_epoch()?;
     // With an empty policy nothing expires, and this is the only way to trim the log.
     let policy = &state.context.config.cleanup_policy;
-    if policy.compact && !policy.delete {
+    if policy.compact && !policy.delete && !state.context.is_mirrored() {
         return Err(ErrorCode::PolicyViolation);
     }
     let start = state.replica.bounds().delete_before(before)?;
@@ -80,8 +88,9 @@ pub(in crate::partition) async fn enforce_retention(
         state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
-    let high_watermark = state.replica.bounds().high_watermark;
-    let deleted = serve_during(state, log.retain(now, high_watermark)).await;
+    // Of a tiered partition only the leader decides what expires, in `crate::tier`.
+    let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
+    let deleted = serve_during(state, log.retain(now, limit)).await;
     match deleted {
         Some(Ok(deleted)) if deleted.segments > 0 => {
             let (id, log_start) = (&state.context.id, log.start());

@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::{
-    metadata::FlushMode,
-    producer::{ProducerTable, Rollback},
-    replica::Event,
-};
+use norn_core::{metadata::FlushMode, producer::Rollback, replica::Event};
 use norn_log::{LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
+use super::tier::{earlier_producers, keep_producers};
 use crate::partition::{events::serve_during, producer_replay::replay, state::PartitionState};
 
 /// Removes the records from `end` on, of which `lost` were committed.
@@ -51,11 +48,33 @@ pub(super) async fn restart(
     lost: i64,
 ) -> Result<(), LogError> {
     let from = log.end();
+    let (node, partition) = (state.context.node, state.replica.partition());
+    let is_elected = partition.is_some_and(|it| it.leader == Some(node));
+    // A replica that may lead next has the leader's history, and may not get the time to ask for the producers.
+    let is_prefix = !is_elected
+        && partition.is_some_and(|it| it.is_electable(node))
+        && (log.start()..=from).contains(&start);
+    let earlier = earlier_producers(state, start).filter(|_| is_prefix && state.producers.end() >= start);
+    // The empty log of a restored topic has lost nothing.
+    if is_elected && state.tiering.is_on() && from > Offset::ZERO {
+        norn_env::sometimes!("log begins anew at the tier");
+        warn!(log = %state.context.id, %from, %start, "the log does not continue the remote storage, and begins anew at its end");
+    }
     let Some(restarted) = serve_during(state, log.restart(start)).await else { return Ok(()) };
     restarted?;
     log.record_high_watermark(start);
-    state.producers = ProducerTable::new();
-    truncated(log, state, from, start, lost).await
+    if earlier.is_some() {
+        log.make_snapshot_due();
+    }
+    state.producers = earlier.unwrap_or_default();
+    truncated(log, state, from, start, lost).await?;
+    if let Some(epoch) = state.replica.leads_in() {
+        // The election has waited for this.
+        log.assign_epoch(epoch, start).await?;
+        state.appender.leader_changed(&state.replica);
+        state.log_changed(log);
+    }
+    Ok(())
 }
 
 /// Takes over the log's new end after a truncation.
@@ -82,9 +101,11 @@ async fn truncated(
     let mut hidden = BTreeSet::new();
     state.expiry.raise(state.producers_active_from());
     state.expiry.truncated(end);
+    let earlier = earlier_producers(state, end);
     if matches!(state.producers.truncate_to(end), Rollback::Rebuild) {
         norn_env::sometimes!("producers rebuilt after a truncation");
         (state.producers, hidden) = replay(log).await?;
+        keep_producers(log, state, earlier);
     }
     state.log.truncated(end);
     state.appender.continue_at(log.end());

@@ -1,0 +1,75 @@
+//! Gathers the requests of many partitions into one.
+//!
+//! An item goes at once if no other is under way. Otherwise it joins the next batch, which waits for the answer to the previous one.
+//! The callers poll their batch, so no task is needed, and each partition bounds its own items.
+
+use std::{
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use futures::{
+    future::{BoxFuture, Shared, WeakShared},
+    FutureExt,
+};
+use norn_env::clock::{self, Duration};
+
+/// How long a batch waits for the previous one, whose answer may be lost.
+const GATHERING_MAX: Duration = Duration::from_millis(50);
+
+/// The items in one batch. The controller decides on them in a few milliseconds.
+pub(super) const ITEMS_MAX: usize = 1000;
+
+/// Gives an outcome for each item of a batch.
+type Sending<O> = BoxFuture<'static, Arc<[O]>>;
+
+/// The items of a batch; `None` once it is sent.
+type Gathered<T> = Arc<Mutex<Option<Vec<T>>>>;
+
+type Latest<T, O> = Option<(Gathered<T>, WeakShared<Sending<O>>)>;
+
+/// The latest batch; see the module.
+pub(super) struct Batches<T, O>(Mutex<Latest<T, O>>);
+
+impl<T, O> Default for Batches<T, O> {
+    fn default() -> Self {
+        Batches(Mutex::new(None))
+    }
+}
+
+impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
+    /// Returns the item's position in its batch, and the batch. `send` is called if the item begins one.
+    pub fn join<F>(
+        &self,
+        item: T,
+        send: impl FnOnce(Vec<T>) -> F + Send + 'static,
+    ) -> (usize, Shared<Sending<O>>)
+    where
+        F: Future<Output = Arc<[O]>> + Send + 'static,
+    {
+        let mut latest = lock(&self.0);
+        let previous = latest.as_ref().and_then(|(_, batch)| batch.upgrade());
+        if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous) {
+            if let Some(items) = lock(gathered).as_mut().filter(|items| items.len() < ITEMS_MAX) {
+                items.push(item);
+                return (items.len() - 1, batch.clone());
+            }
+        }
+        let gathered: Gathered<T> = Arc::new(Mutex::new(Some(vec![item])));
+        let own = gathered.clone();
+        let sending: Sending<O> = Box::pin(async move {
+            if let Some(previous) = previous {
+                let _ = clock::timeout_at(clock::now() + GATHERING_MAX, previous).await;
+            }
+            let items = lock(&own).take().unwrap_or_default();
+            send(items).await
+        });
+        let batch = sending.shared();
+        *latest = batch.downgrade().map(|batch| (gathered, batch));
+        (0, batch)
+    }
+}
+
+pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}

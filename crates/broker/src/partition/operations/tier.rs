@@ -1,0 +1,124 @@
+//! Keeps the producers' states of a tiered partition complete, although its log is short. Records that only the object store has
+//! still count for duplicates.
+
+use std::pin::pin;
+
+use norn_core::{producer::ProducerTable, replica::Body};
+use norn_env::{
+    clock::{self, Duration},
+    select,
+};
+use norn_log::{LogError, PartitionLog};
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
+use tracing::debug;
+
+use crate::{
+    partition::{
+        events::{serve_during, serve_next},
+        message::ReceivedAppend,
+        state::PartitionState,
+    },
+    rpc::ReadProducersRequest,
+};
+
+/// The time for the leader's answer. Without one, its next Append causes another question.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Deletes the local records before `start`, after a snapshot has their producers.
+pub(super) async fn discard(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    start: Offset,
+) -> Result<(), LogError> {
+    // A full disk must not prevent what frees it.
+    let may_store = state.context.free_space.admits_brokers() && !state.repairs.blocks_producers();
+    if may_store && !log.has_snapshot_from(start) {
+        let stored = log.store_producer_snapshot(state.producer_snapshot());
+        serve_during(state, stored).await.transpose()?;
+    }
+    if serve_during(state, log.discard_before(start)).await.transpose()?.is_some() {
+        norn_env::sometimes!("local records of a tier deleted");
+        debug!(log = %state.context.id, %start, "local start moved");
+        state.log_start_changed(log);
+        state.search_missing_now();
+    }
+    Ok(())
+}
+
+/// Whether the log has begun anew, and does not know the producers before its start.
+pub(super) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
+    state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()
+}
+
+/// Gets those producers from the leader, before its Append is written or acknowledged. Returns false if the Append has to be dropped.
+pub(super) async fn seed_producers(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    received: &ReceivedAppend,
+) -> bool {
+    let epoch = received.message.id.leader_epoch;
+    let continues = matches!(&received.message.body, Body::Append(append) if append.prev.end == log.end());
+    if !continues || !is_following(state, epoch) {
+        // The replica takes no records of it.
+        return !continues;
+    }
+    let first = received.batches.first().map_or(log.end(), |batch| batch.header.base_offset);
+    let Some(producers) = ask_leader(state, received.from, epoch, first).await else { return false };
+    norn_env::sometimes!("producers of a tier seeded from the leader");
+    state.producers = producers;
+    if first < log.end() {
+        // The log starts within that batch, and begins anew for it.
+        log.make_snapshot_due();
+    } else {
+        let stored = log.store_producer_snapshot(state.producer_snapshot());
+        if let Some(Err(cause)) = serve_during(state, stored).await {
+            state.log_failed(&cause);
+        }
+    }
+    is_following(state, epoch)
+}
+
+/// Handles other events while it waits, and gives up as soon as one of them needs the log.
+async fn ask_leader(
+    state: &mut PartitionState,
+    leader: NodeId,
+    epoch: LeaderEpoch,
+    before: Offset,
+) -> Option<ProducerTable> {
+    let (topic, partition) = (state.context.id.topic_id.0.as_bytes().to_vec(), state.context.id.partition);
+    let request = ReadProducersRequest { topic, partition, leader_epoch: epoch.0, before: before.0 };
+    let calls = state.context.controller.calls().clone();
+    let mut call = pin!(calls.call(leader, request, clock::now() + ASK_TIMEOUT));
+    while is_following(state, epoch) {
+        select! {
+            answer = &mut call => {
+                return ProducerTable::decode(&answer.ok()?.snapshot).ok().filter(|producers| producers.end() == before);
+            }
+            () = serve_next(state) => state.publish(),
+        }
+    }
+    None
+}
+
+/// Whether the replica can take an Append of this epoch now.
+fn is_following(state: &PartitionState, epoch: LeaderEpoch) -> bool {
+    let is_usable =
+        !state.availability.is_offline() && !state.availability.is_stopping() && !state.replica.is_writing();
+    is_usable && state.replica.partition().is_some_and(|partition| partition.leader_epoch == epoch)
+}
+
+/// The producers of the records before `end`, if the log may not have them all.
+pub(super) fn earlier_producers(state: &PartitionState, end: Offset) -> Option<ProducerTable> {
+    state.tiering.is_on().then(|| state.producers.before(end))
+}
+
+/// Adds those producers to states that were rebuilt from the log.
+pub(super) fn keep_producers(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    earlier: Option<ProducerTable>,
+) {
+    if earlier.is_some_and(|earlier| state.producers.keep_earlier(earlier, log.first_stored())) {
+        log.make_snapshot_due();
+    }
+}

@@ -1,0 +1,125 @@
+//! What a partition's task knows of its records in the object store. It never waits for the store: `crate::tier` copies the records,
+//! and says when local ones may go.
+
+use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use norn_core::{
+    metadata::Tier,
+    replica::{AlterOutcome, Replica},
+    tier::{TierChange, TierCommit},
+};
+use norn_protocol::{
+    types::{LeaderEpoch, Offset, PartitionIndex},
+    ErrorCode,
+};
+
+use super::{context::PartitionContext, pending_acks::DeletionReply};
+
+/// The DeleteRecords requests of one partition that wait for the controller at most.
+const COMMITS_MAX: usize = 64;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Tiering {
+    /// `None` unless the topic is tiered.
+    tier: Option<Tier>,
+    /// The local start that the leader of this epoch is asked for.
+    wanted: Option<(LeaderEpoch, Offset)>,
+    /// Allocated with the first request, since most partitions never have one.
+    commits: Option<FuturesUnordered<BoxFuture<'static, AnsweredStart>>>,
+}
+
+struct AnsweredStart {
+    commit: TierCommit,
+    outcome: AlterOutcome,
+    reply: DeletionReply,
+}
+
+impl Tiering {
+    pub fn tier(&self) -> Option<Tier> {
+        self.tier
+    }
+
+    pub fn is_on(&self) -> bool {
+        self.tier.is_some()
+    }
+
+    /// Whether the store may have records beyond the log's end, so that their offsets must not be assigned.
+    pub fn is_outdated(&self) -> bool {
+        self.tier.as_ref().is_some_and(|tier| tier.is_outdated)
+    }
+
+    /// Takes the tier of a newer image. The controller's answer to a deletion may have overtaken that.
+    pub fn follow(&mut self, next: Option<Tier>) {
+        self.tier = match (self.tier, next) {
+            (Some(known), Some(next)) if known.generation == next.generation => {
+                Some(next.starting_at(known.start))
+            }
+            _ => next,
+        };
+    }
+
+    /// The log start that clients see.
+    pub fn log_start(&self, local_start: Offset) -> Offset {
+        self.tier.as_ref().map_or(local_start, |tier| tier.log_start(local_start))
+    }
+
+    pub fn want_local_start(&mut self, epoch: LeaderEpoch, start: Offset) {
+        self.wanted = Some((epoch, start));
+    }
+
+    /// The offset below which a leader has to delete its records now. Its followers then do the same.
+    pub fn next_local_start(&mut self, replica: &Replica) -> Option<Offset> {
+        let (tier, epoch, bounds) = (self.tier.as_ref()?, replica.leads_in()?, replica.bounds());
+        // A request may have overtaken the tier that allows it.
+        let wanted = self.wanted.take_if(|(of, start)| *of == epoch && *start <= tier.end);
+        let start = wanted.map_or(tier.start, |(_, start)| start.max(tier.start)).min(bounds.end);
+        (start > bounds.start).then_some(start)
+    }
+
+    /// Asks the controller for a higher log start.
+    pub fn commit_start(
+        &mut self,
+        context: &PartitionContext,
+        leader_epoch: LeaderEpoch,
+        start: Offset,
+        reply: DeletionReply,
+    ) {
+        let Some(tier) = self.tier.filter(|_| self.commit_count() < COMMITS_MAX) else {
+            // The sender may have timed out.
+            let _ = reply.send(Err(ErrorCode::RequestTimedOut));
+            return;
+        };
+        let (topic, partition) = (context.id.topic_id, PartitionIndex(context.id.partition));
+        let commit = TierCommit {
+            topic,
+            partition,
+            leader_epoch,
+            generation: tier.generation,
+            change: TierChange::Start(start),
+        };
+        let controller = context.controller.clone();
+        let answered =
+            async move { AnsweredStart { commit, outcome: controller.commit_tier(commit).await, reply } };
+        self.commits.get_or_insert_default().push(answered.boxed());
+    }
+
+    pub fn commit_count(&self) -> usize {
+        self.commits.as_ref().map_or(0, |commits| commits.len())
+    }
+
+    /// Waits for the controller's next answer. Returns the new log start with its request, unless that has failed. Cancel-safe.
+    pub async fn start_committed(&mut self) -> Option<(Offset, DeletionReply)> {
+        let AnsweredStart { commit, outcome, reply } = self.commits.as_mut()?.next().await?;
+        let error = match (outcome, self.tier.and_then(|tier| tier.committed(&commit))) {
+            (AlterOutcome::Committed, Some(tier)) => {
+                self.tier = Some(tier);
+                return Some((tier.start, reply));
+            }
+            (AlterOutcome::Unknown, _) => ErrorCode::RequestTimedOut,
+            _ => ErrorCode::NotLeaderOrFollower,
+        };
+        // The sender may have timed out.
+        let _ = reply.send(Err(error));
+        None
+    }
+}
