@@ -14,9 +14,9 @@ const LAYERS: &[(&str, &str)] = &[
          error levels observation queue component backoff",
     ),
     ("network", "peers rpc"),
-    ("metadata", "controller security::sasl security::quotas security::authorizer security::audit"),
-    ("logs", "coordinator partition replication data_dirs migration"),
-    ("features", "groups transactions share cleaner nodes handover health"),
+    ("metadata", "controller client security::sasl security::quotas security::authorizer security::audit"),
+    ("logs", "coordinator partition remote replication data_dirs migration"),
+    ("features", "groups transactions share cleaner tier mirror nodes handover health"),
     ("clients", "server api"),
     ("process", "lifecycle lost_majority"),
 ];

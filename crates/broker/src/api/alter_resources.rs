@@ -16,7 +16,7 @@ use super::{
     loggers::check_broker,
     Call, Change, Loggers, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{config::Config, controller::Controller, security::authorizer::Authorizer};
+use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, tier};
 
 /// Resource types of Kafka's `ConfigResource.Type`.
 pub(super) const TOPIC: i8 = 2;
@@ -59,7 +59,7 @@ pub(super) async fn alter_resources(
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
     let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
     let (mut edits, mut changes) = (vec![], vec![]);
-    let mut yielder = Yielder::default();
+    let (mut yielder, mut probed) = (Yielder::default(), None);
     for resource in resources {
         yielder.tick().await;
         checked.push(if duplicates.contains(&key(&resource)) {
@@ -67,6 +67,8 @@ pub(super) async fn alter_resources(
             Err(Failure { code: ErrorCode::InvalidRequest, message })
         } else if let Err(denial) = resource.authorize(call, authorizer).await {
             Err(denial)
+        } else if let Err(failure) = resource.probe_store(call, controller, &mut probed).await {
+            Err(failure)
         } else if resource.kind == BROKER_LOGGER {
             resource
                 .alter_loggers(call, controller.node(), loggers, validate_only)
@@ -154,6 +156,35 @@ impl Resource {
             .require(Need::new(Operation::Alter, acl::Resource::CLUSTER).strict())
             .await
             .map_err(failure)
+    }
+
+    /// Probes the store if the changes make a topic tiered. `probed` keeps the result for the other resources of the request.
+    async fn probe_store(
+        &self,
+        call: &Call,
+        controller: &Controller,
+        probed: &mut Option<Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let enables = match &self.changes {
+            Ok(Wanted::Edited(edits)) => edits
+                .iter()
+                .any(|it| it.op == ConfigOp::Set && tier::enables_tiering(&it.name, it.value.as_deref())),
+            Ok(Wanted::Exactly(all)) => {
+                all.iter().any(|(name, value)| tier::enables_tiering(name, value.as_deref()))
+            }
+            Err(_) => false,
+        };
+        if self.kind != TOPIC
+            || !enables
+            || controller.image().topic_by_name(&self.name).is_some_and(|it| it.is_tiered())
+        {
+            return Ok(());
+        }
+        let result = match probed.take() {
+            Some(known) => known,
+            None => tier::probe_store(controller, call.received + REQUEST_TIMEOUT).await,
+        };
+        probed.insert(result).clone()
     }
 
     /// What the changes do to the mode of the authorizers, in words for the audit log.

@@ -24,7 +24,9 @@ use super::{
     topics::{new_topic_id, open_deadline, CreateOptions},
     Call, Change, TopicCreator, Yielder,
 };
-use crate::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig, server::Reply};
+use crate::{
+    budgets::Budgets, controller::Controller, effective_config::EffectiveConfig, server::Reply, tier,
+};
 
 pub(super) async fn handle(
     call: Call,
@@ -37,12 +39,22 @@ pub(super) async fn handle(
     let deadline = call.deadline(request.timeout_ms);
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let denied = call.access.denied(&request.topics, need).await;
+    let image = controller.image();
+    let needs_store = |topic: &CreatableTopic| {
+        let is_tiered = topic.configs.iter().any(|it| tier::enables_tiering(&it.name, it.value.as_deref()));
+        is_tiered && !denied.contains(&topic.name) && image.topic_by_name(&topic.name).is_none()
+    };
+    let mut store_failure = None;
+    if request.topics.iter().any(needs_store) {
+        store_failure = tier::probe_store(controller, deadline).await.err();
+    }
+    let lacks_store = |topic: &CreatableTopic| store_failure.clone().filter(|_| needs_store(topic));
     let mut topics = Vec::with_capacity(request.topics.len());
     let (mut changes, mut yielder) = (vec![], Yielder::default());
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
         if !denied.contains(&topic.name) {
-            topics.push(creatable(topic));
+            topics.extend(lacks_store(topic).is_none().then(|| creatable(topic)));
             changes.extend((!request.validate_only).then(|| change(&call, topic)));
         }
     }
@@ -63,7 +75,7 @@ pub(super) async fn handle(
                 code: ErrorCode::TopicAuthorizationFailed,
                 message: "Authorization failed.".to_owned(),
             }),
-            false => end_next(&mut changes, item_results.next()),
+            false => end_next(&mut changes, lacks_store(topic).map_or_else(|| item_results.next(), Err)),
         });
     }
     if !request.validate_only {

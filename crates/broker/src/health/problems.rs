@@ -5,6 +5,7 @@ use std::sync::Arc;
 use norn_core::{
     health::Subject,
     metadata::Image,
+    mirror,
     nodes::{InternalFactors, ShortTopic},
 };
 use norn_env::descriptors;
@@ -76,10 +77,11 @@ impl Problems {
         leaderless
             .into_iter()
             .chain(self.factors.short_topics(&image).iter().map(ShortTopic::to_string))
+            .chain(mirror::status::halts(&image))
             .collect()
     }
 
-    /// Why clients are rejected although the components of this node work.
+    /// Why clients are rejected, or lack mirrored records, although the components of this node work.
     pub(super) fn of_clients(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let mut reasons = self.board.rejections.recent(&image);
@@ -88,6 +90,9 @@ impl Problems {
                 "{count} partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected"
             ));
         }
+        reasons.extend(self.metrics.copying.troubles());
+        reasons.extend(self.board.mirrors.borrow().values().flat_map(|mirror| mirror.problems.clone()));
+        reasons.extend(self.metrics.remote_reads.trouble());
         let awaiting = self.board.awaiting_repair();
         if awaiting.count > 0 {
             reasons.push(format!(
@@ -126,6 +131,7 @@ impl Problems {
         }
         reasons.extend(self.metrics.txn_coordinators.troubles());
         reasons.extend(self.metrics.cleaner.trouble());
+        reasons.extend(self.board.tier.trouble());
         reasons.extend(self.metrics.jwks.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.tls.troubles());

@@ -24,6 +24,7 @@ use super::{
     broker::{Broker, Oversight},
     coordination::{self, Coordination},
     membership::{self, Membership},
+    mirrors,
 };
 use crate::{
     api::{Context, Loggers, Replicas, Sessions, TopicCreator, API_NAMES},
@@ -45,6 +46,7 @@ use crate::{
     },
     peers::PeerContext,
     ports,
+    remote::RemoteCache,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
     rpc::{
         AwaitLeadersRequest, DrainRequest, HighWatermarks, ReadRecordsRequest, Service, TxnCall, UsageRequest,
@@ -59,6 +61,7 @@ use crate::{
     server,
     share::Shares,
     status::Board,
+    tier::{self, TierAdmin, TierContext},
     transactions::HangingTransactions,
 };
 
@@ -198,6 +201,7 @@ pub(super) struct Partitions {
     pub metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
     suspected: Arc<tokio::sync::Notify>,
+    tier_admin: Arc<TierAdmin>,
 }
 
 /// Starts the partition manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
@@ -245,14 +249,30 @@ async fn start_partitions(
         metrics: metrics.clone(),
         min_free_bytes: config.storage.min_free_bytes,
     };
+    let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
+    let tiers =
+        TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
+    let tiers = Arc::new(tiers);
+    let tier_admin = Arc::new(TierAdmin::new(tiers.clone()));
+    let tiers = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers)));
     let run = async move {
+        let _tiers = tiers;
         // Each pass ends with the task of its partition.
         let _cleaners = cleaner::start(setup, cleaners);
         manager.run().await
     };
     let manager = Component::new("partition manager", stop, run);
-    let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
-    Partitions { manager, table, service, board, effective_config, metrics, metadata_dir_stalls, suspected }
+    Partitions {
+        manager,
+        table,
+        service,
+        board,
+        effective_config,
+        metrics,
+        metadata_dir_stalls,
+        suspected,
+        tier_admin,
+    }
 }
 
 /// Connects the replicas of partitions with each other, and answers the calls to them.
@@ -323,6 +343,9 @@ fn start_oversight(
     tasks.push(task::spawn("blocked removals", blocked));
     tasks.push(task::spawn("changes of nodes", nodes::supervise(controller.clone(), ctx.meter.clone())));
     let (tables, groups) = (partitions.table.clone(), ctx.coordinators.clone());
+    let (copying, metrics) = (ctx.mirrors.copying.clone(), ctx.metrics.clone());
+    tasks.push(crate::mirror::copy::start(config, controller.clone(), tables.clone(), copying, metrics));
+    tasks.push(mirrors::start(&ctx.mirrors));
     Oversight {
         table: partitions.table.clone(),
         board: ctx.board.clone(),
@@ -365,7 +388,10 @@ fn context(
         Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
     partitions.metrics.register_collector(authorizer.metrics());
     partitions.metrics.register_collector(TlsMetrics(tls.clone()));
+    let (effective, metrics) = (partitions.effective_config.clone(), &partitions.metrics);
+    let remote = RemoteCache::new(&config.tier(), controller.images(), effective, metrics.clone());
     let replicas = Replicas {
+        remote: remote.clone(),
         tables: partitions.table.clone(),
         controller: controller.clone(),
         board: partitions.board.clone(),
@@ -375,7 +401,7 @@ fn context(
     };
     let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));
     let shares =
-        Arc::new(Shares::new(&config, &controller, partitions.board.clone(), &budgets, &partitions.metrics));
+        Arc::new(Shares::new(&config, &controller, partitions.board.clone(), &budgets, remote, metrics));
     let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
     let problems = Problems::new(
         &config,
@@ -395,6 +421,8 @@ fn context(
         ),
         problems: Arc::new(problems),
         replicas: Arc::new(replicas),
+        tier_admin: partitions.tier_admin.clone(),
+        mirrors: mirrors::assemble(&config, partitions, &coordination.transactions.groups),
         coordinators: coordination.transactions.groups.clone(),
         transactions: coordination.transactions,
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),

@@ -3,14 +3,17 @@
 
 mod cleaner;
 mod conversions;
+mod copying;
 mod gauges;
 mod groups;
 mod jwks;
 mod nodes;
+mod remote_reads;
 mod replication;
 mod request_times;
 mod share_coordinators;
 mod shares;
+mod tier_copying;
 mod transactions;
 mod txn_coordinators;
 
@@ -32,6 +35,7 @@ use prometheus_client::{
 use cleaner::CleanerMetrics;
 pub(crate) use cleaner::{CleanerId, LastPass, LogStatus};
 use conversions::ConversionMetrics;
+pub(crate) use copying::{CopyMetrics, MirrorLabel};
 pub(crate) use gauges::encode_gauges;
 use groups::GroupMetrics;
 pub(crate) use jwks::JwksMetrics;
@@ -42,6 +46,7 @@ use request_times::RequestTimes;
 use share_coordinators::ShareCoordinatorMetrics;
 pub(crate) use shares::ShareGauges;
 use shares::ShareMetrics;
+use tier_copying::TierMetrics;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
 
@@ -72,7 +77,10 @@ pub(crate) struct Metrics {
     replication: ReplicationMetrics,
     pub cleaner: CleanerMetrics,
     pub jwks: JwksMetrics,
+    pub tier: TierMetrics,
+    pub copying: CopyMetrics,
     pub conversions: ConversionMetrics,
+    pub remote_reads: remote_reads::RemoteReadMetrics,
     pub share: ShareMetrics,
     pub transactions: TransactionMetrics,
     pub groups: GroupMetrics,
@@ -120,7 +128,10 @@ impl Metrics {
             replication: ReplicationMetrics::default(),
             cleaner: CleanerMetrics::default(),
             jwks: JwksMetrics::default(),
+            tier: TierMetrics::default(),
+            copying: CopyMetrics::default(),
             conversions: ConversionMetrics::default(),
+            remote_reads: Default::default(),
             share: ShareMetrics::default(),
             transactions: TransactionMetrics::default(),
             groups: GroupMetrics::default(),
@@ -179,7 +190,10 @@ impl Metrics {
         self.replication.register(r);
         self.cleaner.register(r);
         self.jwks.register(r);
+        self.tier.register(r);
+        self.copying.register(r);
         self.conversions.register(r);
+        self.remote_reads.register(r);
         self.share.register(r);
         self.transactions.register(r);
         self.groups.register(r);

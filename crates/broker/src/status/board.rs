@@ -11,10 +11,10 @@ use norn_core::{
     replica::Handover,
 };
 use norn_log::LogId;
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
 
-use super::Rejections;
+use super::{MirrorHealth, Rejections, TierFailures, TierWork};
 
 /// The watcher's latest findings.
 #[derive(Debug, Default)]
@@ -34,8 +34,12 @@ pub(crate) struct Board {
     blocked_removals: watch::Sender<BTreeMap<NodeId, String>>,
     stalled_shares: watch::Sender<BTreeSet<String>>,
     awaiting_repair: watch::Sender<BTreeSet<LogId>>,
+    /// The mirrors that this broker supervises, by name.
+    pub mirrors: watch::Sender<BTreeMap<String, MirrorHealth>>,
     /// Whoever rejects a client writes here.
     pub rejections: Rejections,
+    /// Each task of tiered storage writes its own entry.
+    pub tier: TierFailures,
     /// Set when the shutdown begins, for partitions that lead only later.
     pub shutdown: OnceLock<Handover>,
 }
@@ -104,6 +108,11 @@ impl Board {
     /// Changes with [`Self::stalled_shares`].
     pub fn watch_stalled_shares(&self) -> watch::Receiver<BTreeSet<String>> {
         self.stalled_shares.subscribe()
+    }
+
+    /// Why a partition that is led here is not copied to the store at present.
+    pub fn tier_error(&self, topic: TopicId, index: i32) -> Option<String> {
+        self.tier.cause(TierWork::Copy(topic, index)).or_else(|| self.tier.cause(TierWork::Check))
     }
 
     pub fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {

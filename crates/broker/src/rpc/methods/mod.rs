@@ -7,6 +7,9 @@ mod drain_leaders;
 mod forward;
 mod high_watermarks;
 mod log_end;
+mod mirrors;
+mod probe_store;
+mod read_producers;
 mod read_records;
 mod share_state;
 mod transactions;
@@ -18,7 +21,8 @@ use uuid::Uuid;
 
 pub(crate) use self::{
     await_leaders::*, change_members::*, drain_leaders::*, forward::*, high_watermarks::*, log_end::*,
-    read_records::*, share_state::*, transactions::*, usage::*,
+    mirrors::*, probe_store::*, read_producers::*, read_records::*, share_state::*, transactions::*,
+    usage::*,
 };
 use super::services::Route;
 
@@ -31,6 +35,9 @@ pub(super) fn all() -> Vec<Route> {
         Route::of::<ForwardRequest>(),
         Route::of::<HighWatermarks>(),
         Route::of::<LogEndRequest>(),
+        Route::of::<MirrorCall>(),
+        Route::of::<ProbeStoreRequest>(),
+        Route::of::<ReadProducersRequest>(),
         Route::of::<ReadRecordsRequest>(),
         Route::of::<ShareCall>(),
         Route::of::<TxnCall>(),

@@ -1,0 +1,71 @@
+//! What this broker copies to the object store, and deletes there.
+
+use prometheus_client::{
+    metrics::{counter::Counter, gauge::Gauge},
+    registry::Registry,
+};
+
+#[derive(Default)]
+pub(crate) struct TierMetrics {
+    pub copied_bytes: Counter,
+    pub copied_objects: Counter,
+    pub deleted_objects: Counter,
+    pub errors: Counter,
+    pub lost_offsets: Counter,
+    pub failing: Gauge,
+    pub lag: Gauge,
+    pub bytes: Gauge,
+    pub unknown_topics: Gauge,
+}
+
+impl TierMetrics {
+    pub fn register(&self, registry: &mut Registry) {
+        let counters = [
+            ("norn_tier_copied_bytes", "Bytes of records copied to the remote storage", &self.copied_bytes),
+            (
+                "norn_tier_copied_objects",
+                "Objects with records put into the remote storage",
+                &self.copied_objects,
+            ),
+            ("norn_tier_deleted_objects", "Objects deleted in the remote storage", &self.deleted_objects),
+            (
+                "norn_tier_errors",
+                "Failed attempts to check the remote storage, copy to it or delete in it",
+                &self.errors,
+            ),
+            (
+                "norn_tier_lost_offsets",
+                "Offsets that were not copied, since no replica could read them",
+                &self.lost_offsets,
+            ),
+        ];
+        let gauges = [
+            (
+                "norn_tier_failing",
+                "Led partitions and other tasks of tiered storage whose last attempt has failed",
+                &self.failing,
+            ),
+            (
+                "norn_tier_copy_lag_offsets",
+                "Committed offsets of led partitions that await their copy",
+                &self.lag,
+            ),
+            (
+                "norn_tier_bytes",
+                "Bytes of records that led partitions have in the remote storage",
+                &self.bytes,
+            ),
+            (
+                "norn_tier_unknown_topics",
+                "Folders of this cluster in the remote storage that belong to no topic",
+                &self.unknown_topics,
+            ),
+        ];
+        for (name, help, counter) in counters {
+            registry.register(name, help, counter.clone());
+        }
+        for (name, help, gauge) in gauges {
+            registry.register(name, help, gauge.clone());
+        }
+    }
+}

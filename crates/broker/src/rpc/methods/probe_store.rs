@@ -1,0 +1,25 @@
+//! Finds out whether all brokers reach the same object store, before a topic depends on it.
+
+use crate::rpc::Method;
+
+impl Method for ProbeStoreRequest {
+    const PATH: &str = "/norn.Broker/ProbeStore";
+    const AWAITS_SERVICE: bool = true;
+    type Response = ProbeStoreResponse;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ProbeStoreRequest {
+    /// The id whose marker the broker reads. Without one, it conducts the whole probe.
+    #[prost(bytes = "vec", tag = "1")]
+    pub store: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ProbeStoreResponse {
+    /// Kafka's error code.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    #[prost(string, tag = "2")]
+    pub message: String,
+}

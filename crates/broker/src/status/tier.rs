@@ -1,0 +1,88 @@
+//! What fails in this broker's work on the object store.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use norn_core::health::Partitions;
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::TopicId;
+use tracing::{info, warn};
+
+/// Stores fail single requests now and then. Health shows a failure that has lasted this long.
+const REPORTED_AFTER: Duration = Duration::from_secs(5);
+
+/// So many failures at once get a line in the log. A store that is down fails all partitions.
+const LOGGED_MAX: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TierWork {
+    /// The regular check that the store is this cluster's.
+    Check,
+    /// The removal of deleted topics.
+    Purge,
+    Copy(TopicId, i32),
+}
+
+#[derive(Debug)]
+struct Failure {
+    since: Instant,
+    subject: String,
+    cause: String,
+    is_logged: bool,
+}
+
+/// The last error of all work that fails at present.
+#[derive(Debug, Default)]
+pub(crate) struct TierFailures(Mutex<BTreeMap<TierWork, Failure>>);
+
+impl TierFailures {
+    // Never locked across an await.
+    fn all(&self) -> MutexGuard<'_, BTreeMap<TierWork, Failure>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `subject` names the work for the operator, such as by its partition.
+    pub fn failed(&self, work: TierWork, subject: &str, cause: &dyn Display) {
+        let (mut all, cause) = (self.all(), cause.to_string().replace(char::is_control, " "));
+        if let Some(known) = all.get_mut(&work) {
+            known.cause = cause;
+            return;
+        }
+        let is_logged = all.len() < LOGGED_MAX || work == TierWork::Check;
+        if is_logged {
+            warn!("tiered storage fails for {subject}: {cause}");
+        }
+        all.insert(work, Failure { since: clock::now(), subject: subject.to_owned(), cause, is_logged });
+    }
+
+    pub fn succeeded(&self, work: TierWork) {
+        if let Some(failure) = self.all().remove(&work).filter(|failure| failure.is_logged) {
+            info!("tiered storage works again for {}", failure.subject);
+        }
+    }
+
+    /// The work is no longer this broker's.
+    pub fn forget(&self, work: TierWork) {
+        self.all().remove(&work);
+    }
+
+    pub fn cause(&self, work: TierWork) -> Option<String> {
+        self.all().get(&work).map(|failure| failure.cause.clone())
+    }
+
+    /// A line for health, with the most general cause.
+    pub fn trouble(&self) -> Option<String> {
+        let (all, mut subjects, mut cause) = (self.all(), Partitions::default(), None);
+        for failure in all.values().filter(|failure| failure.since + REPORTED_AFTER <= clock::now()) {
+            subjects.add(&failure.subject);
+            cause = cause.or(Some(&failure.cause));
+        }
+        Some(format!(
+            "tiered storage fails for {subjects}, and records stay on the disks until they are copied: {}",
+            cause?
+        ))
+    }
+}

@@ -1,0 +1,108 @@
+//! Checks regularly that the store is this cluster's: it has the marker, and no other copy of the cluster claims it. The first broker
+//! also renews the cluster's claim. [`norn_core::tier::ClaimWatch`] decides.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use norn_core::{
+    controller::TierRequest,
+    metadata::TierStore,
+    tier::{store_folder, Claim, ClaimStep, ClaimWatch},
+};
+use norn_env::{clock, rand, task};
+use tracing::info;
+use uuid::Uuid;
+
+use super::{
+    error::TierError,
+    probe::{marker_name, other_store},
+    reporter::Reporter,
+    TierContext,
+};
+use crate::status::TierWork;
+
+struct Checker {
+    context: Arc<TierContext>,
+    id: Uuid,
+    folder: String,
+    watch: ClaimWatch,
+    /// The index of the metadata log after this broker's last new claim.
+    claimed_at: u64,
+}
+
+/// Runs as long as any topic uses the store with this id.
+pub(super) async fn check_store(context: Arc<TierContext>, id: Uuid) {
+    let mut reporter = Reporter::new(&context, TierWork::Check, "this broker".to_owned());
+    let (folder, interval) = (store_folder(&context.cluster, id), context.settings.task_interval);
+    let mut checker = Checker { context, id, folder, watch: ClaimWatch::default(), claimed_at: 0 };
+    loop {
+        let next = clock::now() + interval;
+        match checker.check().await {
+            Ok(()) => reporter.succeeded(),
+            // The number of such checks measures the original's silence, so none may come early.
+            Err(error @ TierError::Superseded(_)) => {
+                _ = clock::timeout_at(next, reporter.failed(error)).await
+            }
+            Err(error) => {
+                reporter.failed(error).await;
+                continue;
+            }
+        }
+        task::idle(|| "the next check of the remote storage".into(), clock::sleep_until(next)).await;
+    }
+}
+
+impl Checker {
+    async fn check(&mut self) -> Result<(), TierError> {
+        let context = self.context.clone();
+        let mut names = context.store.list(&self.folder).await?;
+        if !names.contains(&marker_name(&context, self.id)) {
+            context.verified.send_replace(None);
+            return Err(other_store(&context, self.id));
+        }
+        names.retain(|name| Claim::of_name(name).is_some());
+        // An older image could lack the commit of a listed claim.
+        let image = context.controller.current_image(context.store.deadline()).await?;
+        let Some(store) = image.tier_store().filter(|store| store.id == self.id) else { return Ok(()) };
+        let step = self.watch.step(&store, &names);
+        if let ClaimStep::Yield(seen) = step {
+            context.verified.send_replace(None);
+            context.request(TierRequest::Yield(seen)).await?;
+        }
+        context.verified.send_replace(Some(self.id));
+
+        let location = context.store.objects.location();
+        match step {
+            // Each start raises the claim, so that it is above that of any backup.
+            ClaimStep::Renew if self.claimed_at > 0 && !context.is_first_broker() => return Ok(()),
+            // An idle cluster writes no metadata for this: a backup of it is as new as the cluster itself.
+            ClaimStep::Renew if image.applied() == self.claimed_at => {}
+            ClaimStep::Renew => self.commit_claim(store, store.claim).await?,
+            ClaimStep::TakeOver(seen) if context.is_first_broker() => {
+                self.commit_claim(store, seen).await?;
+                norn_env::sometimes!("tier's store taken over after a recovery");
+                info!("no other copy of this cluster uses the remote storage {location} any more: copying and deleting go on");
+            }
+            _ => return Err(TierError::Superseded(location.to_owned())),
+        }
+        self.write_claim(&names).await
+    }
+
+    async fn commit_claim(&mut self, store: TierStore, above: Claim) -> Result<(), TierError> {
+        let next = above.next(rand::u64() as u32);
+        self.context
+            .request(TierRequest::Claim { present: store.claim, next, takes_over: store.is_superseded })
+            .await?;
+        self.claimed_at = self.context.controller.image().applied();
+        Ok(())
+    }
+
+    /// Puts the committed claim in place of the `older` ones.
+    async fn write_claim(&self, older: &[String]) -> Result<(), TierError> {
+        let committed = self.context.controller.image().tier_store().filter(|store| !store.is_superseded);
+        let (Some(committed), store) = (committed, &self.context.store) else { return Ok(()) };
+        let text = format!("broker {}\n", self.context.controller.node());
+        store.put(&committed.claim.name(&self.folder, rand::u64()), vec![Bytes::from(text)]).await?;
+        Ok(store.objects.delete(older, store.deadline()).await?)
+    }
+}

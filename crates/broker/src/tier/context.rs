@@ -1,0 +1,160 @@
+//! What the tasks of tiered storage share on one broker.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use norn_core::{
+    controller::{Request, TierRequest},
+    metadata::{Image, TierConfig, Topic},
+    throttle::Bucket,
+    tier::Retention,
+};
+use norn_env::{
+    budget::Budget,
+    clock::{self, Duration},
+    task,
+};
+use norn_protocol::types::TopicId;
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::{error::TierError, store::Store};
+use crate::{
+    backoff::Backoff,
+    config::{Config, TierSettings},
+    controller::Controller,
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    partition::PartitionService,
+    status::Board,
+};
+
+/// How often a leader looks at its partition, unless manifests may follow each other sooner.
+const TICK: Duration = Duration::from_secs(1);
+/// No setting makes a task busier than this.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The partitions that use the store at once. Each may hold a manifest and a listing.
+const PARTITIONS_AT_ONCE: u64 = 32;
+
+/// See the module.
+pub(crate) struct TierContext {
+    pub(super) settings: TierSettings,
+    pub(super) store: Store,
+    pub(super) cluster: Arc<str>,
+    pub(super) controller: Controller,
+    pub(super) partitions: Arc<PartitionService>,
+    pub(super) effective_config: Arc<EffectiveConfig>,
+    pub(super) board: Arc<Board>,
+    pub(super) metrics: Arc<Metrics>,
+    /// The id of the store whose marker and claims agreed with the metadata at the last check.
+    pub(super) verified: watch::Sender<Option<Uuid>>,
+    /// For the records of objects that are being put.
+    pub(super) buffer: Budget,
+    pub(super) permits: Budget,
+    // Neither is locked across an await.
+    rate: Mutex<Bucket>,
+    resolved: Mutex<Resolved>,
+}
+
+/// The settings of topics under one image. Resolving them costs more than the rest of a look at an idle partition.
+#[derive(Default)]
+struct Resolved {
+    applied: u64,
+    topics: BTreeMap<TopicId, (TierConfig, Retention)>,
+}
+
+impl TierContext {
+    pub fn new(
+        config: &Config,
+        partitions: Arc<PartitionService>,
+        effective_config: Arc<EffectiveConfig>,
+        board: Arc<Board>,
+        metrics: Arc<Metrics>,
+    ) -> TierContext {
+        let (settings, controller) = (config.tier(), partitions.controller.clone());
+        let cluster = controller.image().cluster_id().unwrap_or_default().into();
+        TierContext {
+            store: Store::new(&settings, metrics.tier.deleted_objects.clone()),
+            verified: watch::Sender::new(None),
+            buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
+            permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
+            resolved: Mutex::default(),
+            rate: Mutex::new(Bucket::new(clock::now())),
+            settings,
+            cluster,
+            controller,
+            partitions,
+            effective_config,
+            board,
+            metrics,
+        }
+    }
+
+    /// A topic's settings and its total retention. A frozen topic is neither copied nor deleted.
+    pub(super) fn settings_of(&self, image: &Image, topic: &Topic) -> (TierConfig, Retention) {
+        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut resolved.applied, image.applied()) != image.applied() {
+            resolved.topics.clear();
+        }
+        *resolved.topics.entry(topic.id).or_insert_with(|| {
+            let config = self.effective_config.topic_config(image, topic);
+            let own = TierConfig::resolve(&self.effective_config.topic_layers(image, &topic.configs));
+            (own.ok().filter(|_| !config.is_frozen).unwrap_or_default(), Retention::total(&config))
+        })
+    }
+
+    /// The least time between two manifests of a partition. What one of them replaces stays as long, for its readers.
+    pub(super) fn manifest_interval(&self) -> Duration {
+        self.settings.task_interval.min(self.settings.copy_interval).max(PAUSE_MIN)
+    }
+
+    pub(super) async fn tick(&self) {
+        task::idle(|| "the next look at a tier".into(), clock::sleep(TICK.min(self.manifest_interval())))
+            .await;
+    }
+
+    pub(super) fn backoff(&self) -> Backoff {
+        Backoff::new(4 * PAUSE_MIN, TICK.max(self.manifest_interval()))
+    }
+
+    /// Whether this broker has found the cluster's store at its URL.
+    pub(super) fn is_verified(&self) -> bool {
+        self.controller.image().tier_store().is_some_and(|store| *self.verified.borrow() == Some(store.id))
+    }
+
+    /// Whether it may also put and delete objects.
+    pub(super) fn may_change(&self) -> bool {
+        self.is_verified() && self.controller.image().tier_store().is_some_and(|store| !store.is_superseded)
+    }
+
+    /// Whether this broker does what only one should. The controller's node may lack the store's settings.
+    pub(super) fn is_first_broker(&self) -> bool {
+        let first =
+            self.controller.image().brokers().find(|broker| broker.is_active()).map(|broker| broker.node);
+        first == Some(self.controller.node())
+    }
+
+    /// Sends a request about the store. The image then shows whether it had an effect.
+    pub(super) async fn request(&self, request: TierRequest) -> Result<(), TierError> {
+        self.controller.request(Request::Tier(request), self.store.deadline()).await?;
+        Ok(())
+    }
+
+    /// Waits until `remote.log.manager.copy.max.bytes.per.second` allows so many more bytes.
+    pub(super) async fn pace(&self, bytes: u64) {
+        let bucket = || self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        let rate = || self.effective_config.remote_copy_rate(&self.controller.image());
+        // The time before this object earns only a short burst.
+        bucket().has_paid(0, rate().unwrap_or(0), clock::now());
+        let total = bucket().spend(bytes);
+        while let Some(rate) = rate() {
+            if bucket().has_paid(total, rate, clock::now()) {
+                return;
+            }
+            task::wait(|| "the rate of copies to the tier".into(), clock::sleep(PAUSE_MIN)).await;
+        }
+        bucket().forgive();
+    }
+}

@@ -1,0 +1,310 @@
+//! Copies a led partition to the store: objects, then a manifest, then its commit, and later the deletion of what that has replaced.
+//!
+//! It reads the partition's view like a Fetch, so no producer waits for it. It may be dropped at any point: the next leader continues
+//! at the committed manifest, and its first sweep finds what was left.
+
+use norn_core::{
+    metadata::{ConfigMap, Tier, Topic},
+    tier::{newest_manifest, Manifest, ObjectName, Span, TierChange, Uploads},
+};
+use norn_env::{
+    clock::{self, Instant},
+    rand, task,
+};
+use norn_protocol::types::Offset;
+use tracing::{debug, info};
+
+use super::{
+    error::TierError,
+    led::{spans_from, LedPartition, Snapshot},
+    probe::read_marker,
+    reporter::Reporter,
+    source::Source,
+    store::LONG_OBJECTS,
+};
+use crate::status::TierWork;
+
+/// What a manifest says of its topic: partitions, replication factor and settings.
+type Description = (i32, i16, ConfigMap);
+
+struct Copier<'a> {
+    led: &'a LedPartition,
+    uploads: Uploads,
+    source: Source,
+    /// Since when stable records wait for their copy.
+    waiting_since: Option<Instant>,
+    /// The bytes between two offsets, as last measured.
+    measured: Option<(Offset, Offset, u64)>,
+    /// That of the committed manifest; `None` if another manifest is needed in any case.
+    described: Option<Description>,
+    /// What the committed manifest has replaced.
+    garbage: Vec<String>,
+    /// When the garbage may go, and the next manifest may be written.
+    manifest_at: Instant,
+    sweep_at: Instant,
+    /// After the topic was switched off in this generation: when its emptied folder is listed again.
+    emptied: Option<(u32, Instant)>,
+}
+
+pub(super) async fn run(led: &LedPartition) {
+    let mut reporter =
+        Reporter::new(&led.context, TierWork::Copy(led.prefix.topic_id, led.index.0), led.name.clone());
+    let mut copier = Copier {
+        led,
+        uploads: Uploads::new(led.epoch),
+        source: Source::default(),
+        waiting_since: None,
+        measured: None,
+        described: None,
+        garbage: vec![],
+        manifest_at: clock::now(),
+        sweep_at: clock::now(),
+        emptied: None,
+    };
+    loop {
+        // Boxed, so that an idle partition does not keep the memory of a step.
+        match Box::pin(copier.step()).await {
+            Ok(has_copied) => {
+                reporter.succeeded();
+                if !has_copied {
+                    led.context.tick().await;
+                }
+            }
+            Err(error) => reporter.failed(error).await,
+        }
+    }
+}
+
+impl Copier<'_> {
+    /// Returns whether it has put an object, so that the next one may be due at once.
+    async fn step(&mut self) -> Result<bool, TierError> {
+        let context = &self.led.context;
+        let Some(now) = self.snapshot().filter(|_| context.is_verified()) else { return Ok(false) };
+        let is_manifest_due = self.manifest_at <= clock::now();
+        if now.tier.is_outdated || !context.may_change() {
+            // The original of this cluster keeps replacing the manifest that readers need.
+            if now.tier.is_outdated || is_manifest_due && now.tier.has_records() {
+                let _permit = context.permits.acquire(1).await;
+                find_manifest(self.led, &now).await?;
+                self.manifest_at = clock::now() + context.manifest_interval();
+            }
+            return Ok(false);
+        }
+        if !now.topic.is_tiered() {
+            return self.clear(&now.tier).await.map(|()| false);
+        }
+        // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
+        let copied = self.copy(now, is_manifest_due).await;
+        if is_manifest_due {
+            let tidied = self.tidy().await;
+            self.publish().await?;
+            tidied?;
+        }
+        copied
+    }
+
+    fn snapshot(&mut self) -> Option<Snapshot> {
+        let now = self.led.snapshot()?;
+        if self.uploads.follow(&now.tier, now.view.log.start) || !now.topic.is_tiered() {
+            self.sweep_at = clock::now();
+        }
+        Some(now)
+    }
+
+    /// Puts the next object, if one is due. A short one is put only just before a manifest.
+    async fn copy(&mut self, now: Snapshot, is_manifest_due: bool) -> Result<bool, TierError> {
+        let context = &self.led.context;
+        let (first, stable) = (self.uploads.next_offset(&now.tier, now.view.log.start), now.view.last_stable);
+        if !now.config.copies || first >= stable {
+            self.waiting_since = None;
+            return Ok(false);
+        }
+        let is_late = clock::now() - *self.waiting_since.get_or_insert_with(clock::now)
+            >= context.settings.copy_interval;
+        let is_urgent = is_late || now.locally_expired(clock::wall_ms(), now.view.log_end) > Some(first);
+        let bytes = self.measure(&now, first).await;
+        if !(is_urgent && is_manifest_due || bytes >= context.settings.object_bytes) {
+            return Ok(false);
+        }
+
+        // Corrupt records hide the size.
+        let bytes =
+            if bytes == 0 { context.settings.object_bytes } else { bytes.min(context.settings.object_bytes) };
+        let _memory = context.buffer.acquire(bytes as usize).await;
+        let object =
+            self.source.read(self.led, &now, self.uploads.next_id(rand::u64()), first, bytes).await?;
+        // It keeps the files of deleted segments open.
+        drop(now);
+        let entry = object.entry;
+        context.pace(entry.bytes).await;
+        let _permit = context.permits.acquire(1).await;
+        let put = context.store.put(&self.led.prefix.records(entry.id), object.parts).await;
+        put.inspect_err(|_| self.sweep_at = clock::now())?;
+
+        norn_env::sometimes!("tier object put");
+        context.metrics.tier.copied_objects.inc();
+        context.metrics.tier.copied_bytes.inc_by(entry.bytes);
+        if entry.bytes == 0 {
+            context.metrics.tier.lost_offsets.inc_by(entry.next.0.abs_diff(entry.first.0));
+        }
+        self.uploads.add(entry, object.epochs);
+        self.waiting_since.take_if(|_| entry.next >= stable);
+        Ok(true)
+    }
+
+    /// The bytes from `first` to the last stable offset. It reads nothing while the partition is idle.
+    async fn measure(&mut self, now: &Snapshot, first: Offset) -> u64 {
+        let (log, stable) = (&now.view.log, now.view.last_stable);
+        if let Some((.., bytes)) = self.measured.filter(|(from, to, _)| (*from, *to) == (first, stable)) {
+            return bytes;
+        }
+        let sum = |spans: Vec<Span>| spans.iter().map(|span| span.bytes).sum::<u64>();
+        let unstable = sum(spans_from(log, stable).await);
+        let bytes = sum(spans_from(log, first).await).saturating_sub(unstable);
+        self.measured = Some((first, stable, bytes));
+        bytes
+    }
+
+    /// Deletes the known garbage. At the start of the epoch, after a failed put and daily, it also lists the folder for more.
+    async fn tidy(&mut self) -> Result<(), TierError> {
+        let (context, garbage) = (&self.led.context, std::mem::take(&mut self.garbage));
+        if !garbage.is_empty() {
+            let _permit = context.permits.acquire(1).await;
+            context.store.delete(&garbage).await.inspect_err(|_| self.sweep_at = clock::now())?;
+        }
+        if clock::now() < self.sweep_at {
+            return Ok(());
+        }
+        let _permit = context.permits.acquire(1).await;
+        let Some(now) = self.snapshot().filter(|now| now.tier.manifest.is_some()) else { return Ok(()) };
+        let manifest = committed_manifest(self.led, &now).await?;
+        let is_lost = now.tier.manifest != Some(manifest.id);
+        let later = if is_lost { vec![] } else { context.store.sweep(&manifest).await? };
+        // Orphans with later ids become garbage only through a still later manifest.
+        if is_lost || later.iter().any(|id| self.uploads.passes_over(*id)) {
+            self.described = None;
+            return Ok(());
+        }
+        self.described = Some((manifest.partitions, manifest.replication_factor, manifest.configs));
+        self.sweep_at = clock::now() + context.settings.sweep_interval;
+        Ok(())
+    }
+
+    fn needs_manifest(&self, now: &Snapshot) -> bool {
+        let is_current = now.tier.manifest.is_some()
+            && !now.tier.is_trimmed
+            && self.described == Some(describe(&now.topic));
+        now.topic.is_tiered() && !(is_current && self.uploads.is_empty())
+    }
+
+    /// Puts and commits the next manifest, if it would differ from the last.
+    async fn publish(&mut self) -> Result<(), TierError> {
+        let (led, context) = (self.led, &self.led.context);
+        let Some(now) = self.snapshot().filter(|now| self.needs_manifest(now)) else { return Ok(()) };
+        let _permit = context.permits.acquire(1).await;
+        let (tier, base) = (now.tier, committed_manifest(led, &now).await?);
+        let mut next = self.uploads.next_manifest(&base, &tier, now.view.log.start);
+        (next.id, next.written_ms) = (self.uploads.next_id(rand::u64()), clock::wall_ms());
+        (next.partitions, next.replication_factor, next.configs) = describe(&now.topic);
+        next.topic = now.topic.name.to_string();
+
+        let mut spans = Vec::from_iter(next.objects.iter().map(Span::of));
+        let local = spans_from(&now.view.log, next.end).await;
+        spans.extend(local);
+        let start = now.total.expired(&spans, next.written_ms, next.end.min(now.view.high_watermark));
+        let expired = next.trim(start.unwrap_or_default());
+        drop(now);
+
+        let put = context.store.put(&led.prefix.manifest(next.id), vec![next.encode()]).await;
+        put.inspect_err(|_| self.sweep_at = clock::now())?;
+        norn_env::sometimes!("tier manifest put");
+        if let Some(delay) = norn_env::fail_point!("tier commit is late") {
+            clock::sleep(delay).await;
+        }
+        led.commit(&tier, TierChange::Manifest { base: tier.manifest, written: Tier::of(&next) }).await;
+        if led.tier().is_none_or(|tier| tier.manifest != Some(next.id)) {
+            self.sweep_at = clock::now();
+            // A new leader or setting is no failure.
+            let is_overtaken = led.snapshot().is_none_or(|now| now.tier.generation != tier.generation);
+            return if is_overtaken { Ok(()) } else { Err(TierError::Rejected) };
+        }
+
+        norn_env::sometimes!("tier manifest committed");
+        debug!(log = %led.name, start = %next.start, end = %next.end, "manifest committed");
+        let replaced = base.objects.iter().chain(&expired).map(|object| base.name_of(object));
+        let replaced = replaced.chain(tier.manifest.map(|id| led.prefix.manifest(id)));
+        self.garbage = task::compute(base.objects.len() > LONG_OBJECTS, || next.garbage_among(replaced));
+        self.uploads.committed();
+        self.described = Some((next.partitions, next.replication_factor, next.configs));
+        self.manifest_at = clock::now() + context.manifest_interval();
+        Ok(())
+    }
+
+    /// Empties the folder of a partition that is no longer tiered. Whoever copies it again uses higher sequences.
+    async fn clear(&mut self, tier: &Tier) -> Result<(), TierError> {
+        let context = &self.led.context;
+        let again_at =
+            self.emptied.filter(|(generation, _)| *generation == tier.generation).map(|(_, at)| at);
+        if again_at.is_some_and(|at| clock::now() < at) {
+            return Ok(());
+        }
+        let _permit = context.permits.acquire(1).await;
+        if context.store.purge(&self.led.prefix, self.uploads.next_id(0).sequence).await?
+            || again_at.is_none()
+        {
+            norn_env::sometimes!("tier emptied after it was switched off");
+            info!(log = %self.led.name, "removed a partition that is no longer tiered from the remote storage");
+            self.emptied = Some((tier.generation, clock::now() + context.settings.deletion_grace));
+        } else {
+            self.led.commit(tier, TierChange::Cleared).await;
+        }
+        Ok(())
+    }
+}
+
+fn describe(topic: &Topic) -> Description {
+    (topic.partition_count(), topic.replication_factor() as i16, topic.configs.clone())
+}
+
+/// The tier's manifest; an empty one before the first commit.
+async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
+    let Some(id) = now.tier.manifest.filter(|_| now.tier.has_records()) else {
+        return led.context.store.obsolete_manifest(&led.prefix, now.tier.manifest).await;
+    };
+    match led.context.store.manifest(&led.prefix, id).await {
+        Err(cause) if cause.is_lost_object() => {
+            find_manifest(led, now).await?;
+            Err(TierError::LostManifest { cause: Box::new(cause), end: now.tier.end })
+        }
+        read => read,
+    }
+}
+
+/// Commits the store's newest manifest, if the metadata does not know it. This changes no object.
+async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
+    let (store, tier, log) = (&led.context.store, now.tier, &now.view.log);
+    let names = store.list(&led.prefix.folder()).await?;
+    let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
+    let newest = match id {
+        Some(id) if tier.is_outdated => Tier::of(&store.manifest(&led.prefix, id).await?),
+        // The log has gone its own way since.
+        Some(id) => Tier::of(&store.manifest(&led.prefix, id).await?.ending_at(tier.end)),
+        None if !tier.is_outdated => return Ok(()),
+        // The lost metadata has deleted the topic, or switched it off.
+        None if names.iter().all(|name| ObjectName::parse(name).is_none()) => {
+            // A directory that was unmounted since the last check is empty too.
+            let id = now.image.tier_store().map(|store| store.id).unwrap_or_default();
+            read_marker(&led.context, id, store.deadline()).await?;
+            tier.starting_at(tier.end)
+        }
+        None => tier,
+    };
+    let last_epoch = log.epoch_at(newest.end.plus(-1)).filter(|_| log.start < newest.end);
+    let is_continued = newest.end <= tier.end || newest.is_continued_by(log.end, last_epoch);
+    if tier.is_outdated {
+        norn_env::sometimes!("tier manifest found after a recovery");
+        info!(log = %led.name, known = %tier.end, found = %newest.end, "read the tiered end from the remote storage");
+    }
+    led.commit(&tier, TierChange::Found { newest, is_continued }).await;
+    Ok(())
+}

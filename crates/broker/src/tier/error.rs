@@ -1,0 +1,49 @@
+//! Why a step of tiered storage has failed. Each step is tried again.
+
+use norn_core::tier::FormatError;
+use norn_env::objects::{StoreError, StoreErrorKind};
+use norn_log::ReadError;
+use norn_protocol::types::Offset;
+
+use crate::controller::RequestError;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TierError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Controller(#[from] RequestError),
+    #[error("the local log cannot be read: {0}")]
+    Log(#[from] ReadError),
+    #[error(
+        "the local records from offset {0} on are corrupt, and await their repair: all replicas must run"
+    )]
+    AwaitsRepair(Offset),
+    #[error("{name} is corrupt: {cause}")]
+    Corrupt { name: String, cause: FormatError },
+    #[error("the manifest is lost ({cause}): put it back, or give up the tiered records with `norn topic trim --before {end}`")]
+    LostManifest { cause: Box<TierError>, end: Offset },
+    #[error("the controller has not accepted the partition's manifest")]
+    Rejected,
+    #[error(
+        "{location} lacks this cluster's marker {marker}: remote.log.storage.url must name the same store on all brokers, and a \
+         directory must be shared between them"
+    )]
+    OtherStore { location: String, marker: String },
+    #[error(
+        "this cluster was started from a backup or recovered, so it only reads {0} while its original may use that. It takes the \
+         store over after ten times remote.log.manager.task.interval.ms without a sign of the original. If both have run side by \
+         side, that needs a restart of its brokers"
+    )]
+    Superseded(String),
+}
+
+impl TierError {
+    /// Whether the store has answered, but lacks the object or has wrong bytes for it.
+    pub fn is_lost_object(&self) -> bool {
+        match self {
+            TierError::Store(error) => error.kind() == StoreErrorKind::NotFound,
+            other => matches!(other, TierError::Corrupt { .. }),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Retention of a led partition. It runs beside the copier and needs no store, so it goes on while that is down.
+
+use norn_core::{metadata::Partition, tier::TierChange};
+use norn_env::{clock, select};
+use norn_protocol::types::Offset;
+use tokio::sync::Notify;
+use tracing::info;
+
+use super::{
+    led::{segments_from, spans_from, LedPartition, Snapshot},
+    reporter::GaugePart,
+};
+
+/// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
+pub(super) async fn run(led: &LedPartition, changed: &Notify) {
+    let metrics = &led.context.metrics.tier;
+    let (mut lag, mut bytes) = (GaugePart::of(&metrics.lag), GaugePart::of(&metrics.bytes));
+    let (mut expire_at, mut move_start) = (clock::now(), None);
+    loop {
+        if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
+            let awaiting = now.view.high_watermark.0 - now.tier.end.max(now.view.log_start).0;
+            lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
+            bytes.set(now.tier.bytes as i64);
+            // It stays during the move, since each higher one would make the new replica begin again.
+            move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
+            discard_local(led, &now, move_start);
+            if now.topic.is_tiered() && expire_at <= clock::now() {
+                Box::pin(expire(led, now)).await;
+                expire_at = clock::now() + led.context.manifest_interval();
+            }
+        }
+        select! {
+            () = changed.notified() => {}
+            () = led.context.tick() => {}
+        }
+    }
+}
+
+/// Whether a new replica is being added that need not copy what the store has (KIP-1023).
+fn is_moved_from_tier(led: &LedPartition, now: &Snapshot) -> bool {
+    let is_copying = |partition: &Partition| partition.adding().any(|node| !partition.isr.contains(&node));
+    now.topic.partition(led.index).is_some_and(|partition| is_copying(partition))
+        && led.context.effective_config.follows_from_tiered_end(&now.image)
+}
+
+/// Applies local retention.
+fn discard_local(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) {
+    // A store that is missing or another's may not keep these records.
+    if !led.context.may_change() {
+        return;
+    }
+    let limit = now.tier.end.min(now.view.last_stable);
+    // The store serves corrupt records that no replica could repair.
+    let is_corrupt = now
+        .view
+        .missing
+        .as_ref()
+        .is_some_and(|missing| missing.iter().any(|at| (now.view.log.start..limit).contains(at)));
+    let wanted =
+        now.locally_expired(clock::wall_ms(), limit).max(move_start).max(is_corrupt.then_some(limit));
+    if let Some(start) = wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start) {
+        now.partition.want_local_start(led.epoch, start);
+    }
+}
+
+/// Applies total retention as far as the metadata shows it. The next manifest, which a higher start causes, does the rest.
+async fn expire(led: &LedPartition, now: Snapshot) {
+    let Snapshot { view, tier, total, .. } = now;
+    let mut spans = tier.spans();
+    // A segment that lacks its newest records seems older than it is.
+    if !view.is_restoring {
+        let local = match total.is_exceeded_by(tier.bytes + view.log.size()) {
+            true => spans_from(&view.log, tier.end).await,
+            false => segments_from(&view.log, tier.end),
+        };
+        spans.extend(local);
+    }
+    let Some(start) = total.expired(&spans, clock::wall_ms(), view.high_watermark) else { return };
+    // It keeps the files of deleted segments open.
+    drop(view);
+    led.commit(&tier, TierChange::Start(start)).await;
+    if led.tier().is_some_and(|tier| tier.start >= start) {
+        norn_env::sometimes!("retention raised the start of a tier");
+        info!(log = %led.name, log_start = %start, "retention deleted records of a tiered partition");
+    }
+}

@@ -1,0 +1,100 @@
+//! A tiered partition during one leader epoch of this broker, as its copier and its retention see it.
+
+use std::sync::Arc;
+
+use norn_core::{
+    metadata::{Image, Tier, TierConfig, Topic},
+    replica::AlterOutcome,
+    tier::{Prefix, Retention, Span, TierChange, TierCommit},
+};
+use norn_log::{FilePosition, LogView};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
+
+use super::TierContext;
+use crate::partition::{Partition, View};
+
+/// A limit for reads that bound themselves by offsets.
+pub(super) const WHOLE_LOG: FilePosition = FilePosition { segment: Offset(i64::MAX), byte: 0 };
+
+pub(super) struct LedPartition {
+    pub context: Arc<TierContext>,
+    /// As `topic-0`.
+    pub name: String,
+    pub prefix: Prefix,
+    pub index: PartitionIndex,
+    pub epoch: LeaderEpoch,
+}
+
+/// The partition at one moment. The tier is at least as new as the view, so it has all that the log has deleted.
+pub(super) struct Snapshot {
+    pub partition: Arc<Partition>,
+    pub view: Arc<View>,
+    pub image: Arc<Image>,
+    pub topic: Arc<Topic>,
+    pub tier: Tier,
+    pub config: TierConfig,
+    pub total: Retention,
+}
+
+impl LedPartition {
+    pub fn new(context: Arc<TierContext>, topic: &Topic, index: PartitionIndex, epoch: LeaderEpoch) -> Self {
+        let prefix = Prefix { cluster: context.cluster.clone(), topic_id: topic.id, partition: index.0 };
+        LedPartition { context, name: format!("{}-{index}", topic.name), prefix, index, epoch }
+    }
+
+    /// `None` unless the replica leads in the epoch.
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        let partition =
+            self.context.partitions.table().resolve(None, self.prefix.topic_id, self.index.0).ok()?;
+        let view = partition.view();
+        let image = self.context.controller.image();
+        let topic = image.topic(self.prefix.topic_id)?.clone();
+        if view.epoch != self.epoch || topic.partition(self.index)?.leader_epoch != self.epoch {
+            return None;
+        }
+        let (tier, (config, total)) = (topic.tier(self.index)?, self.context.settings_of(&image, &topic));
+        Some(Snapshot { partition, view, image, topic, tier, config, total })
+    }
+
+    /// The tier in the latest image.
+    pub fn tier(&self) -> Option<Tier> {
+        self.context.controller.image().topic(self.prefix.topic_id)?.tier(self.index)
+    }
+
+    /// Asks the controller until it has decided. Only the image shows the outcome, since a repetition is rejected.
+    pub async fn commit(&self, on: &Tier, change: TierChange) {
+        let (topic, generation) = (self.prefix.topic_id, on.generation);
+        let commit =
+            TierCommit { topic, partition: self.index, leader_epoch: self.epoch, generation, change };
+        let mut backoff = self.context.backoff();
+        while self.context.controller.commit_tier(commit).await == AlterOutcome::Unknown {
+            backoff.pause("commit a tier").await;
+        }
+    }
+}
+
+impl Snapshot {
+    /// The offset below which local retention wants no records, as far as they lie below `limit`.
+    pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
+        self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)
+    }
+}
+
+/// The segments that have records from `offset` on.
+pub(super) fn segments_from(log: &LogView, offset: Offset) -> Vec<Span> {
+    let ends = log.segments.iter().skip(1).map(|next| next.base()).chain([log.end]);
+    let segments = log.segments.iter().zip(ends).filter(|(segment, next)| *next > offset.max(segment.base()));
+    segments
+        .map(|(segment, next)| Span { next, bytes: segment.size(), newest_ms: segment.newest_time() })
+        .collect()
+}
+
+/// The same without the bytes before `offset`. If those are unknown, the first segment counts as empty, so that nothing expires early.
+pub(super) async fn spans_from(log: &LogView, offset: Offset) -> Vec<Span> {
+    let mut spans = segments_from(log, offset);
+    if let Some(first) = spans.first_mut() {
+        let located = log.locate(offset.max(log.start), 1, WHOLE_LOG, true).await;
+        first.bytes = located.ok().flatten().map_or(0, |range| first.bytes.saturating_sub(range.pos));
+    }
+    spans
+}

@@ -1,0 +1,23 @@
+//! Tiered storage: everything that changes the object store. `remote` reads it for clients, and [`norn_core::tier`] has the rules.
+//!
+//! The `supervisor` gives each tiered partition that this broker leads a task with its `copier` and its `expiry`. Two more tasks check
+//! the store's `claims`, and remove `deleted` topics. The `probe` runs before a topic becomes tiered. `admin` serves `norn tier`.
+
+mod admin;
+mod claims;
+mod context;
+mod copier;
+mod deleted;
+mod error;
+mod expiry;
+mod led;
+mod probe;
+mod reporter;
+mod source;
+mod store;
+mod supervisor;
+
+pub(crate) use admin::TierAdmin;
+pub(crate) use context::TierContext;
+pub(crate) use probe::{enables_tiering, probe_store};
+pub(crate) use supervisor::supervise;

@@ -1,0 +1,69 @@
+//! Shows the state of a task in health and in the metrics, as long as the task lives.
+
+use std::sync::Arc;
+
+use prometheus_client::metrics::gauge::Gauge;
+
+use super::{error::TierError, TierContext};
+use crate::{backoff::Backoff, status::TierWork};
+
+/// One task's part of a gauge.
+pub(super) struct GaugePart {
+    gauge: Gauge,
+    value: i64,
+}
+
+impl GaugePart {
+    pub fn of(gauge: &Gauge) -> GaugePart {
+        GaugePart { gauge: gauge.clone(), value: 0 }
+    }
+
+    pub fn set(&mut self, value: i64) {
+        self.gauge.inc_by(value - std::mem::replace(&mut self.value, value));
+    }
+}
+
+impl Drop for GaugePart {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Takes the outcome of each attempt.
+pub(super) struct Reporter {
+    context: Arc<TierContext>,
+    work: TierWork,
+    subject: String,
+    failing: GaugePart,
+    /// `None` while the attempts succeed.
+    backoff: Option<Backoff>,
+}
+
+impl Reporter {
+    pub fn new(context: &Arc<TierContext>, work: TierWork, subject: String) -> Reporter {
+        let failing = GaugePart::of(&context.metrics.tier.failing);
+        Reporter { context: context.clone(), work, subject, failing, backoff: None }
+    }
+
+    pub fn succeeded(&mut self) {
+        if self.backoff.take().is_some() {
+            self.failing.set(0);
+            self.context.board.tier.succeeded(self.work);
+        }
+    }
+
+    /// Also waits until the next attempt is due.
+    pub async fn failed(&mut self, error: TierError) {
+        self.context.metrics.tier.errors.inc();
+        self.failing.set(1);
+        self.context.board.tier.failed(self.work, &self.subject, &error);
+        let backoff = self.backoff.get_or_insert_with(|| self.context.backoff());
+        backoff.pause("use the remote storage").await;
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.context.board.tier.forget(self.work);
+    }
+}

@@ -1,0 +1,178 @@
+//! Reads the records of the next object from the leader's log. Corrupt ones wait for their repair, and are listed as lost only if
+//! no replica has them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use norn_core::{
+    producer::{Aborted, AbortedTransaction},
+    tier::{BuiltObject, EpochStart, ObjectBuilder, ObjectId},
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_log::ReadError;
+use norn_protocol::{
+    batch::{BatchHeader, BatchIter},
+    types::Offset,
+    ErrorCode,
+};
+use tracing::error;
+
+use super::{
+    error::TierError,
+    led::{LedPartition, Snapshot, WHOLE_LOG},
+};
+use crate::partition::View;
+
+/// The bytes that are read and verified at once.
+const READ_BYTES: u64 = 1 << 20;
+
+/// How long all replicas must have run without providing corrupt records. The partition asks them several times meanwhile.
+const LOST_AFTER: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub(super) struct Source {
+    /// The corrupt offset that copying waits for, and since when no replica has it.
+    missing: Option<(Offset, Instant)>,
+}
+
+impl Source {
+    /// The object that begins at `first`, which lies below the last stable offset. It exceeds `bytes_max` by at most one batch.
+    pub async fn read(
+        &mut self,
+        led: &LedPartition,
+        now: &Snapshot,
+        id: ObjectId,
+        first: Offset,
+        bytes_max: u64,
+    ) -> Result<BuiltObject, TierError> {
+        let (view, mut builder) = (&*now.view, ObjectBuilder::new(first, led.context.settings.chunk_bytes));
+        if first < view.log.start {
+            return Ok(lost(led, view, id, first, view.log.start));
+        }
+        let (limit, aborted) = self.outcomes(led, now, first).await?;
+        let mut is_untimed = false;
+        while builder.next() < limit && builder.bytes() < bytes_max {
+            let batches = match read_below(view, builder.next(), limit, bytes_max - builder.bytes()).await {
+                Ok(batches) => batches,
+                // The next object meets the error again.
+                Err(_) if !builder.is_empty() => break,
+                Err(cause @ ReadError::Corrupt { first: corrupt, .. }) => {
+                    now.partition.log_read_error(&cause);
+                    self.await_repair(led, now, corrupt)?;
+                    let range = view
+                        .log
+                        .corrupt_range(first)
+                        .await?
+                        .filter(|range| range.next > first)
+                        .ok_or(cause)?;
+                    return Ok(lost(led, view, id, first, range.next.min(limit)));
+                }
+                Err(cause) => return Err(cause.into()),
+            };
+            is_untimed |= headers(&batches).any(|header| !header.is_empty() && header.max_timestamp < 0);
+            builder.push(batches).map_err(|cause| TierError::Corrupt { name: led.name.clone(), cause })?;
+            // Reads from the page cache never wait, and would keep producers from this thread.
+            tokio::task::yield_now().await;
+        }
+        let mut object = builder.finish(id, &aborted);
+        if is_untimed {
+            object.entry.copied_ms = clock::wall_ms();
+        }
+        Ok(object)
+    }
+
+    /// The offset up to which the outcomes of the transactions from `first` on are final, and the aborted ones.
+    async fn outcomes(
+        &mut self,
+        led: &LedPartition,
+        now: &Snapshot,
+        first: Offset,
+    ) -> Result<(Offset, Aborted), TierError> {
+        let view = &*now.view;
+        let unread = view.in_doubt.iter().find(|unread| first < unread.at).copied();
+        let Some(unread) = unread.filter(|unread| unread.from <= first) else {
+            return Ok((
+                unread.map_or(view.last_stable, |unread| unread.from.min(view.last_stable)),
+                view.aborted.clone(),
+            ));
+        };
+        now.partition.report_corrupt(unread.at);
+        self.await_repair(led, now, unread.at)?;
+        error!(log = %led.name, offset = %unread.at, "transactions whose markers may be lost are copied to the remote storage as aborted");
+        Ok((unread.at.min(view.last_stable), with_unfinished(view, first, unread.at).await?))
+    }
+
+    /// Fails as long as the corrupt records at `offset` may still be repaired.
+    fn await_repair(&mut self, led: &LedPartition, now: &Snapshot, offset: Offset) -> Result<(), TierError> {
+        let all_run = now
+            .topic
+            .partition(led.index)
+            .is_some_and(|it| it.replicas.iter().all(|node| now.image.serves(it, *node)));
+        let is_missing = all_run && now.view.corrupt_code(offset) == ErrorCode::CorruptMessage;
+        let known = self.missing.filter(|(known, _)| *known == offset);
+        self.missing = is_missing.then(|| known.unwrap_or((offset, clock::now())));
+        match self.missing {
+            Some((_, since)) if since + LOST_AFTER <= clock::now() => Ok(()),
+            _ => Err(TierError::AwaitsRepair(offset)),
+        }
+    }
+}
+
+/// An object without records, which lets copying go on. Its readers get the same error as those of the log.
+fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offset) -> BuiltObject {
+    error!(log = %led.name, %first, %next, "no replica has these offsets: the remote storage lists them as lost");
+    let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
+    builder.skip_lost(next);
+    let begun = view.log.epochs.entries().iter().filter(|it| (first..next).contains(&it.start));
+    let epochs = begun.map(|it| EpochStart { epoch: it.epoch, start: it.start }).collect();
+    BuiltObject { epochs, ..builder.finish(id, &Aborted::default()) }
+}
+
+/// The verified batches from `offset` on that begin below `limit`; at least one.
+async fn read_below(view: &View, offset: Offset, limit: Offset, bytes_max: u64) -> Result<Bytes, ReadError> {
+    let read = view.log.read_verified(offset, bytes_max.min(READ_BYTES), WHOLE_LOG).await?;
+    let batches = read.ok_or(ReadError::Truncated)?;
+    let len: usize = headers(&batches)
+        .take_while(|header| header.base_offset < limit)
+        .map(|header| header.total_len())
+        .sum();
+    Ok(batches.slice(..len))
+}
+
+fn headers(batches: &[u8]) -> impl Iterator<Item = BatchHeader> + '_ {
+    BatchIter::new(batches).map_while(Result::ok).map(|(header, _)| header)
+}
+
+/// The aborted transactions in `first..corrupt`, and those without a marker there. Nobody can exclude that they were aborted too.
+async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<Aborted, ReadError> {
+    let (mut open, mut offset) = (BTreeMap::new(), first);
+    while offset < corrupt {
+        let batches = match read_below(view, offset, corrupt, READ_BYTES).await {
+            Err(ReadError::Corrupt { .. }) => break,
+            read => read?,
+        };
+        for header in headers(&batches) {
+            let (producer_id, marker) = (header.producer_id, header.last_offset());
+            offset = header.next_offset();
+            if header.is_control() {
+                open.remove(&producer_id);
+            } else if header.is_transactional() {
+                // Its last record stands in for the marker.
+                let begun = AbortedTransaction {
+                    producer_id,
+                    first: header.base_offset,
+                    marker,
+                    last_stable: Offset::ZERO,
+                };
+                open.entry(producer_id).or_insert(begun).marker = marker;
+            }
+        }
+    }
+    let all = view.aborted.overlapping(first, corrupt).chain(open.values());
+    let by_marker = BTreeMap::from_iter(
+        all.map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it })),
+    );
+    let mut aborted = Aborted::default();
+    by_marker.into_values().for_each(|transaction| aborted.add(transaction));
+    Ok(aborted)
+}

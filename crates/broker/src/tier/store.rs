@@ -1,0 +1,132 @@
+//! Operations on the object store that take several requests, each with its own deadline.
+
+use bytes::Bytes;
+use norn_core::tier::{
+    newest_manifest, FormatError, Manifest, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    objects::ObjectStore,
+    task,
+};
+use norn_protocol::types::Offset;
+use prometheus_client::metrics::counter::Counter;
+
+use super::error::TierError;
+use crate::config::TierSettings;
+
+/// The names in one request, which must fit its deadline.
+const LISTED_AT_ONCE: usize = 10_000;
+const DELETED_AT_ONCE: usize = 1000;
+/// So many reads in a row must give wrong bytes before an object counts as corrupt.
+const READS_MAX: usize = 3;
+
+/// A manifest or a listing with more objects takes longer than other tasks should wait.
+pub(super) const LONG_OBJECTS: usize = 2000;
+
+pub(super) struct Store {
+    pub objects: ObjectStore,
+    timeout: Duration,
+    deleted: Counter,
+}
+
+impl Store {
+    pub fn new(settings: &TierSettings, deleted: Counter) -> Store {
+        Store { objects: settings.store(), timeout: settings.request_timeout, deleted }
+    }
+
+    /// The deadline of a request that begins now.
+    pub fn deadline(&self) -> Instant {
+        clock::now() + self.timeout
+    }
+
+    pub async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), TierError> {
+        Ok(self.objects.put(name, parts, self.deadline()).await?)
+    }
+
+    /// All names in a folder.
+    pub async fn list(&self, folder: &str) -> Result<Vec<String>, TierError> {
+        let mut names: Vec<String> = vec![];
+        loop {
+            let after = names.last().cloned();
+            let page = self.objects.list(folder, after.as_deref(), LISTED_AT_ONCE, self.deadline()).await?;
+            let is_last = page.len() < LISTED_AT_ONCE;
+            names.extend(page.into_iter().map(|listed| listed.name));
+            if is_last {
+                return Ok(names);
+            }
+        }
+    }
+
+    /// Deletes the result of [`Manifest::garbage_among`]. A store keeps no order within one request, so manifests get their own.
+    pub async fn delete(&self, garbage: &[String]) -> Result<(), TierError> {
+        let (manifests, others) =
+            garbage.split_at(garbage.partition_point(|name| manifest_id(name).is_some()));
+        for names in manifests.chunks(DELETED_AT_ONCE).chain(others.chunks(DELETED_AT_ONCE)) {
+            self.objects.delete(names, self.deadline()).await?;
+            norn_env::sometimes!("tier garbage deleted");
+            self.deleted.inc_by(names.len() as u64);
+        }
+        Ok(())
+    }
+
+    pub async fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, TierError> {
+        let (name, mut cause) = (prefix.manifest(id), FormatError::Invalid("name"));
+        for _ in 0..READS_MAX {
+            let bytes = self.objects.get_whole(&name, MANIFEST_BYTES_MAX, self.deadline()).await?;
+            match Manifest::decode(&bytes) {
+                Ok(manifest) if manifest.id == id && manifest.prefix == *prefix => return Ok(manifest),
+                Ok(_) => break,
+                Err(error) => cause = error,
+            }
+        }
+        Err(TierError::Corrupt { name, cause })
+    }
+
+    /// For a manifest whose records do not count any more. It is empty if the store has lost it.
+    pub async fn obsolete_manifest(
+        &self,
+        prefix: &Prefix,
+        id: Option<ObjectId>,
+    ) -> Result<Manifest, TierError> {
+        let empty = Manifest::new(prefix.clone(), Offset::ZERO);
+        let Some(id) = id else { return Ok(empty) };
+        match self.manifest(prefix, id).await {
+            Err(error) if error.is_lost_object() => Ok(empty),
+            read => read,
+        }
+    }
+
+    /// Deletes what a committed manifest has made garbage. Returns the ids of the partition's later objects.
+    pub async fn sweep(&self, manifest: &Manifest) -> Result<Vec<ObjectId>, TierError> {
+        let mut names = vec![];
+        // The partition's own prefix is the last, since only its manifests know the others.
+        for prefix in manifest.owned_prefixes() {
+            names = self.list(&prefix.folder()).await?;
+            let garbage = task::compute(names.len() > LONG_OBJECTS, || manifest.garbage_among(names.clone()));
+            self.delete(&garbage).await?;
+        }
+        Ok(names
+            .iter()
+            .filter_map(|name| Some(ObjectName::parse(name)?.id))
+            .filter(|id| *id > manifest.id)
+            .collect())
+    }
+
+    /// Deletes all objects of a partition up to this sequence. Returns whether it had any.
+    pub async fn purge(&self, prefix: &Prefix, sequence: u64) -> Result<bool, TierError> {
+        let mut names = self.list(&prefix.folder()).await?;
+        names.retain(|name| ObjectName::parse(name).is_some_and(|name| name.id.sequence <= sequence));
+        if names.is_empty() {
+            return Ok(false);
+        }
+        let last = self.obsolete_manifest(prefix, newest_manifest(&names)).await?;
+        self.sweep(&Manifest { id: ObjectId { sequence, ..ObjectId::default() }, objects: vec![], ..last })
+            .await?;
+        Ok(true)
+    }
+}
+
+fn manifest_id(name: &str) -> Option<ObjectId> {
+    ObjectName::parse(name).filter(|name| name.kind == ObjectKind::Manifest).map(|name| name.id)
+}

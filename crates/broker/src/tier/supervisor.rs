@@ -1,0 +1,110 @@
+//! Starts and ends the tasks of tiered storage as the metadata demands. It has no queue, and ends when its handle is dropped.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use futures::future::join;
+use norn_core::metadata::{Image, ImageDelta, Topic};
+use norn_env::task::{self, Handle};
+use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
+use tokio::sync::Notify;
+use uuid::Uuid;
+
+use super::{claims::check_store, copier, deleted::purge_deleted, expiry, led::LedPartition, TierContext};
+use crate::rpc::{ProbeStoreRequest, ReadProducersRequest};
+
+struct LeaderTask {
+    epoch: LeaderEpoch,
+    changed: Arc<Notify>,
+    _handle: Handle<()>,
+}
+
+struct Supervisor {
+    context: Arc<TierContext>,
+    image: Arc<Image>,
+    /// The topics that use the store, wherever they are led.
+    topics: BTreeSet<TopicId>,
+    leaders: BTreeMap<(TopicId, PartitionIndex), LeaderTask>,
+    /// The tasks that belong to no partition, with the id of their store.
+    shared: Option<(Uuid, [Handle<()>; 2])>,
+}
+
+/// Until the cluster has a store, this only waits for images.
+pub(crate) async fn supervise(context: Arc<TierContext>) {
+    let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
+    let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());
+    let mut images = context.controller.images();
+    let mut supervisor = Supervisor {
+        context,
+        image: Arc::default(),
+        topics: BTreeSet::new(),
+        leaders: BTreeMap::new(),
+        shared: None,
+    };
+    loop {
+        let image = images.borrow_and_update().clone();
+        if let Some(store) = image.tier_store() {
+            supervisor.follow(image, store.id);
+        }
+        if task::idle(|| "a new metadata image".into(), images.changed()).await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Supervisor {
+    fn follow(&mut self, image: Arc<Image>, store: Uuid) {
+        let delta = ImageDelta::between(&self.image, &image);
+        self.image = image;
+        for topic in &delta.deleted {
+            if self.topics.remove(&topic.id) {
+                topic.partitions().for_each(|(index, _)| drop(self.leaders.remove(&(topic.id, index))));
+            }
+        }
+        for changed in &delta.changed {
+            let topic = &changed.topic;
+            if topic.uses_store() {
+                self.topics.insert(topic.id);
+            } else if !self.topics.remove(&topic.id) {
+                continue;
+            }
+            match changed.configs {
+                true => topic.partitions().for_each(|(index, _)| self.reconcile(topic, index)),
+                false => changed.partitions.iter().for_each(|index| self.reconcile(topic, *index)),
+            }
+        }
+
+        let is_used = !self.topics.is_empty() || self.image.deleted_tiers().next().is_some();
+        if self.shared.take_if(|(id, _)| !is_used || *id != store).is_some() {
+            self.context.verified.send_replace(None);
+        }
+        if is_used && self.shared.is_none() {
+            let checks = task::spawn("tier checks", check_store(self.context.clone(), store));
+            self.shared =
+                Some((store, [checks, task::spawn("tier purges", purge_deleted(self.context.clone()))]));
+        }
+    }
+
+    fn reconcile(&mut self, topic: &Topic, index: PartitionIndex) {
+        let has_work = topic.is_tiered() || topic.tier(index).is_some_and(|tier| tier.is_trimmed);
+        let led = topic
+            .partition(index)
+            .filter(|partition| has_work && partition.leader == Some(self.context.controller.node()));
+        let Some(epoch) = led.map(|partition| partition.leader_epoch) else {
+            self.leaders.remove(&(topic.id, index));
+            return;
+        };
+        if let Some(running) = self.leaders.get(&(topic.id, index)).filter(|task| task.epoch == epoch) {
+            return running.changed.notify_one();
+        }
+        let (led, changed) =
+            (LedPartition::new(self.context.clone(), topic, index, epoch), Arc::new(Notify::new()));
+        let notified = changed.clone();
+        let handle = task::spawn(format!("tier of {}", led.name), async move {
+            join(copier::run(&led), expiry::run(&led, &notified)).await;
+        });
+        self.leaders.insert((topic.id, index), LeaderTask { epoch, changed, _handle: handle });
+    }
+}
