@@ -20,12 +20,14 @@ pub(crate) use crate::failed::Failed;
 use crate::group::{self, GroupCommand};
 use crate::log::{self, LogCommand};
 use crate::metadata::{self, MetadataError};
+use crate::mirror::{self, MirrorCommand};
 use crate::node::{self, BalanceArgs, NodeCommand, NodeError};
 pub(crate) use crate::output::{print, print_error};
 use crate::quota::{self, QuotaCommand};
 use crate::recover::{self, Recover};
 use crate::serve::{self, LogFormat};
 use crate::target::{Bootstrap, CommandConfig};
+use crate::tier::{self, TierCommand};
 use crate::topic::{self, TopicCommand};
 use crate::transaction::{self, TransactionCommand};
 use crate::upgrade::{upgrade, UpgradeArgs};
@@ -109,6 +111,12 @@ enum Command {
     /// List, add and remove the nodes of a cluster
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Copy topics from Kafka or another Norn with the same offsets, and take them over
+    #[command(subcommand)]
+    Mirror(MirrorCommand),
+    /// Show and verify the object store of tiered topics, and restore topics from it
+    #[command(subcommand)]
+    Tier(TierCommand),
     /// Create, list and delete the users that log in with a password
     #[command(subcommand)]
     User(UserCommand),
@@ -262,6 +270,8 @@ pub fn main() -> ExitCode {
         Command::Transaction(command) => run(transaction::run(command)),
         Command::Cluster(command) => run(run_cluster(command)),
         Command::Node(command) => run(node::run(command)),
+        Command::Mirror(command) => run(mirror::run(command)),
+        Command::Tier(command) => run(tier::run(command)),
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
         Command::Quota(command) => run(quota::run(command)),

@@ -27,6 +27,8 @@ mod metadata;
 #[doc(hidden)]
 pub mod metric_sample;
 #[cfg(not(madsim))]
+mod mirror;
+#[cfg(not(madsim))]
 mod node;
 pub mod output;
 pub mod position;
@@ -43,6 +45,8 @@ pub mod stores;
 mod target;
 #[cfg(not(madsim))]
 mod terminal;
+#[cfg(not(madsim))]
+mod tier;
 #[cfg(not(madsim))]
 pub mod topic;
 #[cfg(not(madsim))]

@@ -14,10 +14,12 @@ use crate::{
     effective_config::EffectiveConfig,
     health::Problems,
     metrics::Metrics,
+    mirror::control::Mirrors,
     nodes::Meter,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
     share::Shares,
     status::Board,
+    tier::TierAdmin,
     transactions::{ProducerIds, TxnCoordinators},
 };
 
@@ -42,6 +44,8 @@ pub(crate) struct Context {
     pub share_sessions: Arc<ShareSessions>,
     pub data_dirs: Arc<DataDirs>,
     pub meter: Arc<Meter>,
+    pub mirrors: Arc<Mirrors>,
+    pub tier_admin: Arc<TierAdmin>,
     pub producer_ids: Arc<ProducerIds>,
     pub authorizer: Arc<Authorizer>,
     pub audit: Arc<Audit>,

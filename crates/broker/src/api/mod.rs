@@ -82,6 +82,8 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod partition_lookup;
 mod private;
+mod private_mirror;
+mod private_tier;
 mod produce;
 mod recheck;
 mod remove_raft_voter;

@@ -1,4 +1,4 @@
-//! Norn's private API (key 30000): the commands for nodes and `norn acl check`, as JSON.
+//! Norn's private API (key 30000): the commands for nodes, mirrors and tiered storage, and `norn acl check`, as JSON.
 
 use std::sync::Arc;
 
@@ -6,14 +6,18 @@ use bytes::Bytes;
 use norn_core::{
     acl::{self, Operation, Principal, Resource},
     controller::Failure,
+    mirror,
     nodes::{Answer, Command, DefaultFactor},
     share_state::SHARE_STATE_TOPIC,
+    tier,
     txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
-use super::{access::failure, change::end_next, recheck, Access, Change, Client, Context};
+use super::{
+    access::failure, change::end_next, private_mirror, private_tier, recheck, Access, Change, Client, Context,
+};
 use crate::{
     config::Config,
     groups::OFFSETS_TOPIC,
@@ -25,18 +29,22 @@ use crate::{
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Far more than any command needs. Bounds the memory for parsing, and the error that quotes the request.
 const COMMAND_BYTES_MAX: usize = 1024;
-/// The same for a check of ACLs, which contains a principal and the name of a resource.
+/// The same for a check of ACLs, which contains a principal and the name of a resource, and for a restore with its settings.
 const CHECK_BYTES_MAX: usize = 16 << 10;
 
 enum AnyCommand {
     Nodes(Command),
     Acl(acl::Command),
+    Mirror(mirror::api::Command),
+    Tier(tier::api::Command),
 }
 
 impl AnyCommand {
     /// The operation on the cluster that the command needs.
     fn operation(&self) -> Operation {
         match self {
+            AnyCommand::Mirror(command) => private_mirror::operation(command),
+            AnyCommand::Tier(command) => private_tier::operation(command),
             AnyCommand::Acl(acl::Command::CheckAcl(_))
             | AnyCommand::Nodes(Command::List {} | Command::PlanBalance {}) => Operation::Describe,
             AnyCommand::Nodes(
@@ -70,6 +78,16 @@ pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -
         return Reply::Ready(respond(correlation, Err(Failure { code, message })));
     }
     match command {
+        AnyCommand::Mirror(command) => {
+            let answer = private_mirror::execute(command, client.clone(), ctx.mirrors.clone());
+            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &answer.await) }));
+            recheck::at_its_turn(reply, access.take_grants(rules))
+        }
+        AnyCommand::Tier(command) => {
+            let answer = private_tier::execute(command, client.clone(), ctx.tier_admin.clone());
+            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &answer.await) }));
+            recheck::at_its_turn(reply, access.take_grants(rules))
+        }
         AnyCommand::Nodes(command) => recheck::at_its_turn(
             execute_for_nodes(correlation, command, client, ctx),
             access.take_grants(rules),
@@ -135,6 +153,12 @@ fn default_factors(config: &Config) -> [DefaultFactor; 4] {
 fn parse(body: &[u8]) -> Result<AnyCommand, String> {
     if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
         return Ok(AnyCommand::Acl(command));
+    }
+    if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
+        return Ok(AnyCommand::Tier(command));
+    }
+    if let Some(command) = private_mirror::parse(body) {
+        return command.map(AnyCommand::Mirror);
     }
     if body.len() > COMMAND_BYTES_MAX {
         return Err(format!("it is longer than {COMMAND_BYTES_MAX} bytes"));

@@ -1,0 +1,110 @@
+//! The commands of `norn tier` and their answers, as JSON in Norn's private API.
+//!
+//! Each answer has a bounded size, so the client asks for one topic or one page after the other.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{NodeId, Offset, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::StoredTopic;
+
+/// The most entries in one answer. A shorter page is the last.
+pub const PAGE: usize = 2000;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "command", deny_unknown_fields)]
+pub enum Command {
+    /// A page of the store's cluster ids, or of the topic ids of one cluster.
+    #[serde(rename = "tier_folders")]
+    Folders { cluster: Option<String>, after: Option<String> },
+    /// Answered with [`Described`]. With `is_brief`, only the first manifest is read.
+    #[serde(rename = "tier_describe")]
+    Describe { source: Source, is_brief: bool },
+    /// Answered with [`Claims`].
+    #[serde(rename = "tier_claims")]
+    Claims { cluster: String },
+    /// A page of [`PartitionStatus`]. With `is_led`, it has only the partitions that the broker leads.
+    #[serde(rename = "tier_status")]
+    Status { is_led: bool, after: Option<(String, i32)> },
+    /// Reads some objects from this offset on. Answered with [`Verified`].
+    #[serde(rename = "tier_verify")]
+    Verify { source: Source, partition: i32, from: Offset },
+    /// Answered with [`Restored`].
+    #[serde(rename = "tier_restore")]
+    Restore(Restore),
+}
+
+/// The folder of a topic in the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Source {
+    pub cluster: String,
+    pub topic_id: TopicId,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    pub source: Source,
+    /// It must be the name in the manifests.
+    pub name: String,
+    pub replication_factor: Option<i16>,
+    /// These replace stored settings.
+    pub configs: BTreeMap<String, String>,
+    pub takes_over: bool,
+    pub is_dry_run: bool,
+}
+
+/// A failure has the same fields as that of any other private command.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Answer<T> {
+    pub error_code: i16,
+    #[serde(default)]
+    pub error: String,
+    pub result: Option<T>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Described {
+    /// `None` if the folder has no manifest.
+    pub topic: Option<StoredTopic>,
+    /// Whether the answering cluster has this topic, or is deleting it.
+    pub is_own: bool,
+}
+
+/// The signs of life of other clusters with one id. While one runs, a name changes in each of its intervals.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Claims {
+    pub names: Vec<String>,
+    /// That of the answering cluster.
+    pub interval_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PartitionStatus {
+    pub topic: String,
+    pub source: Source,
+    pub partition: i32,
+    pub leader: Option<NodeId>,
+    pub start: Offset,
+    pub tiered_end: Offset,
+    pub tiered_bytes: u64,
+    /// The local start and the high watermark. Only the leader knows them, and the error.
+    pub local: Option<(Offset, Offset)>,
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Verified {
+    pub objects: u64,
+    pub bytes: u64,
+    pub problems: Vec<String>,
+    /// Where the next command continues; `None` at the partition's end.
+    pub next: Option<Offset>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restored {
+    pub topic: StoredTopic,
+    pub warnings: Vec<String>,
+}

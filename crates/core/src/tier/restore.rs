@@ -1,0 +1,137 @@
+//! What the store alone says of a topic, and what a topic that is restored from it begins with.
+
+use norn_protocol::types::LeaderEpoch;
+use serde::{Deserialize, Serialize};
+
+use super::{Manifest, ObjectId, ObjectKind, ObjectName, Prefix, Retention};
+use crate::metadata::ConfigMap;
+
+/// The manifest that counts among the objects of one partition. Committed or not, it lists only stable records.
+pub fn newest_manifest(names: &[String]) -> Option<ObjectId> {
+    let parsed = names.iter().filter_map(|name| ObjectName::parse(name));
+    parsed.filter(|name| name.kind == ObjectKind::Manifest).map(|name| name.id).max()
+}
+
+/// The sum of the newest manifests of a topic's partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredTopic {
+    pub name: String,
+    pub partitions: i32,
+    pub replication_factor: i16,
+    /// They stay in the broker, since reading a topic's settings needs an ACL of its own.
+    #[serde(skip)]
+    pub configs: ConfigMap,
+    /// The time of the latest manifest (Unix ms).
+    pub written_ms: i64,
+    pub manifests: i32,
+    pub offsets: u64,
+    pub bytes: u64,
+}
+
+impl StoredTopic {
+    /// Counts one more partition. Leaders write at different times, so the latest manifest has the topic's settings.
+    pub fn add(&mut self, manifest: &Manifest) {
+        if self.manifests == 0 || manifest.written_ms > self.written_ms {
+            (self.name, self.configs) = (manifest.topic.clone(), manifest.configs.clone());
+            (self.replication_factor, self.written_ms) = (manifest.replication_factor, manifest.written_ms);
+        }
+        self.partitions =
+            self.partitions.max(manifest.partitions).max(manifest.prefix.partition.saturating_add(1));
+        self.manifests += 1;
+        self.offsets = self.offsets.saturating_add(manifest.end.0.abs_diff(manifest.start.0));
+        self.bytes = self.bytes.saturating_add(manifest.bytes());
+    }
+
+    /// Lifts the limits that the topic would inherit from its new cluster, and returns their names. The old cluster's defaults are
+    /// unknown, and shorter ones would delete the records that were just restored.
+    pub fn lift_retention(&mut self, inherited: Retention) -> Vec<&'static str> {
+        let mut lifted = vec![];
+        for (name, limit) in [("retention.ms", inherited.ms), ("retention.bytes", inherited.bytes)] {
+            if limit.is_some() && !self.configs.contains_key(name) {
+                self.configs.insert(name.to_owned(), "-1".to_owned());
+                lifted.push(name);
+            }
+        }
+        lifted
+    }
+}
+
+impl Manifest {
+    /// The first manifest of a restored partition. Its epoch is the last of the old partition, and the first leader has the next.
+    /// Its sequence is therefore below those of all leaders.
+    pub fn restored(&self, prefix: Prefix, takes_over: bool) -> Manifest {
+        let epoch = self.id.epoch.max(self.last_epoch().unwrap_or_default()).max(LeaderEpoch(0));
+        Manifest {
+            id: ObjectId { sequence: 1, epoch, nonce: self.id.nonce },
+            ..self.moved_to(prefix, takes_over)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::{Offset, TopicId};
+
+    use super::*;
+    use crate::tier::{EpochStart, ObjectEntry, Uploads};
+
+    fn prefix(cluster: usize) -> Prefix {
+        Prefix { cluster: cluster.to_string().into(), topic_id: TopicId::default(), partition: 0 }
+    }
+
+    /// Lets the next leader add an object, and returns its name.
+    fn copy(manifest: &mut Manifest) -> String {
+        let (first, epoch) = (manifest.end, LeaderEpoch(manifest.id.epoch.0 + 1));
+        let mut uploads = Uploads::new(epoch);
+        let (id, next) = (uploads.next_id(0), first.plus(10));
+        assert!(id > manifest.id && Some(epoch) > manifest.last_epoch());
+        let entry = ObjectEntry {
+            id,
+            origin: 0,
+            first,
+            next,
+            bytes: 100,
+            footer_bytes: 1,
+            max_timestamp: 1,
+            copied_ms: 0,
+        };
+        manifest.add(entry, &[EpochStart { epoch, start: first }]);
+        manifest.id = uploads.next_id(0);
+        manifest.name_of(&entry)
+    }
+
+    #[test]
+    fn each_chain_of_restores_keeps_all_objects_and_may_delete_only_those_since_its_last_drill() {
+        for choices in 0..16 {
+            let mut manifest = Manifest::new(prefix(0), Offset::ZERO);
+            let (mut names, mut owned_from) = (vec![copy(&mut manifest)], 0);
+            for cluster in 1..=4 {
+                let takes_over = (choices >> (cluster - 1)) & 1 == 1;
+                owned_from = if takes_over { owned_from } else { cluster };
+                manifest =
+                    Manifest::decode(&manifest.restored(prefix(cluster), takes_over).encode()).unwrap();
+                names.push(copy(&mut manifest));
+            }
+            assert_eq!(Vec::from_iter(manifest.objects.iter().map(|it| manifest.name_of(it))), names);
+            assert!(manifest.garbage_among(names.clone()).is_empty());
+            manifest.trim(manifest.end);
+            assert_eq!(manifest.garbage_among(names.clone()), names[owned_from..]);
+        }
+    }
+
+    #[test]
+    fn a_topic_has_the_latest_settings_the_most_partitions_and_no_inherited_retention() {
+        let mut topic = StoredTopic::default();
+        for (written_ms, partitions) in [(2, 5), (3, 4), (1, 3)] {
+            let configs = ConfigMap::from([("retention.bytes".to_owned(), written_ms.to_string())]);
+            topic.add(&Manifest {
+                written_ms,
+                partitions,
+                configs,
+                ..Manifest::new(prefix(0), Offset::ZERO)
+            });
+        }
+        assert_eq!(topic.lift_retention(Retention { ms: Some(1), bytes: Some(1) }), ["retention.ms"]);
+        assert_eq!((topic.partitions, topic.configs["retention.bytes"].as_str()), (5, "3"));
+    }
+}
