@@ -20,6 +20,7 @@ KAFKA_PORT = os.environ.get("NORN_TEST_KAFKA_PORT")
 SERVERS = ["norn", *([pytest.param("kafka", marks=pytest.mark.kafka_tools)] if KAFKA_PORT else [])]
 UNKNOWN_TOPIC, INVALID_TOPIC, ILLEGAL_SASL_STATE, INVALID_REQUEST, NOT_ATTEMPTED, UNKNOWN_TOPIC_ID = 3, 17, 34, 42, 55, 100
 LOGIN_APIS = ("SaslHandshake", "SaslAuthenticate")
+STORED = {"cluster": "other", "topic_id": str(uuid.UUID(int=7))}
 
 
 def prepared(server):
@@ -272,6 +273,16 @@ def test_filters_select_acls_and_invalid_ones_are_rejected(server):
     ("cancel_removal", {"node": NO_NODE}, ALTER),
     ("balance", {}, ALTER),
     ("cancel_balance", {}, ALTER),
+    ("tier_folders", {}, DESCRIBE),
+    ("tier_describe", {"source": STORED, "is_brief": False}, DESCRIBE),
+    ("tier_claims", {"cluster": "other"}, DESCRIBE),
+    ("tier_status", {"is_led": False}, DESCRIBE),
+    ("tier_verify", {"source": STORED, "partition": 0, "from": 0}, ALTER),
+    ("tier_restore", {"source": STORED, "name": "a", "configs": {}, "takes_over": False, "is_dry_run": True}, ALTER),
+    ("mirror_status", {}, DESCRIBE),
+    ("mirror_create", {"name": "", "options": {"topics": "t", "groups": ""}, "dry_run": True}, ALTER),
+    ("mirror_promote", {"name": "none"}, ALTER),
+    ("mirror_delete", {"name": "none"}, ALTER),
 ])
 def test_norns_own_commands_need_a_grant_on_the_cluster(norn_server, command, fields, operation):
     with Connection(norn_server.port) as anonymous:

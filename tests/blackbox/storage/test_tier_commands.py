@@ -1,0 +1,142 @@
+"""What an operator sees of tiered storage: `norn tier`, Kafka's tools, and the errors of a store that is wrong or down."""
+
+import http.server
+import os
+import subprocess
+import threading
+from types import SimpleNamespace
+
+import pytest
+from broker import get, wait_until_healthy
+from cluster import wait_for
+from commands import numbers
+from tiered import EARLIEST_LOCAL, Directory, TieredCluster
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("tier")
+    store = Directory(directory / "store")
+    with TieredCluster(3, directory, store) as running:
+        running.store = store
+        yield running
+
+
+def offsets(cluster, topic):
+    return [(it["start"], it["localStart"], it["tieredEnd"], it["end"], it["lag"]) for it in cluster.cli.json("tier", "status", topic)]
+
+
+def listed(cluster, topic):
+    return next(it for it in cluster.cli.json("tier", "list") if it["topic"] == topic)
+
+
+def test_status_and_list_show_the_partitions_of_all_leaders(cluster):
+    cluster.create("shown", 3)
+    for partition in range(3):
+        cluster.cli.write("shown", numbers(10 * partition), partition)
+    wait_for(lambda: offsets(cluster, "shown") == [(0, end, end, end, 0) for end in (0, 10, 20)])
+    (cluster.store.path / "foreign" / "folder").mkdir(parents=True)
+    found, status = listed(cluster, "shown"), cluster.cli.json("tier", "status", "shown")
+    assert (found["cluster"], found["own"], found["partitions"], found["offsets"]) == (cluster.id, True, 3, 30)
+    assert found["bytes"] == sum(it["tieredBytes"] for it in status) > 0
+    assert found["topicId"] in cluster.cli.done("tier", "list")
+    cluster.cli.create("plain")
+    assert "remote.storage.enable" in cluster.cli.failed("tier", "status", "plain")
+
+
+def test_verify_names_each_object_that_is_corrupt_short_or_missing(cluster):
+    cluster.create("checked")
+    for value in numbers(4):
+        cluster.cli.write("checked", [f"value-{value}"])
+        cluster.wait_until_copied("checked")
+    assert [(it["objects"], it["problems"]) for it in cluster.cli.json("tier", "verify", "checked")] == [(4, 0)]
+    flipped, short, missing, intact = sorted(cluster.store.path.glob(f"*/{listed(cluster, 'checked')['topicId']}/0/*.records"))
+    flipped.write_bytes(flipped.read_bytes().replace(b"value", b"valve"))
+    short.write_bytes(short.read_bytes()[:-1])
+    missing.unlink()
+    errors = cluster.cli.failed("tier", "verify", "checked")
+    assert [path.name in errors for path in (flipped, short, missing, intact)] == [True, True, True, False]
+    assert "checked-0: offsets 2 to 2" in errors
+    for manifest in intact.parent.glob("*.manifest"):
+        manifest.unlink(missing_ok=True)
+    assert ".manifest" in cluster.cli.failed("tier", "verify", "checked")
+    cluster.cli.done("topic", "delete", "checked")
+
+
+def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothing(cluster):
+    cluster.create("outage")
+    cluster.cli.write("outage", numbers(10))
+    cluster.wait_until_only_tiered("outage")
+    with cluster.store.down():
+        cluster.cli.write("outage", numbers(10, 20))
+        assert cluster.cli.consumed("outage", "--from", 10) == numbers(10, 20)
+        place = str(cluster.store.path)
+        wait_for(lambda: place in get(cluster.leader("outage").http, "/healthz")[1] and place in cluster.cli.run("cluster", "health").stderr)
+        assert offsets(cluster, "outage") == [(0, 10, 10, 20, 10)]
+        assert place in cluster.cli.json("tier", "status", "outage")[0]["error"] and place in cluster.cli.failed("tier", "list")
+        assert cluster.leader("outage").metric("norn_tier_failing") > 0
+    wait_for(lambda: cluster.offset("outage", EARLIEST_LOCAL) == 20)
+    assert cluster.cli.values("outage") == numbers(20)
+    wait_until_healthy(cluster.bootstrap)
+
+
+class Refusal(http.server.BaseHTTPRequestHandler):
+    """Answers with its server's `refusal`. Like S3, it repeats the request's credentials."""
+
+    def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        status, code = self.server.refusal
+        body = f"<Error><Code>{code}</Code><Message>{self.headers}</Message></Error>".encode()
+        self.send_response_only(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_PUT = do_GET
+
+
+def test_a_wrong_bucket_credential_or_address_is_named_before_a_topic_depends_on_it_and_no_secret_shows(tmp_path, monkeypatch):
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Refusal)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    endpoint = f"http://127.0.0.1:{server.server_port}"
+    options = {"endpoint": endpoint, "allow.http": "true", "region": "us-east-1", "access.key.id": "hunter1",
+               "secret.access.key": "hunter2", "session.token": "hunter3"}
+    settings = {"remote.log.storage.url": "s3://archive", **{f"rsm.config.{name}": value for name, value in options.items()}}
+    monkeypatch.setenv("NORN_LOG", "trace")
+    with server, TieredCluster(1, tmp_path, SimpleNamespace(settings=settings)) as cluster:
+        cli, enable = cluster.cli, "remote.storage.enable=true"
+        cli.create("plain")
+
+        def assert_named(cause):
+            for words in [("topic", "create", "t", "--config", enable), ("topic", "config", "plain", enable), ("tier", "list")]:
+                error = cli.failed(*words)
+                assert cause in error and f"s3://archive at {endpoint}" in error and "hunter" not in error, error
+
+        for status, code, cause in [(404, "NoSuchBucket", "bucket does not exist"), (403, "InvalidAccessKeyId", "rsm.config.access.key.id"),
+                                    (403, "SignatureDoesNotMatch", "rsm.config.secret.access.key"), (500, "InternalError", "500")]:
+            server.refusal = status, code
+            assert_named(cause)
+        server.shutdown()
+        server.server_close()
+        assert_named("refused")
+        assert cli.json("tier", "status") == []
+
+        pages = [get(cluster.nodes[0].http, path)[1] for path in ("/", "/healthz", "/metrics")]
+        described = cli.done("cluster", "config", "--broker", 1, "--all")
+        assert "s3://archive" in described
+        assert not [line for text in (*pages, described, cluster.logs()) for line in text.splitlines() if "hunter" in line]
+
+
+@pytest.mark.kafka_tools
+def test_kafkas_tools_show_the_settings_and_the_offsets(cluster):
+    def tool(name, *words):
+        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", name, "--bootstrap-server", cluster.bootstrap]
+        return subprocess.run([*java, "--topic", "tools", *words], capture_output=True, text=True, check=True, timeout=120).stdout
+
+    tool("org.apache.kafka.tools.TopicCommand", "--create", "--config", "remote.storage.enable=true", "--config", "local.retention.ms=1")
+    cluster.cli.write("tools", numbers(10))
+    cluster.wait_until_only_tiered("tools")
+    described = tool("kafka.admin.ConfigCommand", "--describe")
+    assert "remote.storage.enable=true" in described and "local.retention.ms=1 " in described
+    for time, offset in [("earliest", 0), ("earliest-local", 10), ("latest-tiered", 9), ("earliest-pending-upload", 10)]:
+        assert f"tools:0:{offset}" in tool("org.apache.kafka.tools.GetOffsetShell", "--time", time).split()

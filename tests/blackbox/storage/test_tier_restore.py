@@ -1,0 +1,138 @@
+"""`norn tier restore` brings topics back from the store alone, and harms no cluster that still runs."""
+
+import shutil
+
+import pytest
+from broker import norn
+from cluster import wait_for
+from commands import numbers
+from confluent_kafka import Producer
+from tiered import EARLIEST, LATEST, Directory, TieredCluster
+
+# A take-over watches the store for twice this time.
+BRIEF = {"remote.log.manager.task.interval.ms": 250}
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Directory(tmp_path / "store")
+
+
+def content(cluster, topic):
+    return [(it.partition(), it.offset(), it.timestamp(), it.value()) for it in cluster.cli.read(topic)]
+
+
+def records_in(store, prefix=""):
+    return {path for path in store.objects(prefix) if path.suffix == ".records"}
+
+
+def append(cluster, topic, values, partition=0):
+    cluster.cli.write(topic, values, partition)
+    cluster.wait_until_copied(topic, partition)
+
+
+def test_a_new_cluster_restores_offsets_settings_and_aborts_and_can_itself_be_restored(tmp_path, store):
+    with TieredCluster(1, tmp_path / "first", store, transaction__state__log__num__partitions=1) as first:
+        first.create("t", 3, max__message__bytes=77_777)
+        append(first, "t", numbers(100))
+        first.cli.done("topic", "trim", "t", "--before", 30, "--partition", 0)
+        append(first, "t", numbers(100, 110))
+        producer = Producer({**first.cli.settings, "transactional.id": "x"})
+        producer.init_transactions(60)
+        for value, end in [("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)]:
+            producer.begin_transaction()
+            producer.produce("t", value, partition=1)
+            producer.flush(60)
+            end(60)
+        wait_for(lambda: first.offset("t", LATEST, 1) == 4)
+        first.wait_until_copied("t", 1)
+        written = content(first, "t")
+        assert [value.decode() for *_, value in written] == [*numbers(30, 110), "committed"]
+    shutil.rmtree(tmp_path / "first")
+
+    # This retention would delete all that is restored.
+    with TieredCluster(3, tmp_path / "second", store, log__retention__ms=1, **BRIEF) as second:
+        restore = ["tier", "restore", "--from", first.id, "--take-over", "--replication-factor", 3]
+        planned = second.cli.json(*restore, "--dry-run")
+        assert [(it["topic"], it["partitions"], it["replicas"], it["offsets"]) for it in planned] == [("t", 3, 3, 84)]
+        assert "max.message.bytes" in second.cli.failed(*restore, "--config", "max.message.bytes=many")
+        assert [it["cluster"] for it in second.cli.json("tier", "list")] == [first.id]
+        assert second.cli.json("tier", "status") == []
+
+        assert second.cli.json(*restore) == planned
+        assert [(second.offset("t", EARLIEST, it), second.offset("t", LATEST, it)) for it in range(3)] == [(30, 110), (0, 4), (0, 0)]
+        assert content(second, "t") == written
+        assert "77777" in second.cli.done("topic", "config", "t")
+        wait_for(lambda: second.logs().count(f'outcome="done" change="restore topic t from {first.id}/') == 1)
+
+        second.leader("t").kill()
+        append(second, "t", ["later"])
+        records = [it for it in second.cli.read("t") if it.partition() == 0]
+        assert records[-1].offset() == 110 and records[-1].leader_epoch() > records[0].leader_epoch()
+        written = content(second, "t")
+
+    with TieredCluster(1, tmp_path / "third", store, **BRIEF) as third:
+        assert "had 3 replicas" in third.cli.run("tier", "restore", "--from", second.id, "--take-over", "t").stderr
+        assert content(third, "t") == written
+        third.cli.done("tier", "verify")
+        assert records_in(store, first.id) and records_in(store, second.id)
+        third.cli.done("topic", "delete", "t")
+        wait_for(lambda: not records_in(store))
+
+
+def test_a_drill_changes_nothing_of_the_running_cluster_and_cannot_take_it_over(tmp_path, store):
+    with TieredCluster(1, tmp_path / "live", store, **BRIEF) as live, TieredCluster(1, tmp_path / "drill", store) as drill:
+        for topic in ("t", "other"):
+            live.create(topic)
+            append(live, topic, numbers(50))
+        live.wait_until_only_tiered("t")
+        assert "this cluster's own" in live.cli.failed("tier", "restore", "--from", live.id)
+        assert "still runs" in drill.cli.failed("tier", "restore", "--from", live.id, "--take-over")
+        assert "no topic missing" in drill.cli.failed("tier", "restore", "--from", live.id, "t", "missing")
+        assert "no topics of cluster ../x" in drill.cli.failed("tier", "restore", "--from", "../x")
+
+        assert [it["topic"] for it in drill.cli.json("tier", "restore", "--from", live.id, "t")] == ["t"]
+        append(live, "t", numbers(50, 60))
+        objects = records_in(store, live.id)
+        append(drill, "t", ["drill"])
+        assert drill.cli.values("t") == [*numbers(50), "drill"]
+        again = drill.cli.run("tier", "restore", "--from", live.id)
+        assert again.returncode == 1 and "TopicAlreadyExists" in again.stderr and "other" in again.stdout
+
+        drill.cli.done("topic", "trim", "t", "--before", "end")
+        wait_for(lambda: not records_in(store, drill.id))
+        drill.cli.done("topic", "config", "other", "remote.storage.enable=false", "remote.log.delete.on.disable=true")
+        drill.cli.done("topic", "delete", "t")
+        wait_for(lambda: drill.cli.json("tier", "list", "--from", drill.id) == [])
+        assert records_in(store, live.id) == objects
+        assert live.cli.values("t") == numbers(60)
+        live.cli.done("tier", "verify")
+        live.cli.done("cluster", "health")
+
+
+def test_namesakes_need_an_id_and_a_corrupt_manifest_stops_only_its_own_topic(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store) as old:
+        for topic in ("twice", "torn", "whole"):
+            old.create(topic)
+            append(old, topic, [topic])
+        ids = {it["topic"]: it["topicId"] for it in old.cli.json("tier", "list")}
+        # The folder returns below, as if the cluster had ended before it could delete it.
+        folder = store.path / old.id / ids["twice"]
+        wait_for(lambda: len(store.objects(folder)) == 2)
+        shutil.copytree(folder, tmp_path / "kept")
+        old.cli.done("topic", "delete", "twice")
+        old.create("twice")
+        append(old, "twice", ["second"])
+    shutil.copytree(tmp_path / "kept", folder, dirs_exist_ok=True)
+    for manifest in (store.path / old.id / ids["torn"]).glob("0/*.manifest"):
+        manifest.write_bytes(manifest.read_bytes()[:-1])
+
+    # A new cluster may get the settings of the lost one, with its id.
+    with TieredCluster(1, tmp_path / "new", store, cluster__id=old.id) as new:
+        error = new.cli.failed("tier", "restore", "--from", old.id)
+        assert "several topics twice" in error and f"{ids['torn']}/0/" in error
+        assert [it["topic"] for it in new.cli.json("tier", "status")] == ["whole"]
+        # An id may begin with a dash.
+        restored = norn("tier", "restore", "--from", old.id, *new.cli.flags, "--", ids["twice"])
+        assert restored.returncode == 0, restored.stderr
+        assert new.cli.values("twice") == ["twice"]

@@ -1,0 +1,119 @@
+"""Clusters with tiered topics, whose store is a directory."""
+
+import contextlib
+import struct
+
+from acl_server import Connection
+from broker import wait_until_healthy
+from cluster import Cluster, wait_for
+from commands import Commands
+
+# The timestamps of ListOffsets.
+LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -4, -5
+# Brokers copy and delete at once.
+QUICK = {"log.retention.check.interval.ms": 100, "remote.log.copy.interval.ms": 100, "offsets.topic.num.partitions": 1}
+# A topic whose records leave the disks as soon as the store has them.
+TIERED = {"remote.storage.enable": "true", "local.retention.ms": 1}
+
+
+class Directory:
+    """A store in the file system."""
+
+    def __init__(self, path):
+        self.path = path
+        path.mkdir(parents=True, exist_ok=True)
+        self.settings = {"remote.log.storage.url": path.as_uri()}
+
+    def objects(self, prefix=""):
+        """The paths of the objects. A name with # is a put under way."""
+        while True:
+            with contextlib.suppress(FileNotFoundError):
+                return sorted(path for path in (self.path / prefix).rglob("*") if path.is_file() and "#" not in path.name)
+
+    @contextlib.contextmanager
+    def down(self):
+        """Puts a file in the directory's place, so that each operation fails."""
+        away = self.path.rename(self.path.with_suffix(".away"))
+        self.path.touch()
+        try:
+            yield
+        finally:
+            self.path.unlink()
+            away.rename(self.path)
+
+
+class TieredCluster(Cluster):
+    """Nodes that share a store. Within its context, `cli` leads `norn` and librdkafka to them."""
+
+    def __init__(self, count, data, store, **settings):
+        super().__init__(count, data)
+        settings = {**QUICK, **store.settings, **{name.replace("__", "."): value for name, value in settings.items()}}
+        for node in self.nodes:
+            node.settings += [f"{name}={value}" for name, value in settings.items()]
+
+    def __enter__(self):
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.kill)
+            self.start()
+            wait_until_healthy(self.bootstrap)
+            self.cli = Commands(self.bootstrap)
+            self.id = self.cli.admin.list_topics(timeout=60).cluster_id
+            on_failure.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+        assert "panicked" not in self.logs(), self.logs()
+
+    def running(self):
+        return [node for node in self.nodes if node.process and node.process.poll() is None]
+
+    def kill(self):
+        for node in self.running():
+            node.kill()
+
+    def logs(self):
+        return "".join((node.data / "log").read_text(errors="replace") for node in self.nodes)
+
+    def create(self, topic, partitions=1, **config):
+        """Creates a tiered topic with a replica on each node."""
+        self.cli.create(topic, partitions, len(self.nodes), **{**TIERED, **config})
+
+    def offset(self, topic, timestamp, partition=0):
+        """The leader's answer to ListOffsets."""
+        return self._ask_leader(topic, timestamp, partition)[1]
+
+    def leader(self, topic, partition=0):
+        return self._ask_leader(topic, LATEST, partition)[0]
+
+    def _ask_leader(self, topic, timestamp, partition):
+        answers = []
+
+        def is_answered():
+            asked = ((node, list_offset(node.port, topic, timestamp, partition)) for node in self.running())
+            answers.extend((node, offset) for node, offset in asked if offset is not None)
+            return answers
+
+        wait_for(is_answered)
+        return answers[0]
+
+    def wait_until_copied(self, topic, partition=0):
+        """Waits until the store has all records."""
+        end = self.offset(topic, LATEST, partition)
+        wait_for(lambda: self.offset(topic, LATEST_TIERED, partition) >= end - 1)
+
+    def wait_until_only_tiered(self, topic, partition=0):
+        """Waits until the leader's disk has no record left."""
+        end = self.offset(topic, LATEST, partition)
+        wait_for(lambda: self.offset(topic, EARLIEST_LOCAL, partition) >= end)
+
+
+def list_offset(port, topic, timestamp, partition=0):
+    """Asks one broker with ListOffsets 9, the first version with all timestamps above. `None` after an error."""
+    name = bytes([len(topic) + 1]) + topic.encode()
+    body = struct.pack(">ibb", -1, 0, 2) + name + struct.pack(">biiq", 2, partition, -1, timestamp) + bytes(3)
+    with contextlib.suppress(OSError, struct.error), Connection(port) as connection:
+        connection.send_frame(struct.pack(">hhihb", 2, 9, 1, -1, 0) + body)
+        error, _, offset, _ = struct.unpack(">hqqi", connection.receive_frame()[-25:-3])
+        return None if error else offset
+    return None
