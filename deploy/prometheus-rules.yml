@@ -216,6 +216,35 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} cannot be compacted."
           manual: docs/operating/compaction.md
+  - name: norn-tiered-storage
+    rules:
+      - alert: NornTieringFails
+        expr: norn_tier_failing{job=~"norn.*"} > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the object store, so its disks fill up."
+          manual: docs/operating/tiered-storage.md
+      - alert: NornTieringLags
+        expr: norn_tier_copy_lag_offsets{job=~"norn.*"} > 1000000
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} offsets led by {{ $labels.instance }} await their copy to the object store."
+          manual: docs/operating/tiered-storage.md
+      - alert: NornTieredReadsFail
+        expr: rate(norn_tier_read_errors_total{job=~"norn.*"}[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} reads from the object store a second fail on {{ $labels.instance }}."
+          manual: docs/operating/tiered-storage.md
+      - alert: NornTieredOffsetsLost
+        expr: increase(norn_tier_lost_offsets_total{job=~"norn.*"}[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has skipped records in its copies, since no replica could read them."
+          manual: docs/operating/tiered-storage.md
   - name: norn-clients
     rules:
       - alert: NornProduceSlow
@@ -314,3 +343,47 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is still in audit mode, and allows what its ACLs deny."
           manual: docs/security/acls.md
+  - name: norn-mirrors
+    rules:
+      - alert: NornMirrorHalted
+        expr: norn_mirror_halted_topics{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has halted {{ $value }} topics, which its source no longer continues."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorCopyFails
+        expr: norn_mirror_failing_partitions{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} cannot copy {{ $value }} partitions on {{ $labels.instance }}."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorSyncFails
+        expr: norn_mirror_sync_failing{job=~"norn.*"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} cannot copy topics, settings, offsets or ACLs."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorBehind
+        expr: norn_mirror_behind_seconds{job=~"norn.*"} > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind its source."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorSkippedRecords
+        expr: increase(norn_mirror_skipped_offsets_total{job=~"norn.*"}[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} lacks records that its source has deleted before they were copied."
+          manual: docs/operating/mirrors.md
+      - alert: NornMirrorLateRecords
+        expr: norn_mirror_late_offsets{job=~"norn.*"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} is promoted, but producers have still written to its source."
+          manual: docs/operating/mirrors.md
