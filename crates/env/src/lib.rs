@@ -14,6 +14,7 @@ pub mod disk;
 pub mod files;
 pub mod memory;
 pub mod net;
+pub mod objects;
 pub mod pending;
 pub mod probe;
 pub mod rand;

@@ -16,6 +16,7 @@ use super::disk::DiskSim;
 use super::files::Files;
 use super::net::{Net, NetConfig};
 use super::node::{self, Names};
+use super::objects::Stores;
 use super::probes::Probes;
 use super::provided::Provided;
 use super::random::RandomStreams;
@@ -52,6 +53,7 @@ pub struct World {
     pub(crate) clocks: Clocks,
     pub(crate) net: Net,
     pub(crate) files: Files,
+    pub(crate) stores: Stores,
 }
 
 impl World {
@@ -67,6 +69,7 @@ impl World {
             probes: Probes::new(options.buggify, seed, streams.stream("buggify")),
             clocks: Clocks::default(),
             files: Files::default(),
+            stores: Stores::default(),
             net: Net::new(options.net.clone(), streams.stream("network"), time.clone(), trace.clone()),
             time,
             streams,

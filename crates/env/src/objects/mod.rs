@@ -1,0 +1,209 @@
+//! An object store: a directory, S3, GCS or Azure in production, and a map that all nodes share in simulation.
+//!
+//! Each call is one attempt. Callers retry, where the simulator sees it. A put or a delete that has failed may still take effect later.
+
+#[cfg(not(madsim))]
+mod cloud;
+#[cfg(not(madsim))]
+mod directory;
+mod location;
+#[cfg(not(madsim))]
+mod real;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, future::Future, ops::Range, sync::Arc};
+
+use bytes::Bytes;
+
+pub(crate) use self::location::Location;
+#[cfg(not(madsim))]
+use self::real::Backend;
+#[cfg(madsim)]
+use crate::sim::objects::Backend;
+use crate::{
+    clock::{self, Instant},
+    task,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreErrorKind {
+    /// The URL or an option is invalid, or the bucket does not exist.
+    Settings,
+    NotFound,
+    /// The store does not accept the credentials, or they do not permit this.
+    Denied,
+    /// The object is shorter than the range, or longer than the limit.
+    Length,
+    TimedOut,
+    Unavailable,
+}
+
+/// Its text names the store and what to check, and contains no secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct StoreError {
+    kind: StoreErrorKind,
+    text: String,
+}
+
+impl StoreError {
+    pub(crate) fn new(kind: StoreErrorKind, text: impl Into<String>) -> Self {
+        StoreError { kind, text: text.into() }
+    }
+
+    fn settings(text: impl Into<String>) -> Self {
+        StoreError::new(StoreErrorKind::Settings, text)
+    }
+
+    pub(crate) fn not_found() -> Self {
+        StoreError::new(StoreErrorKind::NotFound, "the object does not exist")
+    }
+
+    pub(crate) fn length() -> Self {
+        StoreError::new(StoreErrorKind::Length, "the object has another length than expected")
+    }
+
+    pub fn kind(&self) -> StoreErrorKind {
+        self.kind
+    }
+}
+
+/// An object in a list.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Listed {
+    /// The full name, with its folders.
+    pub name: String,
+    pub len: u64,
+}
+
+/// What a get asks for.
+pub(crate) enum Wanted {
+    Whole {
+        bytes_max: u64,
+    },
+    /// Adjacent ranges.
+    Parts(Vec<Range<u64>>),
+}
+
+/// See the module. Cheap to clone. It has no thread, file or connection until it is used.
+#[derive(Clone)]
+pub struct ObjectStore {
+    shown: Arc<str>,
+    backend: Result<Arc<Backend>, StoreError>,
+}
+
+impl fmt::Debug for ObjectStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}
+
+impl ObjectStore {
+    /// `options` are the settings `rsm.config.*` without that prefix. If they or the URL are invalid, each call says so.
+    pub fn new(url: &str, options: impl IntoIterator<Item = (String, String)>) -> ObjectStore {
+        let location = Location::parse(url, options);
+        let shown = location.as_ref().map_or("the object store".to_owned(), Location::shown);
+        ObjectStore { shown: shown.into(), backend: location.and_then(Backend::new).map(Arc::new) }
+    }
+
+    /// Checks the URL and the options, without asking the store.
+    pub fn check(&self) -> Result<(), StoreError> {
+        self.backend().map(drop)
+    }
+
+    /// The URL and the endpoint, for messages.
+    pub fn location(&self) -> &str {
+        &self.shown
+    }
+
+    /// Stores the concatenation of `parts`, atomically and durably.
+    pub async fn put(&self, name: &str, parts: Vec<Bytes>, deadline: Instant) -> Result<(), StoreError> {
+        self.attempt("write", name, deadline, self.backend()?.put(name, parts, deadline)).await
+    }
+
+    /// Reads exactly this range.
+    pub async fn get(&self, name: &str, range: Range<u64>, deadline: Instant) -> Result<Bytes, StoreError> {
+        Ok(self.get_parts(name, Vec::from([range]), deadline).await?.pop().unwrap_or_default())
+    }
+
+    /// Reads adjacent ranges with one request. Each gets its own allocation, so that it can be freed alone.
+    pub async fn get_parts(
+        &self,
+        name: &str,
+        ranges: Vec<Range<u64>>,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        assert!(ranges.is_sorted_by(|one, next| one.end == next.start), "the ranges are adjacent");
+        if ranges.iter().all(Range::is_empty) {
+            return Ok(vec![Bytes::new(); ranges.len()]);
+        }
+        self.attempt("read", name, deadline, self.backend()?.get(name, Wanted::Parts(ranges))).await
+    }
+
+    /// Reads an object of at most `bytes_max` bytes.
+    pub async fn get_whole(
+        &self,
+        name: &str,
+        bytes_max: u64,
+        deadline: Instant,
+    ) -> Result<Bytes, StoreError> {
+        let get = self.backend()?.get(name, Wanted::Whole { bytes_max });
+        Ok(self.attempt("read", name, deadline, get).await?.pop().unwrap_or_default())
+    }
+
+    /// The first `limit` objects in `folder` and its subfolders whose names follow `after`, in the order of their names.
+    pub async fn list(
+        &self,
+        folder: &str,
+        after: Option<&str>,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<Vec<Listed>, StoreError> {
+        let folder = with_slash(folder);
+        let list = self.backend()?.list(&folder, after.unwrap_or_default(), limit);
+        self.attempt("list", &folder, deadline, list).await
+    }
+
+    /// The names of the folders directly in `folder`, sorted. The root is "".
+    pub async fn folders(&self, folder: &str, deadline: Instant) -> Result<Vec<String>, StoreError> {
+        let folder = with_slash(folder);
+        let mut names = self.attempt("list", &folder, deadline, self.backend()?.folders(&folder)).await?;
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Deletes those of the objects that exist, in any order.
+    pub async fn delete(&self, names: &[String], deadline: Instant) -> Result<(), StoreError> {
+        let Some(first) = names.first() else { return Ok(()) };
+        self.attempt("delete", first, deadline, self.backend()?.delete(names)).await
+    }
+
+    fn backend(&self) -> Result<&Arc<Backend>, StoreError> {
+        self.backend.as_ref().map_err(Clone::clone)
+    }
+
+    async fn attempt<T>(
+        &self,
+        verb: &str,
+        name: &str,
+        deadline: Instant,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let what = || format!("the object store to {verb} {name:?}");
+        let answer = task::wait(what, clock::timeout_at(deadline, request)).await;
+        let answer =
+            answer.unwrap_or_else(|_| Err(StoreError::new(StoreErrorKind::TimedOut, "no answer in time")));
+        answer.map_err(|cause| {
+            StoreError::new(cause.kind, format!("cannot {verb} {name:?} in {}: {cause}", self.shown))
+        })
+    }
+}
+
+/// The text with which the names in a folder begin.
+pub(crate) fn with_slash(folder: &str) -> String {
+    match folder.trim_end_matches('/') {
+        "" => String::new(),
+        folder => format!("{folder}/"),
+    }
+}

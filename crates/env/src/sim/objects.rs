@@ -1,0 +1,285 @@
+//! The simulated back end of `objects`: one store for each URL, which all nodes share and which survives them.
+//!
+//! A put or a delete is queued with the time at which it takes effect, and each request first applies those that are due. So a change
+//! does not depend on its caller, which may have been killed meanwhile.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use bytes::Bytes;
+
+use super::{node, world, Stream};
+use crate::{
+    clock::{self, Duration, Instant},
+    objects::{with_slash, Listed, Location, StoreError, StoreErrorKind, Wanted},
+};
+
+const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(20);
+/// How often a request that hangs looks whether its fault is over.
+const HANG_STEP: Duration = Duration::from_millis(250);
+
+/// How a store treats requests. The numbers are probabilities.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ObjectFaults {
+    /// Each request takes up to this much longer.
+    pub delay: Duration,
+    /// Requests wait until the fault is over.
+    pub hangs: bool,
+    /// A request fails without an effect.
+    pub fails: f64,
+    /// A get returns a flipped bit.
+    pub corrupts_reads: f64,
+    /// A request takes effect, and then fails.
+    pub loses_answers: f64,
+    /// A put gets no answer, and takes effect up to `late_by` after its deadline.
+    pub late_puts: f64,
+    pub late_by: Duration,
+}
+
+/// Observers get this after each change of a store, which they may read then.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub name: String,
+    pub kind: ChangeKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    Put,
+    /// The name had other bytes.
+    Overwritten,
+    Deleted,
+}
+
+/// The stores of a world by their URLs.
+#[derive(Default)]
+pub(crate) struct Stores(Mutex<BTreeMap<String, ObjectsCtl>>);
+
+#[derive(Default)]
+struct State {
+    objects: BTreeMap<String, Bytes>,
+    /// Names with their next content, in the order in which they get it.
+    queued: Vec<(Instant, String, Option<Bytes>)>,
+    latency: Option<Range<Duration>>,
+    faults: BTreeMap<Option<u64>, ObjectFaults>,
+    changes: u64,
+    overwritten: Vec<String>,
+}
+
+/// The simulator's access to one store. Nothing here takes time, fails or draws a number.
+#[derive(Clone, Default)]
+pub struct ObjectsCtl(Arc<Mutex<State>>);
+
+impl ObjectsCtl {
+    /// The store with this URL in the current world.
+    pub fn of(url: &str) -> ObjectsCtl {
+        world().stores.0.lock().expect("no holder panics").entry(url.to_owned()).or_default().clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no holder panics")
+    }
+
+    /// The time that a request takes without faults.
+    pub fn set_latency(&self, latency: Range<Duration>) {
+        self.state().latency = Some(latency);
+    }
+
+    /// Sets the faults for the node with this key, or for all nodes that have none of their own.
+    pub fn set_faults(&self, node: Option<u64>, faults: ObjectFaults) {
+        match faults == ObjectFaults::default() {
+            true => self.state().faults.remove(&node),
+            false => self.state().faults.insert(node, faults),
+        };
+    }
+
+    /// Ends all faults. Late puts still arrive.
+    pub fn heal(&self) {
+        self.state().faults.clear();
+    }
+
+    pub fn get(&self, name: &str) -> Option<Bytes> {
+        self.state().objects.get(name).cloned()
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.state().objects.contains_key(name)
+    }
+
+    /// The full names of the objects in a folder and its subfolders.
+    pub fn names(&self, folder: &str) -> Vec<String> {
+        self.listed(&with_slash(folder)).into_iter().map(|object| object.name).collect()
+    }
+
+    pub fn snapshot(&self) -> BTreeMap<String, Bytes> {
+        self.state().objects.clone()
+    }
+
+    pub fn insert(&self, name: &str, bytes: Bytes) {
+        self.state().objects.insert(name.to_owned(), bytes);
+    }
+
+    pub fn remove(&self, name: &str) {
+        self.state().objects.remove(name);
+    }
+
+    /// The number of puts and deletes that have taken effect.
+    pub fn changes(&self) -> u64 {
+        self.state().changes
+    }
+
+    /// The names that a put has given other bytes.
+    pub fn overwritten(&self) -> Vec<String> {
+        self.state().overwritten.clone()
+    }
+
+    /// Applies the changes that are due, and counts those that are still on their way. An observer must not call this.
+    pub fn late_puts(&self) -> usize {
+        self.apply_due();
+        self.state().queued.len()
+    }
+
+    fn listed(&self, prefix: &str) -> Vec<Listed> {
+        let state = self.state();
+        let within =
+            state.objects.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
+        within.map(|(name, bytes)| Listed { name: name.clone(), len: bytes.len() as u64 }).collect()
+    }
+
+    fn faults(&self) -> ObjectFaults {
+        let state = self.state();
+        state.faults.get(&Some(node::current())).or(state.faults.get(&None)).copied().unwrap_or_default()
+    }
+
+    fn queue(&self, due: Instant, name: &str, content: Option<Bytes>) {
+        let mut state = self.state();
+        let index = state.queued.partition_point(|(other, ..)| *other <= due);
+        state.queued.insert(index, (due, name.to_owned(), content));
+    }
+
+    fn apply_due(&self) {
+        while let Some(change) = self.apply_next(clock::now()) {
+            crate::observe!(change);
+        }
+    }
+
+    fn apply_next(&self, now: Instant) -> Option<Change> {
+        let mut state = self.state();
+        state.queued.first().filter(|(due, ..)| *due <= now)?;
+        let (_, name, content) = state.queued.remove(0);
+        state.changes += 1;
+        let kind = match (state.objects.remove(&name), &content) {
+            (_, None) => ChangeKind::Deleted,
+            (Some(before), Some(bytes)) if before != *bytes => {
+                state.overwritten.push(name.clone());
+                ChangeKind::Overwritten
+            }
+            _ => ChangeKind::Put,
+        };
+        state.objects.extend(content.map(|bytes| (name.clone(), bytes)));
+        Some(Change { name, kind })
+    }
+}
+
+/// A request that the store has accepted.
+struct Request {
+    store: ObjectsCtl,
+    random: Stream,
+    faults: ObjectFaults,
+    /// When it takes effect, and when its answer is back.
+    due: Instant,
+    answered: Instant,
+}
+
+impl Request {
+    async fn begin(url: &str) -> Result<Request, StoreError> {
+        let (store, random) = (ObjectsCtl::of(url), world().streams().stream("objects"));
+        while store.faults().hangs {
+            clock::sleep(HANG_STEP).await;
+        }
+        let faults = store.faults();
+        let latency = store.state().latency.clone().unwrap_or(LATENCY);
+        let takes = random.duration(latency) + faults.delay.mul_f64(random.unit());
+        if random.chance(faults.fails) {
+            clock::sleep(takes).await;
+            return Err(StoreError::new(StoreErrorKind::Unavailable, "the store has failed"));
+        }
+        let (due, answered) = (clock::now() + takes.mul_f64(random.unit()), clock::now() + takes);
+        Ok(Request { store, random, faults, due, answered })
+    }
+
+    async fn answer<T>(&self, read: impl FnOnce(&ObjectsCtl) -> T) -> Result<T, StoreError> {
+        clock::sleep_until(self.due).await;
+        self.store.apply_due();
+        let answer = read(&self.store);
+        clock::sleep_until(self.answered).await;
+        match self.random.chance(self.faults.loses_answers) {
+            true => Err(StoreError::new(StoreErrorKind::Unavailable, "the connection was reset")),
+            false => Ok(answer),
+        }
+    }
+}
+
+pub(crate) struct Backend {
+    url: String,
+}
+
+impl Backend {
+    pub fn new(location: Location) -> Result<Backend, StoreError> {
+        Ok(Backend { url: location.url })
+    }
+
+    pub async fn put(&self, name: &str, parts: Vec<Bytes>, deadline: Instant) -> Result<(), StoreError> {
+        let request = Request::begin(&self.url).await?;
+        let Request { store, random, faults, due, .. } = &request;
+        let content = Some(Bytes::from(parts.concat()));
+        if random.chance(faults.late_puts) {
+            store.queue(deadline + faults.late_by.mul_f64(random.unit()), name, content);
+            return std::future::pending().await;
+        }
+        store.queue(*due, name, content);
+        request.answer(|_| ()).await
+    }
+
+    pub async fn get(&self, name: &str, wanted: Wanted) -> Result<Vec<Bytes>, StoreError> {
+        let request = Request::begin(&self.url).await?;
+        let object = request.answer(|store| store.get(name)).await?.ok_or_else(StoreError::not_found)?;
+        let len = object.len() as u64;
+        let mut parts = match wanted {
+            Wanted::Whole { bytes_max } if len <= bytes_max => vec![object],
+            Wanted::Parts(ranges) if ranges.iter().all(|range| range.end <= len) => {
+                ranges.iter().map(|range| object.slice(range.start as usize..range.end as usize)).collect()
+            }
+            _ => return Err(StoreError::length()),
+        };
+        let random = &request.random;
+        let index = random.below(parts.len() as u64) as usize;
+        if random.chance(request.faults.corrupts_reads) && !parts[index].is_empty() {
+            let mut flipped = parts[index].to_vec();
+            flipped[random.below(parts[index].len() as u64) as usize] ^= 1 << random.below(8);
+            parts[index] = flipped.into();
+        }
+        Ok(parts)
+    }
+
+    pub async fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
+        let request = Request::begin(&self.url).await?;
+        let all = request.answer(|store| store.listed(folder)).await?;
+        Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())
+    }
+
+    pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let all = self.list(folder, "", usize::MAX).await?;
+        let names = all.iter().filter_map(|object| Some(object.name[folder.len()..].split_once('/')?.0));
+        Ok(BTreeSet::from_iter(names).into_iter().map(str::to_owned).collect())
+    }
+
+    pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        let request = Request::begin(&self.url).await?;
+        names.iter().for_each(|name| request.store.queue(request.due, name, None));
+        request.answer(|_| ()).await
+    }
+}
