@@ -52,7 +52,7 @@ impl Aborted {
         AbortedByProducer(sorted)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &AbortedTransaction> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &AbortedTransaction> {
         self.0.iter()
     }
 
