@@ -13,6 +13,10 @@ use super::unsupported::names::UNSUPPORTED;
 
 pub(super) const HIDDEN: &str = "(hidden)";
 
+/// How the usual secrets among the options of the object store end.
+const STORE_SECRETS: [&str; 6] =
+    ["secret.access.key", "secret_access_key", "account.key", "account_key", "secret", "token"];
+
 /// A password or a key. It has no `Display`, and its `Debug` hides it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
@@ -35,6 +39,9 @@ impl fmt::Debug for Secret {
 
 /// The type of a setting of Norn or Kafka, also after `listener.name.LISTENER.` and a mechanism.
 pub(super) fn kind(name: &str) -> Option<ConfigType> {
+    if name.starts_with(super::tier::OPTION_PREFIX) {
+        return Some(ConfigType::Password);
+    }
     let plain = |name: &str| {
         let mut unsupported = UNSUPPORTED.iter().flat_map(|group| group.names);
         let supported = setting(name).map(|setting| setting.kind);
@@ -60,6 +67,7 @@ pub(super) fn may_show(name: &str, value: &str) -> bool {
 /// The part of an unknown name that may appear in a message. If the separator is wrong or missing, the name goes on with the value.
 pub fn shown_name(name: &str) -> String {
     let secrets = settings().filter(|setting| setting.is_sensitive()).map(|setting| setting.name);
+    let secrets = secrets.chain(STORE_SECRETS.into_iter().filter(|_| is_secret(name)));
     let ends = secrets.filter_map(|secret| Some(name.find(secret)? + secret.len()));
     let end = ends.max().into_iter().chain(name.find([':', ' ', '"'])).min();
     match end.filter(|end| *end < name.len()) {

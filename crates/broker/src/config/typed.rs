@@ -218,6 +218,7 @@ impl Config {
         acl::check(&values, &mut warnings, &mut errors);
         group_protocols::check(&values, &mut warnings);
         super::http::check(&values, &mut errors);
+        super::tier::check(&values, &mut warnings, &mut errors);
         let is_secured = |listener: &Listener| {
             values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
         };

@@ -42,6 +42,8 @@ pub struct Values {
     scoped: BTreeMap<(Scope, &'static str), (String, Stated)>,
     /// The names under which values of `stated` were stated, where these have a prefix.
     full_names: BTreeMap<&'static str, String>,
+    /// The values of `rsm.config.*`, by the rest of their names with dots between the words.
+    pub(super) store_options: BTreeMap<String, Stated>,
 }
 
 impl Values {
@@ -55,6 +57,10 @@ impl Values {
             match validate(&layer) {
                 Validated::Setting(setting) => warnings.extend(values.insert(setting, layer)),
                 Validated::Scoped(prefix, setting) => for_listeners.push((prefix, setting, layer)),
+                Validated::StoreOption(name) => {
+                    let stated = Stated { value: layer.value.trim().to_owned(), source: layer.source };
+                    values.store_options.insert(name, stated);
+                }
                 Validated::WithoutEffect => {}
                 Validated::Warning(warning) => warnings.push(warning),
                 Validated::Error(error) => errors.push(error),
@@ -271,6 +277,8 @@ enum Validated {
     Setting(&'static ConfigDef),
     /// A setting for one listener or mechanism, with the text that names it.
     Scoped(String, &'static ConfigDef),
+    /// An option of the object store, which checks it itself.
+    StoreOption(String),
     /// An unsupported setting with Kafka's default.
     WithoutEffect,
     Warning(Warning),
@@ -296,6 +304,9 @@ fn validate(layer: &Layer) -> Validated {
             }
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
+    }
+    if let Some(option) = name.strip_prefix(super::tier::OPTION_PREFIX) {
+        return Validated::StoreOption(option.replace(['_', '-'], "."));
     }
     if let Some((prefix, setting)) = scoped::parse(&name) {
         return match setting.check(&value) {

@@ -7,12 +7,14 @@ mod group_protocols;
 mod groups;
 mod keys;
 mod log;
+mod mirror;
 mod monitoring;
 mod quorum;
 mod quotas;
 mod sasl;
 pub(super) mod threads;
 mod throttles;
+mod tier;
 mod tls;
 mod transactions;
 
@@ -394,6 +396,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &threads::THREADS,
     &throttles::RATES,
     &quotas::WINDOWS,
+    &mirror::MIRRORS,
     &monitoring::METRICS,
     &LISTENERS,
     &NETWORK,
@@ -407,6 +410,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &log::STORAGE,
     &log::LOG,
     &cleaner::CLEANER,
+    &tier::STORE,
     &groups::GROUPS,
     &groups::OFFSETS,
     &group_protocols::CONSUMER,

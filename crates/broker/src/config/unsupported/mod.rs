@@ -62,8 +62,9 @@ const NOT_DESCRIBED: &[&str] = &[
 /// Prefixes of unsupported settings whose names are chosen by the user or by a plug-in: prefix, `is_error`, and reason.
 const PREFIXES: &[(&str, bool, &str)] = &[
     ("config.providers.", true, "only the program `norn` replaces placeholders in values"),
-    ("rlmm.config.", false, "Norn has no tiered storage"),
-    ("rsm.config.", false, "Norn has no tiered storage"),
+    ("rlmm.config.", false, "Norn keeps the metadata of tiered storage in its quorum and in the object store"),
+    // These reach this table only as dynamic changes.
+    ("rsm.config.", false, "Norn reads the options of the object store only at its start"),
 ];
 
 /// Settings that Kafka removed before or in version 4, with a reason or a replacement. A name that ends in a dot is a

@@ -87,26 +87,20 @@ const STREAMS_GROUPS: UnsupportedGroup = UnsupportedGroup {
 };
 
 const TIERED: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn has no tiered storage",
+    reason: "Norn has tiered storage built in, with the store that remote.log.storage.url names",
     is_error: false,
     names: &[
-        ("follower.fetch.last.tiered.offset.enable", Boolean, Some("false")),
-        ("log.local.retention.bytes", Long, Some("-2")),
-        ("log.local.retention.ms", Long, Some("-2")),
         ("remote.fetch.max.wait.ms", Int, Some("500")),
         ("remote.list.offsets.request.timeout.ms", Long, Some("30000")),
         ("remote.log.index.file.cache.total.size.bytes", Long, Some("1073741824")),
         ("remote.log.index.file.cache.ttl.ms", Long, Some("900000")),
         ("remote.log.manager.copier.thread.pool.size", Int, Some("10")),
-        ("remote.log.manager.copy.max.bytes.per.second", Long, Some("9223372036854775807")),
         ("remote.log.manager.copy.quota.window.num", Int, Some("11")),
         ("remote.log.manager.copy.quota.window.size.seconds", Int, Some("1")),
         ("remote.log.manager.expiration.thread.pool.size", Int, Some("10")),
-        ("remote.log.manager.fetch.max.bytes.per.second", Long, Some("9223372036854775807")),
         ("remote.log.manager.fetch.quota.window.num", Int, Some("11")),
         ("remote.log.manager.fetch.quota.window.size.seconds", Int, Some("1")),
         ("remote.log.manager.follower.thread.pool.size", Int, Some("2")),
-        ("remote.log.manager.task.interval.ms", Long, Some("30000")),
         ("remote.log.manager.task.retry.backoff.max.ms", Long, Some("30000")),
         ("remote.log.manager.task.retry.backoff.ms", Long, Some("500")),
         ("remote.log.manager.task.retry.jitter", Double, Some("0.2")),
@@ -125,7 +119,6 @@ const TIERED: UnsupportedGroup = UnsupportedGroup {
         ("remote.log.storage.manager.class.name", String, None),
         ("remote.log.storage.manager.class.path", String, None),
         ("remote.log.storage.manager.impl.prefix", String, Some("rsm.config.")),
-        ("remote.log.storage.system.enable", Boolean, Some("false")),
     ],
 };
 

@@ -1,0 +1,119 @@
+//! The object store of tiered storage, and how a broker uses it.
+
+use norn_core::metadata::ConfigType::{Boolean, Long, String};
+use norn_core::metadata::{Allowed, ConfigDef};
+use norn_core::throttle::UNLIMITED;
+
+use super::{dynamic, nullable, with_default};
+
+/// A budget counts up to 4 GiB.
+const BUFFER_BYTES: Allowed = Allowed::Between(1024, u32::MAX as i64);
+
+pub(super) const STORE: [ConfigDef; 16] = [
+    dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 takes retention.bytes.")),
+    dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 takes retention.ms.")),
+    with_default(
+        "remote.log.storage.system.enable",
+        Boolean,
+        "true",
+        Allowed::Any,
+        "Whether topics may switch on remote.storage.enable. Kafka's default is false.",
+    ),
+    nullable(
+        "remote.log.storage.url",
+        String,
+        Allowed::Any,
+        "The object store, the same for all nodes: file:///DIRECTORY, s3://BUCKET, gs://BUCKET or az://CONTAINER, with an optional folder. \
+         Its endpoint and credentials are settings that begin with rsm.config. The default is .remote in the first of log.dirs, which \
+         suits only a single node. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.storage.timeout.ms",
+        Long,
+        "60000",
+        Allowed::Between(1, 3_600_000),
+        "How long one request to the object store may take before it is repeated. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.copy.interval.ms",
+        Long,
+        "900000",
+        Allowed::AtLeast(1),
+        "How long records that do not fill an object wait for their copy to the object store. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.manager.task.interval.ms",
+        Long,
+        "30000",
+        Allowed::AtLeast(1),
+        "Least time between two manifests of a tiered partition, unless remote.log.copy.interval.ms is shorter. Also the interval between \
+         checks of the object store.",
+    ),
+    with_default(
+        "remote.log.cache.bytes",
+        Long,
+        "268435456",
+        Allowed::AtLeast(1024),
+        "Memory for what consumers read from the object store. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.copy.buffer.bytes",
+        Long,
+        "134217728",
+        BUFFER_BYTES,
+        "Memory for records on their way to the object store. Not a setting of Kafka.",
+    ),
+    dynamic(with_default(
+        "remote.log.manager.copy.max.bytes.per.second",
+        Long,
+        UNLIMITED,
+        Allowed::AtLeast(1),
+        "Bytes a second that this broker copies to the object store.",
+    )),
+    dynamic(with_default(
+        "remote.log.manager.fetch.max.bytes.per.second",
+        Long,
+        UNLIMITED,
+        Allowed::AtLeast(1),
+        "Bytes of records a second that this broker reads from the object store.",
+    )),
+    dynamic(with_default(
+        "follower.fetch.last.tiered.offset.enable",
+        Boolean,
+        "false",
+        Allowed::Any,
+        "Whether a move of a tiered partition copies only the records that the object store lacks. All replicas then drop the others.",
+    )),
+    with_default(
+        "internal.remote.log.object.bytes",
+        Long,
+        "33554432",
+        Allowed::Between(1, 1 << 30),
+        "Bytes of records that fill an object.",
+    )
+    .hidden(),
+    with_default(
+        "internal.remote.log.chunk.bytes",
+        Long,
+        "1048576",
+        Allowed::Between(1, 1 << 30),
+        "Bytes of an object that are loaded and verified together.",
+    )
+    .hidden(),
+    with_default(
+        "internal.remote.log.sweep.interval.ms",
+        Long,
+        "86400000",
+        Allowed::AtLeast(1),
+        "Interval between a leader's searches for objects that no manifest names.",
+    )
+    .hidden(),
+    with_default(
+        "internal.remote.log.deletion.grace.ms",
+        Long,
+        "3600000",
+        Allowed::AtLeast(1),
+        "How long the folder of a deleted topic must stay empty before the topic is forgotten.",
+    )
+    .hidden(),
+];

@@ -1,0 +1,142 @@
+//! The settings of tiered storage. The options of its store, `rsm.config.*`, are all treated as secrets.
+
+use std::time::Duration;
+
+use norn_env::objects::ObjectStore;
+
+use super::error::{ConfigError, Warning};
+use super::findings::invalid;
+use super::secret::{shown_name, Secret, HIDDEN};
+use super::typed::Config;
+use super::values::Values;
+
+pub(super) const OPTION_PREFIX: &str = "rsm.config.";
+const URL: &str = "remote.log.storage.url";
+
+/// A longer interval means never, and could overflow an instant.
+const INTERVAL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// The settings of tiered storage that are fixed at the start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TierSettings {
+    /// `remote.log.storage.system.enable`.
+    pub is_enabled: bool,
+    pub url: String,
+    pub request_timeout: Duration,
+    pub copy_interval: Duration,
+    /// `remote.log.manager.task.interval.ms`.
+    pub task_interval: Duration,
+    pub cache_bytes: u64,
+    pub copy_buffer_bytes: u64,
+    /// At most `copy_buffer_bytes`.
+    pub object_bytes: u64,
+    pub chunk_bytes: u64,
+    pub sweep_interval: Duration,
+    pub deletion_grace: Duration,
+    options: Vec<(String, Secret)>,
+}
+
+impl TierSettings {
+    fn of(values: &Values) -> TierSettings {
+        let number =
+            |name: &str| values.number(name).expect("a validated number with a default").unsigned_abs();
+        let millis = |name: &str| Duration::from_millis(number(name)).min(INTERVAL_MAX);
+        let in_first_dir = || {
+            let dir = values.list("log.dirs").into_iter().next().unwrap_or_default();
+            format!(
+                "file:{}{}/.remote",
+                if dir.starts_with('/') { "//" } else { "" },
+                dir.trim_end_matches('/')
+            )
+        };
+        let options = values.store_options.iter().filter(|_| has_bucket(values));
+        let copy_buffer_bytes = number("remote.log.copy.buffer.bytes");
+        TierSettings {
+            is_enabled: values.flag("remote.log.storage.system.enable"),
+            url: stated_url(values).map_or_else(in_first_dir, str::to_owned),
+            request_timeout: millis("remote.log.storage.timeout.ms"),
+            copy_interval: millis("remote.log.copy.interval.ms"),
+            task_interval: millis("remote.log.manager.task.interval.ms"),
+            cache_bytes: number("remote.log.cache.bytes"),
+            copy_buffer_bytes,
+            object_bytes: number("internal.remote.log.object.bytes").min(copy_buffer_bytes),
+            chunk_bytes: number("internal.remote.log.chunk.bytes"),
+            sweep_interval: millis("internal.remote.log.sweep.interval.ms"),
+            deletion_grace: millis("internal.remote.log.deletion.grace.ms"),
+            options: options.map(|(name, stated)| (name.clone(), Secret::new(&stated.value))).collect(),
+        }
+    }
+
+    /// A new client of the store. It costs nothing until it is used.
+    pub fn store(&self) -> ObjectStore {
+        ObjectStore::new(
+            &self.url,
+            self.options.iter().map(|(name, it)| (name.clone(), it.expose().to_owned())),
+        )
+    }
+}
+
+impl Config {
+    pub fn tier(&self) -> TierSettings {
+        TierSettings::of(&self.values)
+    }
+}
+
+fn stated_url(values: &Values) -> Option<&str> {
+    values.value(URL).filter(|url| !url.is_empty())
+}
+
+fn has_bucket(values: &Values) -> bool {
+    stated_url(values).is_some_and(|url| !url.starts_with("file:") && !url.starts_with('/'))
+}
+
+pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
+    if let Some(Err(cause)) = stated_url(values).map(|_| TierSettings::of(values).store().check()) {
+        errors.push(invalid(values, URL, format!("a usable store, but {cause}")));
+    }
+    // A file from Kafka has the options of its plug-in.
+    let unused =
+        values.store_options.iter().filter(|(_, stated)| !has_bucket(values) && !stated.value.is_empty());
+    warnings.extend(unused.map(|(name, stated)| Warning::Ignored {
+        at: stated.source.clone(),
+        name: shown_name(&format!("{OPTION_PREFIX}{name}")),
+        value: HIDDEN.to_owned(),
+        reason: format!("{URL} names no bucket"),
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Layer, Source};
+
+    fn parsed(lines: &[(&str, &str)]) -> Result<(Config, Vec<Warning>), Vec<ConfigError>> {
+        let source = Source::File { path: "f".into(), line: 1 };
+        Config::from_layers(
+            lines.iter().map(|(key, value)| Layer::new(source.clone(), *key, *value)).collect(),
+        )
+    }
+
+    #[test]
+    fn without_a_url_the_store_is_in_the_first_data_directory_and_options_have_no_effect() {
+        let (config, warnings) = parsed(&[("log.dirs", "/a/,/b"), ("rsm.config.chunk.size", "4")]).unwrap();
+        assert_eq!(config.tier().store().location(), "file:///a/.remote");
+        assert!(warnings.iter().any(|it| it.to_string().contains("rsm.config.chunk.size")), "{warnings:?}");
+    }
+
+    #[test]
+    fn options_reach_the_store_and_are_never_printed() {
+        let mut lines = vec![
+            ("rsm.config.endpoint", "https://127.0.0.1:1"),
+            ("rsm.config.access_key_id", "Hunter1"),
+            ("rsm.config.secret.access.key", "Hunter2"),
+            (URL, "s3://norn/tier"),
+        ];
+        let (config, _) = parsed(&lines).unwrap();
+        assert_eq!(config.tier().store().location(), "s3://norn/tier at https://127.0.0.1:1");
+        assert!(!format!("{config:?} {:?}", config.tier()).contains("Hunter"));
+        lines.push((URL, "s3://Hunter1:Hunter2@norn"));
+        let error = parsed(&lines).unwrap_err()[0].to_string();
+        assert!(error.contains("s3://BUCKET") && !error.contains("Hunter"), "{error}");
+    }
+}
