@@ -44,6 +44,6 @@ pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
     Visit, Visitor, WrittenBatch,
 };
-pub use segment::reader::{FileRange, TimestampedOffset};
+pub use segment::reader::{first_record_since, largest_timestamp_since, FileRange, TimestampedOffset};
 pub use segment::recovery_scan::CorruptRange;
 pub use segment::Segment;

@@ -1,8 +1,9 @@
-//! ListOffsets (key 2): the earliest and the latest offset, the first at or after a timestamp, and that of the largest
-//! timestamp (KIP-734).
+//! ListOffsets (key 2): the earliest and the latest offset, the first at or after a timestamp, that of the largest
+//! timestamp (KIP-734), and the bounds of tiered storage (KIP-405, 1005, 1023).
 
 use std::{collections::BTreeSet, future::Future, sync::Arc};
 
+use futures::future::join_all;
 use kafka_protocol::messages::{
     list_offsets_request::ListOffsetsPartition,
     list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
@@ -40,7 +41,7 @@ const EARLIEST_LOCAL: i64 = -4;
 /// From this version on, responses contain the leader epoch of the offset.
 const LEADER_EPOCH_SINCE: i16 = 4;
 const OFFSET_NOT_AVAILABLE_SINCE: i16 = 5;
-/// The latest offset in tiered storage, which Norn does not have.
+/// The latest offset in tiered storage.
 const LATEST_TIERED: i64 = -5;
 /// The first offset that waits for its upload to tiered storage (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
@@ -48,6 +49,11 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// How long one request waits until records with the largest timestamps are committed. In a busy partition that is the
 /// last record, which is committed within milliseconds, and then is no longer the last.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long one request waits for the object store. The later responses of its connection wait with it, and the client asks again.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The searches in the object store that one request runs at once. Each takes up to three round trips.
+const STORE_SEARCHES_AT_ONCE: usize = 16;
 
 pub(super) async fn handle(
     call: Call,
@@ -70,6 +76,7 @@ pub(super) async fn handle(
             decoding,
             deadline: now + REQUEST_TIMEOUT,
             commit_deadline: now + COMMIT_TIMEOUT,
+            store_deadline: now + STORE_TIMEOUT,
             reads_committed: request.isolation_level == READ_COMMITTED,
         };
         responder.respond(&lookup.respond(request, responder.version).await)
@@ -83,6 +90,7 @@ struct Lookup {
     decoding: Decoding,
     deadline: Instant,
     commit_deadline: Instant,
+    store_deadline: Instant,
     /// Whether the log ends at the last stable offset for this client.
     reads_committed: bool,
 }
@@ -107,7 +115,7 @@ impl From<TimestampedOffset> for Found {
 impl Lookup {
     async fn respond(&self, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
         let (mut searched, mut yielder) = (BTreeSet::new(), Yielder::default());
-        let mut topics = Vec::with_capacity(request.topics.len());
+        let (mut topics, mut in_store) = (Vec::with_capacity(request.topics.len()), vec![]);
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in topic.partitions {
@@ -117,13 +125,34 @@ impl Lookup {
                 let index = requested.partition_index;
                 partitions.push(match is_search && !searched.insert((topic.name.clone(), index)) {
                     true => response(index, Err(ErrorCode::InvalidRequest), version),
+                    false if is_search && self.has_remote(topic.name.as_str(), index) => {
+                        in_store.push((topics.len(), partitions.len(), topic.name.clone(), requested));
+                        ListOffsetsPartitionResponse::default()
+                    }
                     false => self.partition_response(topic.name.as_str(), &requested, version).await,
                 });
             }
             topics
                 .push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
         }
+        for searches in in_store.chunks(STORE_SEARCHES_AT_ONCE) {
+            tokio::task::yield_now().await;
+            let all = join_all(
+                searches
+                    .iter()
+                    .map(|(.., name, asked)| self.partition_response(name.as_str(), asked, version)),
+            );
+            for (found, (topic, partition, ..)) in all.await.into_iter().zip(searches) {
+                topics[*topic].partitions[*partition] = found;
+            }
+        }
         ListOffsetsResponse::default().with_topics(topics)
+    }
+
+    /// Whether the partition has records that only the object store has.
+    fn has_remote(&self, topic: &str, index: i32) -> bool {
+        let partition = self.partitions.resolve(Some(topic), TopicId::NONE, index);
+        partition.is_ok_and(|partition| self.partitions.remote(&partition, &partition.view()).is_some())
     }
 
     async fn partition_response(
@@ -152,14 +181,28 @@ impl Lookup {
         }
         check_epoch(view.epoch, LeaderEpoch(requested.current_leader_epoch))?;
         let bound = |offset: i64, epoch: i32| Ok(Found { timestamp: -1, offset, epoch });
+        let local = |offset: Offset| bound(offset.0, view.log.epoch_at(offset).map_or(-1, |epoch| epoch.0));
+        let remote = self.partitions.remote(partition, view);
         match requested.timestamp {
             LATEST => bound(self.latest(view)?.0, view.epoch.0),
-            EARLIEST | EARLIEST_LOCAL => {
-                bound(view.log_start.0, view.log.epoch_at(view.log_start).map_or(-1, |e| e.0))
+            EARLIEST => match remote {
+                Some(remote) => bound(view.log_start.0, remote.first_epoch().map_or(-1, |epoch| epoch.0)),
+                None => local(view.log_start),
+            },
+            EARLIEST_LOCAL => local(view.log.start.max(view.log_start)),
+            LATEST_TIERED => match view.tier.filter(|tier| tier.has_records()) {
+                Some(tier) => bound(tier.end.0 - 1, tier.end_epoch.0),
+                None => Ok(Found::NONE),
+            },
+            EARLIEST_PENDING_UPLOAD => {
+                view.tier.map_or(Ok(Found::NONE), |tier| local(tier.end.max(view.log_start)))
             }
-            LATEST_TIERED | EARLIEST_PENDING_UPLOAD => bound(-1, -1),
             MAX_TIMESTAMP => {
-                let found = self.search(partition, view.log.max_timestamp(&self.decoding)).await?;
+                let mut found =
+                    self.search(partition, view.visible_log().max_timestamp(&self.decoding)).await?;
+                if let Some(remote) = remote {
+                    found = remote.max_timestamp(found, &self.decoding, self.store_deadline).await?;
+                }
                 if let Some(found) = &found {
                     self.wait_until_committed(partition, found.offset, view.epoch).await?;
                 }
@@ -169,8 +212,16 @@ impl Lookup {
                 Ok(found.filter(is_visible).map_or(Found::NONE, Found::from))
             }
             timestamp if timestamp >= 0 => {
+                if let Some(remote) = remote {
+                    let found =
+                        remote.offset_for_timestamp(timestamp, &self.decoding, self.store_deadline).await?;
+                    if let Some(found) = found.filter(|found| found.offset < self.end(view)) {
+                        return Ok(found.into());
+                    }
+                }
+                let log = view.visible_log();
                 let found =
-                    self.search(partition, view.log.offset_for_timestamp(timestamp, &self.decoding)).await?;
+                    self.search(partition, log.offset_for_timestamp(timestamp, &self.decoding)).await?;
                 match found.filter(|found| found.offset < self.end(view)) {
                     Some(found) => Ok(found.into()),
                     // A new leader may not know yet that the record is committed.
@@ -296,6 +347,7 @@ mod tests {
                 decoding: Decoding::default(),
                 deadline: clock::now() + REQUEST_TIMEOUT,
                 commit_deadline: clock::now() + COMMIT_TIMEOUT,
+                store_deadline: clock::now() + STORE_TIMEOUT,
                 reads_committed: false,
             };
             assert!(lookup.respond(request.clone(), 9).now_or_never().is_none());

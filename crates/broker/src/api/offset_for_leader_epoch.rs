@@ -9,6 +9,7 @@ use norn_core::{
     acl::{Operation, Resource},
     replica::check_epoch,
 };
+use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
@@ -20,6 +21,9 @@ use super::{
     Call, Replicas, Yielder,
 };
 use crate::server::Reply;
+
+/// How long a request waits for the manifests of tiered partitions. Its other partitions wait with them, and the client asks again.
+const MANIFESTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, replicas: &Replicas) -> Reply {
     let denied = call.access.denied(&request.topics, |it| {
@@ -36,7 +40,7 @@ async fn end_offsets(
     denied: &Denied,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let mut yielder = Yielder::default();
+    let (mut yielder, deadline) = (Yielder::default(), clock::now() + MANIFESTS_TIMEOUT);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -46,7 +50,7 @@ async fn end_offsets(
                 true => EpochEndOffset::default()
                     .with_partition(requested.partition)
                     .with_error_code(ErrorCode::TopicAuthorizationFailed.code()),
-                false => end_offset(lookup, topic.topic.as_str(), &requested),
+                false => end_offset(lookup, topic.topic.as_str(), &requested, deadline).await,
             });
         }
         let result = OffsetForLeaderTopicResult::default().with_topic(topic.topic);
@@ -55,10 +59,15 @@ async fn end_offsets(
     OffsetForLeaderEpochResponse::default().with_topics(topics)
 }
 
-fn end_offset(lookup: &PartitionLookup, topic: &str, requested: &OffsetForLeaderPartition) -> EpochEndOffset {
-    let current = LeaderEpoch(requested.current_leader_epoch);
+async fn end_offset(
+    lookup: &PartitionLookup,
+    topic: &str,
+    requested: &OffsetForLeaderPartition,
+    deadline: Instant,
+) -> EpochEndOffset {
+    let (current, epoch) = (LeaderEpoch(requested.current_leader_epoch), LeaderEpoch(requested.leader_epoch));
     let response = EpochEndOffset::default().with_partition(requested.partition);
-    match end_of_epoch(lookup, topic, requested.partition, current, LeaderEpoch(requested.leader_epoch)) {
+    match end_of_epoch(lookup, topic, requested.partition, current, epoch, deadline).await {
         Ok((epoch, end)) => response.with_leader_epoch(epoch.0).with_end_offset(end.0),
         Err(error) => response.with_error_code(error.code()),
     }
@@ -66,14 +75,16 @@ fn end_offset(lookup: &PartitionLookup, topic: &str, requested: &OffsetForLeader
 
 /// The largest known epoch up to `epoch`, with its end offset. (-1, -1) if none is known. `current` is the leader epoch that
 /// the client knows.
-fn end_of_epoch(
+async fn end_of_epoch(
     lookup: &PartitionLookup,
     topic: &str,
     index: i32,
     current: LeaderEpoch,
     epoch: LeaderEpoch,
+    deadline: Instant,
 ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
-    let view = lookup.resolve(Some(topic), TopicId::NONE, index)?.view();
+    let partition = lookup.resolve(Some(topic), TopicId::NONE, index)?;
+    let view = partition.view();
     if let Some(error) = view.unavailable {
         return Err(error);
     }
@@ -83,7 +94,10 @@ fn end_of_epoch(
         // position of a consumer, which would then detect a truncation.
         return Ok((epoch, view.log_end));
     }
-    Ok(view.log.end_of_epoch(epoch))
+    match lookup.remote(&partition, &view) {
+        Some(remote) => remote.end_of_epoch(epoch, deadline).await,
+        None => Ok(view.log.end_of_epoch(epoch)),
+    }
 }
 
 #[cfg(test)]

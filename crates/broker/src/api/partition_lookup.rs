@@ -9,7 +9,10 @@ use norn_protocol::{
 };
 
 use super::Replicas;
-use crate::partition::{Partition, PartitionTable};
+use crate::{
+    partition::{Partition, PartitionTable, View},
+    remote::{is_remote, RemoteCache, RemoteLog},
+};
 
 /// The partitions of this broker, and the image with those of all brokers.
 #[derive(Default)]
@@ -17,12 +20,20 @@ pub(super) struct PartitionLookup {
     table: Arc<PartitionTable>,
     image: Arc<Image>,
     node: NodeId,
+    cache: Option<Arc<RemoteCache>>,
 }
 
 impl PartitionLookup {
     pub fn new(replicas: &Replicas) -> PartitionLookup {
         let (table, controller) = (replicas.table(), &replicas.controller);
-        PartitionLookup { table, image: controller.image(), node: controller.node() }
+        let cache = Some(replicas.remote.clone());
+        PartitionLookup { table, image: controller.image(), node: controller.node(), cache }
+    }
+
+    /// The records of a partition that only the object store has, if there are any.
+    pub fn remote<'a>(&'a self, partition: &'a Partition, view: &'a View) -> Option<RemoteLog<'a>> {
+        let cache = self.cache.as_deref().filter(|_| is_remote(view, view.log_start))?;
+        Some(RemoteLog { cache, partition, view })
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.

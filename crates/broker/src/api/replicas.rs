@@ -11,7 +11,8 @@ use norn_protocol::types::{PartitionIndex, TopicId};
 use tokio::sync::watch;
 
 use crate::{
-    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable, status::Board,
+    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable,
+    remote::RemoteCache, status::Board,
 };
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.
@@ -23,6 +24,8 @@ pub(crate) struct Replicas {
     pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,
     pub budgets: Budgets,
+    /// Has the records below the local starts of tiered partitions.
+    pub remote: Arc<RemoteCache>,
     /// Signaled when the broker stops serving clients. Long polls end then.
     pub stopping: Shutdown,
 }

@@ -235,7 +235,8 @@ impl Actor {
                     Some(plan) => {
                         self.members.set_postponed(holder, None);
                         self.supply_of_read = self.supply;
-                        return self.reads.begin(request, self.led.clone(), view.clone(), plan);
+                        let waker = self.members.waker(holder);
+                        return self.reads.begin(request, waker, self.led.clone(), view.clone(), plan);
                     }
                 }
             }

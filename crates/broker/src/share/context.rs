@@ -10,7 +10,8 @@ use crate::{
     controller::Controller,
     metrics::Metrics,
     observation::{Observation, ShareObservation},
-    partition::Partition,
+    partition::{Partition, View},
+    remote::{RemoteCache, RemoteLog},
     status::Board,
 };
 
@@ -20,6 +21,7 @@ pub(super) struct ShareContext {
     pub board: Arc<Board>,
     pub defaults: GroupDefaults,
     pub budgets: Budgets,
+    pub remote: Arc<RemoteCache>,
     pub metrics: Arc<Metrics>,
 }
 
@@ -36,6 +38,10 @@ impl Led {
     pub fn name(&self) -> String {
         let group: String = self.key.group.chars().take(100).collect();
         format!("{}-{} of {group:?}", self.partition.topic(), self.key.partition)
+    }
+
+    pub fn remote<'a>(&'a self, view: &'a View) -> RemoteLog<'a> {
+        RemoteLog { cache: &self.context.remote, partition: &self.partition, view }
     }
 
     pub fn observe(&self, observation: ShareObservation) {

@@ -73,6 +73,10 @@ impl Members {
         }
     }
 
+    pub fn waker(&self, holder: Holder) -> Option<Waker> {
+        self.members.get(&holder).map(|member| member.waker.clone())
+    }
+
     pub fn wake(&self, holder: Holder) {
         if let Some(member) = self.members.get(&holder) {
             member.waker.wake();

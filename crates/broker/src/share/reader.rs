@@ -2,13 +2,16 @@
 //!
 //! Unlike a Fetch, this reads them: the leader must know their offsets, and which of them have no records for consumers. It also
 //! verifies each, since a Java consumer rejects the records of a corrupt batch, which would archive them for the whole group. The
-//! response still names ranges of files, so that a slow client holds no memory.
+//! response still names ranges of files, so that a slow client holds no memory. Tiered records are parts of their cached chunks.
 
 use std::sync::Arc;
 
-use norn_core::share::{count, Offsets, Plan, Span};
+use norn_core::{
+    producer::Aborted,
+    share::{count, Offsets, Plan, Span},
+};
 use norn_env::disk::File;
-use norn_log::{FileRange, ReadError};
+use norn_log::ReadError;
 use norn_protocol::{
     batch::{BatchHeader, BatchIter},
     fetch::Part,
@@ -16,8 +19,14 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{context::Led, message::Want};
-use crate::partition::View;
+use super::{
+    context::Led,
+    message::{Waker, Want},
+};
+use crate::{
+    partition::View,
+    remote::{is_remote, OnMiss, Records},
+};
 
 /// The bounds of one read. A longer batch is read as a whole.
 const READ_BYTES_MIN: u64 = 16 << 10;
@@ -25,13 +34,19 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// The bytes that one request reads of one partition, also if none are for its member.
 const SCANNED_BYTES_MAX: u64 = 16 << 20;
 
+/// Where the batches of one read are.
+enum Home {
+    File(File),
+    Tier(Arc<Records>),
+}
+
 /// The batches within a plan.
 #[derive(Default)]
 pub(super) struct Found {
     pub spans: Vec<Span>,
-    /// For each span: the index of its read in `files`, its position and its length.
+    /// For each span: the index of its read in `homes`, its position and its length.
     places: Vec<(usize, u64, u64)>,
-    files: Vec<File>,
+    homes: Vec<Home>,
     /// The records within the plan, and the bytes of their batches.
     pub records: usize,
     pub bytes: u64,
@@ -51,7 +66,10 @@ impl Found {
         }
         ranges
             .into_iter()
-            .map(|(read, pos, len)| Part::File { file: self.files[read].clone(), pos, len })
+            .map(|(read, pos, len)| match &self.homes[read] {
+                Home::File(file) => Part::File { file: file.clone(), pos, len },
+                Home::Tier(records) => Part::Bytes(records.part(pos as usize..(pos + len) as usize)),
+            })
             .collect()
     }
 }
@@ -61,6 +79,8 @@ pub(super) struct Reader {
     pub view: Arc<View>,
     pub plan: Plan,
     pub want: Want,
+    /// Wakes the member's session when tiered records are loaded.
+    pub waker: Option<Waker>,
     /// A guess, so that one read is usually enough.
     pub bytes_per_record: u64,
 }
@@ -104,6 +124,9 @@ impl Reader {
             true => partition.committed_end(view, offset)?,
             false => view.high_watermark,
         };
+        if is_remote(view, offset) {
+            return self.read_tiered(offset, end, found, scanned);
+        }
         let missing = (self.plan.records_max - found.records) as u64;
         let len = missing.saturating_mul(self.bytes_per_record).min(self.want.bytes_max).max(*scanned);
         let len = (len + READ_BYTES_MIN).min(READ_BYTES_MAX);
@@ -113,7 +136,10 @@ impl Reader {
         let _memory = budget.ok_or(ErrorCode::KafkaStorageError)?.acquire(range.len as usize).await;
         *scanned += range.len;
         match view.log.read_range_verified(&range).await {
-            Ok(batches) => Ok(self.take(&range, &batches, end, found)),
+            Ok(batches) => {
+                found.homes.push(Home::File(range.file));
+                Ok(self.take(range.offset..end, range.pos, &batches, &view.aborted, found))
+            }
             Err(ReadError::Corrupt { first, .. }) => Err(match view.log.corrupt_range(first).await {
                 Ok(Some(range)) if !view.log.is_truncated() => self.failed(range.into()),
                 // The batch has been repaired or truncated since, or the disk fails. The client asks again.
@@ -123,12 +149,44 @@ impl Reader {
         }
     }
 
-    /// Adds those batches of `range` below `end` that the plan names. Returns the offset after them, unless the search is over.
-    fn take(&self, range: &FileRange, bytes: &[u8], end: Offset, found: &mut Found) -> Option<Offset> {
-        let read = found.files.len();
-        found.files.push(range.file.clone());
-        let aborted = self.aborted(range.offset, bytes);
-        let (mut next, mut pos) = (range.offset, range.pos);
+    /// As [`Self::read`], below the local start. A chunk that is not loaded ends the search, so that the member's other partitions answer.
+    fn read_tiered(
+        &self,
+        offset: Offset,
+        end: Offset,
+        found: &mut Found,
+        scanned: &mut u64,
+    ) -> Result<Option<Offset>, ErrorCode> {
+        let log = self.led.remote(&self.view);
+        let on_miss = self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot));
+        let Some(records) = log.records(offset, on_miss)? else {
+            found.is_full = true;
+            return Ok(None);
+        };
+        let batches = BatchIter::new(&records.batches).map_while(Result::ok);
+        let pos: usize =
+            batches.take_while(|(it, _)| it.next_offset() <= offset).map(|(_, batch)| batch.len()).sum();
+        *scanned += records.batches.len() as u64;
+        found.homes.push(Home::Tier(records.clone()));
+        let next = self.take(offset..end, pos as u64, &records.batches[pos..], &records.aborted, found);
+        if found.spans.last().is_some_and(|last| last.offsets.end == records.chunk.next) {
+            log.passed(&records.chunk);
+        }
+        Ok(next)
+    }
+
+    /// Adds those batches within `readable` that the plan names. `bytes` are at `pos` in the last of the homes. Returns the offset after
+    /// them, unless the search is over.
+    fn take(
+        &self,
+        readable: Offsets,
+        mut pos: u64,
+        bytes: &[u8],
+        aborted: &Aborted,
+        found: &mut Found,
+    ) -> Option<Offset> {
+        let (read, mut next, end) = (found.homes.len() - 1, readable.start, readable.end);
+        let aborted = self.aborted(aborted, next, bytes);
         for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
             let (offsets, len) = (header.base_offset..header.next_offset(), batch.len() as u64);
             let ranges = self.ranges_from(offsets.start);
@@ -163,12 +221,12 @@ impl Reader {
     }
 
     /// Says of each of these batches whether it is to be skipped as aborted. The first contains `from`.
-    fn aborted(&self, from: Offset, batches: &[u8]) -> impl Fn(&BatchHeader) -> bool {
+    fn aborted(&self, all: &Aborted, from: Offset, batches: &[u8]) -> impl Fn(&BatchHeader) -> bool {
         let mut transactions: Vec<(ProducerId, Offset, Offset)> = vec![];
-        if self.want.settings.share_read_committed && !self.view.aborted.is_empty() {
+        if self.want.settings.share_read_committed && !all.is_empty() {
             let to =
                 BatchIter::new(batches).map_while(Result::ok).map(|(header, _)| header.next_offset()).max();
-            let overlapping = self.view.aborted.overlapping(from, to.unwrap_or(from));
+            let overlapping = all.overlapping(from, to.unwrap_or(from));
             transactions.extend(overlapping.map(|it| (it.producer_id, it.marker, it.first)));
             transactions.sort_unstable();
         }

@@ -12,7 +12,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     context::Led,
-    message::Acquire,
+    message::{Acquire, Waker},
     reader::{Found, Reader},
 };
 use crate::partition::View;
@@ -46,8 +46,16 @@ impl Reads {
         self.current.is_none().then(|| self.queued.pop_front()).flatten()
     }
 
-    pub fn begin(&mut self, request: Acquire, led: Arc<Led>, view: Arc<View>, plan: Plan) {
-        let reader = Reader { led, view, plan, want: request.want, bytes_per_record: self.bytes_per_record };
+    pub fn begin(
+        &mut self,
+        request: Acquire,
+        waker: Option<Waker>,
+        led: Arc<Led>,
+        view: Arc<View>,
+        plan: Plan,
+    ) {
+        let reader =
+            Reader { led, view, plan, waker, want: request.want, bytes_per_record: self.bytes_per_record };
         let read = async move {
             let found = clock::timeout_at(clock::now() + READ_TIMEOUT, reader.find()).await;
             found.unwrap_or(Err(ErrorCode::KafkaStorageError))

@@ -34,6 +34,7 @@ use crate::{
     controller::Controller,
     metrics::{Metrics, ShareGauges},
     partition::Partition,
+    remote::RemoteCache,
     status::Board,
 };
 
@@ -72,6 +73,7 @@ impl Shares {
         controller: &Controller,
         board: Arc<Board>,
         budgets: &Budgets,
+        remote: Arc<RemoteCache>,
         metrics: &Arc<Metrics>,
     ) -> Self {
         let settings = &config.group_protocols;
@@ -86,6 +88,7 @@ impl Shares {
             board,
             defaults: settings.defaults,
             budgets: budgets.clone(),
+            remote,
             metrics: metrics.clone(),
         };
         Shares {

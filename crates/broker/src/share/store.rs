@@ -97,7 +97,10 @@ async fn load(led: Arc<Led>) -> Stored {
     if view.epoch != led.epoch {
         return Stored::Refused(ErrorCode::NotLeaderOrFollower);
     }
-    let unchanged_below = unchanged_below(&view, leader_epoch);
+    let unchanged_below = match unchanged_below(&led, &view, leader_epoch).await {
+        Ok(offset) => offset,
+        Err(error) => return Stored::Refused(error),
+    };
     if progress.batches.last().map_or(start, |last| last.last.plus(1)) > unchanged_below.max(view.log_start) {
         warn!(
             "share-partition {} has a state for offsets from {unchanged_below} on, which this log lacks or has replaced: it \
@@ -114,14 +117,14 @@ async fn load(led: Arc<Led>) -> Stored {
 }
 
 /// The offset up to which this log is that of the leader in the epoch `writer`. Only an unclean election leaves a state above it.
-fn unchanged_below(view: &View, writer: LeaderEpoch) -> Offset {
+async fn unchanged_below(led: &Led, view: &View, writer: LeaderEpoch) -> Result<Offset, ErrorCode> {
     if writer == LeaderEpoch::NONE || writer == view.epoch {
-        return view.log_end;
+        return Ok(view.log_end);
     }
-    match view.log.end_of_epoch(writer) {
+    Ok(match led.remote(view).end_of_epoch(writer, clock::now() + SEARCH_TIMEOUT).await? {
         (_, Offset::NONE) => view.epoch_start,
         (_, end) => end.min(view.epoch_start),
-    }
+    })
 }
 
 /// Applies `share.auto.offset.reset`.
@@ -135,8 +138,11 @@ async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
         OffsetReset::ByDuration(age) => age,
     };
     let since = clock::wall_ms().saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0);
-    let search = view.log.offset_for_timestamp(since, led.context.budgets.decoding());
-    match clock::timeout_at(clock::now() + SEARCH_TIMEOUT, search).await {
+    let (decoding, deadline) = (led.context.budgets.decoding(), clock::now() + SEARCH_TIMEOUT);
+    if let Some(found) = led.remote(&view).offset_for_timestamp(since, decoding, deadline).await? {
+        return Ok(found.offset.min(view.high_watermark));
+    }
+    match clock::timeout_at(deadline, view.log.offset_for_timestamp(since, decoding)).await {
         Ok(Ok(found)) => Ok(found.map_or(view.high_watermark, |found| found.offset.min(view.high_watermark))),
         Ok(Err(cause)) => {
             led.partition.log_read_error(&cause);

@@ -398,7 +398,7 @@ impl Segment {
 }
 
 /// The largest timestamp of a batch's records at or after `from`.
-async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Decoding) -> Option<i64> {
+pub async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Decoding) -> Option<i64> {
     if batch.header.timestamp_type() == TimestampType::LogAppend {
         return Some(batch.header.max_timestamp);
     }
@@ -418,7 +418,7 @@ async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Decoding
 
 /// The first record of a batch at or after `from` with a timestamp of at least `ts`. The search ends at the first record that
 /// cannot be decoded, which its producer must have sent malformed.
-async fn first_record_since(
+pub async fn first_record_since(
     batch: Batch,
     ts: i64,
     from: Offset,

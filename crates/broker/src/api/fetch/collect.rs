@@ -28,6 +28,7 @@ use super::{
     read::{copied_bytes, read, record_bytes, Space},
     sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
+    tiered::Loads,
     ActiveSession, Limits, READS_TIMEOUT,
 };
 use crate::{
@@ -38,7 +39,7 @@ use crate::{
 /// How long each partition's read may take, even if those before it took all the time.
 pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// A response is complete once it has so many bytes of records in memory, as those of compacted segments are.
+/// A response is complete once it has so many bytes of records in memory, as those of compacted segments and tiered ones are.
 const COPIED_BYTES_MAX: u64 = 4 << 20;
 
 /// The partitions of a response, by slot.
@@ -57,6 +58,7 @@ pub(super) struct Collector {
     has_waited: bool,
     /// Data directories with a read that took too long, by their index.
     hanging: BTreeSet<usize>,
+    pub loads: Loads,
     yielder: Yielder,
 }
 
@@ -76,6 +78,7 @@ impl Collector {
     pub async fn collect(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) -> bool {
         let pending = lock(&active.session).subscriptions.take_pending();
         let mut round = Round::default();
+        self.loads.waiting = 0;
         for slot in pending {
             self.yielder.tick().await;
             let current = lock(&active.session).subscriptions.current(slot);
@@ -91,9 +94,14 @@ impl Collector {
         count == 0
             || round.must_respond
             || (all_failed && round.has_new_error)
-            || round.available_bytes >= limits.min_bytes
+            || (round.available_bytes >= limits.min_bytes && !self.awaits_tier())
             || self.bytes >= limits.max_bytes
             || self.copied >= COPIED_BYTES_MAX
+    }
+
+    /// Whether the response has no records yet, and tiered ones are on their way.
+    pub fn awaits_tier(&self) -> bool {
+        self.loads.waiting > 0 && self.bytes == 0
     }
 
     async fn collect_one(
@@ -134,7 +142,7 @@ impl Collector {
             if read_bytes > 0 {
                 locked.subscriptions.add_pending(slot);
             } else if read.error.is_none() && request.offset < readable_end(&read, request) {
-                // The partition has data, but this response has no space for it.
+                // The partition has data, but it is still loading, or this response has no space for it.
                 locked.subscriptions.add_pending(slot);
                 if self.bytes > 0 {
                     let unread = bytes_left.min(request.max_bytes);
@@ -167,6 +175,7 @@ impl Collector {
         }
         let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, subscription));
         let is_redirect = redirect.is_some();
+        self.loads.slot = slot;
         let (mut read, available) = match redirect {
             Some(redirect) => (redirect, 0),
             None => self.read(replicas, limits, subscription, bytes_left).await,
@@ -193,7 +202,7 @@ impl Collector {
                 at_least_one_batch: self.bytes == 0 || (limits.batch_of_each && bytes_left > 0),
                 may_exceed_memory: self.copied < READ_BYTES_MIN,
             };
-            let read = read_partition(replicas, partition, key, *request, space);
+            let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             if let Ok(read) = clock::timeout_at(until, read).await {
                 return read;
@@ -238,6 +247,7 @@ async fn read_partition(
     key: &PartitionKey,
     request: PartitionRequest,
     space: Space,
+    loads: &mut Loads,
 ) -> (FetchedPartition<File>, u64) {
     match partition {
         Ok(partition) => {
@@ -248,7 +258,7 @@ async fn read_partition(
                 let error = ErrorCode::UnknownTopicOrPartition;
                 return (FetchedPartition::failed(PartitionIndex(key.index), error), 0);
             }
-            read(replicas, partition, &view, key, request, space).await
+            read(replicas, partition, &view, key, request, space, loads).await
         }
         Err(error) => {
             let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));

@@ -80,7 +80,7 @@ impl GapReader<'_> {
             }
         }
         let is_at_end = offset == self.log.end && self.hides_markers;
-        let last = last_empty.map(|empty| if is_at_end { self.end_marker() } else { empty });
+        let last = last_empty.map(|empty| if is_at_end { end_marker(self.log) } else { empty });
         let last = last.filter(|batch| self.space.admits(0, batch.len() as u64));
         Ok(last.map(|batch| (vec![Part::Bytes(batch)], offset)))
     }
@@ -142,11 +142,11 @@ impl GapReader<'_> {
         }
     }
 
-    /// Adds the [marker](Self::end_marker) to batches that end the log, if the last of them has lost its last record.
+    /// Adds the [marker](end_marker) to batches that end the log, if the last of them has lost its last record.
     async fn with_end_marker(&self, (mut parts, from): Batches) -> Batches {
         let ends_log = self.hides_markers && parts.last().is_some_and(|last| self.ends_log(last, from));
         if ends_log && matches!(self.spent_batch(self.log.end.plus(-1)).await, Ok(Some(_))) {
-            parts.push(Part::Bytes(self.end_marker()));
+            parts.push(Part::Bytes(end_marker(self.log)));
         }
         (parts, from)
     }
@@ -164,20 +164,20 @@ impl GapReader<'_> {
             }
         }
     }
+}
 
-    /// A marker of no producer for the log's last offset, which has no record. librdkafka advances its position and its commits only by
-    /// records and markers. The cleaner leaves such an end only by removing a record without a key; earlier releases also by a tombstone.
-    fn end_marker(&self) -> Bytes {
-        let marker = EndMarker {
-            producer_id: ProducerId::NONE,
-            producer_epoch: ProducerEpoch::NONE,
-            is_commit: true,
-            coordinator_epoch: LeaderEpoch::NONE,
-        };
-        let offset = self.log.end.plus(-1);
-        let epoch = self.log.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
-        marker.batch(-1).patched(offset, epoch, None).concat().into()
-    }
+/// A marker of no producer for the log's last offset, which has no record. librdkafka advances its position and its commits only by
+/// records and markers. The cleaner leaves such an end only by removing a record without a key; earlier releases also by a tombstone.
+pub(super) fn end_marker(log: &LogView) -> Bytes {
+    let marker = EndMarker {
+        producer_id: ProducerId::NONE,
+        producer_epoch: ProducerEpoch::NONE,
+        is_commit: true,
+        coordinator_epoch: LeaderEpoch::NONE,
+    };
+    let offset = log.end.plus(-1);
+    let epoch = log.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
+    marker.batch(-1).patched(offset, epoch, None).concat().into()
 }
 
 /// The first `len` bytes of a range.

@@ -72,8 +72,8 @@ pub(super) struct Converter {
 struct Stored<'a> {
     partition: &'a Partition,
     request: PartitionRequest,
-    file: &'a File,
-    pos: u64,
+    /// Tiered ones are in memory.
+    part: Part<File>,
     len: usize,
 }
 
@@ -182,11 +182,10 @@ impl Converter {
         read: &mut FetchedPartition<File>,
         limits: Limits,
     ) -> Option<Offset> {
-        let Part::File { file, pos, len } = part else { return None };
         if self.permits.is_empty() {
             self.reserve(limits.max_bytes as usize);
         }
-        let stored = Stored { partition: &partition, request, file: &file, pos, len: len as usize };
+        let stored = Stored { partition: &partition, request, len: part.len() as usize, part };
         let mut outcome = Err(ErrorCode::KafkaStorageError);
         if !self.hanging.contains(&partition.dir()) {
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
@@ -250,6 +249,7 @@ impl Converter {
         // After messages, the next request meets the problem.
         match (converted.count, converted.stop) {
             (0, Stop::End) => Ok(Outcome::Skipped(converted.next)),
+            (0, Stop::Corrupt) if matches!(stored.part, Part::Bytes(_)) => Err(ErrorCode::CorruptMessage),
             (0, Stop::Corrupt) => Err(corrupt(replicas, stored.partition, converted.next).await),
             (0, Stop::Malformed(error)) => {
                 let reason = format!("the record at offset {} cannot be converted: {error}", converted.next);
@@ -279,11 +279,15 @@ impl Converter {
 }
 
 impl Stored<'_> {
-    /// The first `len` bytes, which hold a permit of `budget`.
+    /// The first `len` bytes. Those from a file hold a permit of `budget`.
     async fn read(&self, len: usize, budget: &Budget) -> Result<Bytes, ErrorCode> {
         let len = len.min(self.len);
+        let (file, pos) = match &self.part {
+            Part::File { file, pos, .. } => (file, *pos),
+            Part::Bytes(batches) => return Ok(batches.slice(..len)),
+        };
         let permit = budget.acquire(len).await;
-        match self.file.read_at(self.pos, len).await {
+        match file.read_at(pos, len).await {
             Ok(bytes) => Ok(charged(bytes, permit)),
             Err(error) => {
                 self.log_error(error);
@@ -293,7 +297,11 @@ impl Stored<'_> {
     }
 
     fn log_error(&self, source: io::Error) {
-        self.partition.log_read_error(&ReadError::Io { path: self.file.path().to_owned(), source });
+        let path = match &self.part {
+            Part::File { file, .. } => file.path(),
+            Part::Bytes(_) => "the object store",
+        };
+        self.partition.log_read_error(&ReadError::Io { path: path.to_owned(), source });
     }
 }
 

@@ -10,6 +10,7 @@ mod racks;
 mod read;
 pub(super) mod sessions;
 mod subscription;
+mod tiered;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -118,6 +119,9 @@ pub(super) async fn handle(
 /// The time limit for all disk reads of one Fetch, in addition to its `max_wait_ms`. It is shorter than the client's request
 /// timeout, so that the client still gets the records on disks that work.
 const READS_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a Fetch without records waits for tiered ones, even if its `max_wait_ms` is shorter: Kafka's `remote.fetch.max.wait.ms`.
+const TIERED_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
 struct Limits {
@@ -264,18 +268,23 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     // The cloned receiver also reports tables published since the partitions were looked up.
     let (table, stopping) = (replicas.tables.clone(), replicas.stopping.clone());
     let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
-    let mut collector = Collector::default();
+    let (mut collector, mut tiered_until) = (Collector::default(), None);
+    collector.loads.ready = Some(wakeup.ready.clone());
     let mut yielder = Yielder::default();
     loop {
         let rules = active.access.rules();
         lock(&active.session).subscriptions.follow(rules.clone());
         let enough = collector.collect(replicas, active, limits).await;
-        if enough || clock::now() >= limits.deadline {
+        let deadline = match collector.awaits_tier() {
+            true => limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + TIERED_WAIT)),
+            false => limits.deadline,
+        };
+        if enough || clock::now() >= deadline {
             break;
         }
         let has_unresolved = lock(&active.session).subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
-        if !wakeup.wait(has_unresolved, rules_changed, limits.deadline).await {
+        if !wakeup.wait(has_unresolved, rules_changed, deadline).await {
             break;
         }
         let unresolved = lock(&active.session).subscriptions.update_table_while_waiting(replicas.table());

@@ -14,10 +14,12 @@ use super::{
     gaps::{in_file, Batches, GapReader},
     isolation,
     subscription::{PartitionKey, PartitionRequest},
+    tiered::{Loads, TierReader, Tiered},
 };
 use crate::{
     api::{new_leader::new_leader, Replicas},
     partition::{Partition, View},
+    remote::{is_remote, RemoteLog},
 };
 
 /// What a response has left for one partition.
@@ -54,8 +56,9 @@ pub(super) async fn read(
     partition: &Partition,
     view: &View,
     key: &PartitionKey,
-    request: PartitionRequest,
+    mut request: PartitionRequest,
     space: Space,
+    loads: &mut Loads,
 ) -> (FetchedPartition<File>, u64) {
     let index = PartitionIndex(key.index);
     let is_follower = request.reads_followers
@@ -81,6 +84,22 @@ pub(super) async fn read(
         FetchAt::Waits => return (empty, 0),
         FetchAt::Readable if space.bytes == 0 && !space.at_least_one_batch => return (empty, 0),
         FetchAt::Readable => {}
+    }
+    if is_remote(view, request.offset) {
+        let log = RemoteLog { cache: &replicas.remote, partition, view };
+        // Boxed, so that the futures of all other reads stay small.
+        match Box::pin(TierReader::new(log, replicas.budgets.decoding(), request, end, space).read(loads))
+            .await
+        {
+            Ok(Tiered::Batches { parts, aborted }) => {
+                // As in an older segment, `min_bytes` counts as reached. So no Fetch waits while it holds a chunk.
+                let available = if parts.is_empty() { 0 } else { u64::MAX };
+                let aborted = request.reads_committed.then_some(aborted);
+                return (FetchedPartition { records: parts, aborted, ..empty }, available);
+            }
+            Ok(Tiered::GapUpTo(local)) => request.offset = local,
+            Err(error) => return failed(error),
+        }
     }
     let error = match records(replicas, partition, view, request, end, space).await {
         Ok((found, limit)) => {

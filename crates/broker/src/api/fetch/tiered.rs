@@ -1,0 +1,181 @@
+//! Reads one partition below its local start, from the cache of tiered records. It never waits for the store: a partition whose chunk is
+//! missing has no records in this round, and the end of the load wakes the Fetch.
+//!
+//! A topic may have been compacted before it was tiered. Consumers get gaps in place of its empty batches, for the reasons in `gaps`.
+
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
+
+use norn_env::disk::File;
+use norn_log::Decoding;
+use norn_protocol::{
+    batch::{empty_batch, Batch, BatchHeader, BatchIter},
+    fetch::Part,
+    types::{Offset, ProducerId},
+    ErrorCode,
+};
+
+use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};
+use crate::{
+    partition::ReadySet,
+    remote::{is_remote, OnMiss, Records, RemoteLog},
+};
+
+/// The partitions of one Fetch that wait for loads. More would fill the cache with chunks for which its responses have no space.
+const WAITING_MAX: usize = 16;
+/// The chunks, and about the bytes, that one partition adds to a response.
+const CHUNKS_MAX: usize = 64;
+const BYTES_MAX: u64 = 4 << 20;
+
+/// The loads that one Fetch waits for.
+#[derive(Default)]
+pub(super) struct Loads {
+    pub ready: Option<Arc<ReadySet>>,
+    /// That of the partition which is being read.
+    pub slot: u32,
+    /// The partitions that have missed the cache in this round.
+    pub waiting: usize,
+}
+
+impl Loads {
+    fn on_miss(&self) -> OnMiss<'_> {
+        let ready = self.ready.as_ref().filter(|_| self.waiting < WAITING_MAX);
+        ready.map_or(OnMiss::Nothing, |ready| OnMiss::Wake(ready, self.slot))
+    }
+}
+
+pub(super) enum Tiered {
+    /// There are none while they are loading, or if the first is too long.
+    Batches { parts: Vec<Part<File>>, aborted: Vec<(ProducerId, Offset)> },
+    /// No record lies before this offset, which the local log has.
+    GapUpTo(Offset),
+}
+
+/// Collects the batches of one partition for one response.
+pub(super) struct TierReader<'a> {
+    log: RemoteLog<'a>,
+    decoding: &'a Decoding,
+    /// The offset below which the consumer may read.
+    end: Offset,
+    space: Space,
+    reads_batches: bool,
+    hides_markers: bool,
+    next: Offset,
+    parts: Vec<Part<File>>,
+    bytes: u64,
+    /// By their first offsets, since not all clients sort them.
+    aborted: BTreeSet<(Offset, ProducerId)>,
+    /// The last batch that had no record for the consumer.
+    skipped: Option<BatchHeader>,
+}
+
+impl<'a> TierReader<'a> {
+    pub fn new(
+        log: RemoteLog<'a>,
+        decoding: &'a Decoding,
+        request: PartitionRequest,
+        end: Offset,
+        space: Space,
+    ) -> Self {
+        TierReader {
+            log,
+            decoding,
+            end,
+            space: Space { bytes: space.bytes.min(BYTES_MAX), ..space },
+            reads_batches: request.reads_batches,
+            hides_markers: request.hides_markers,
+            next: request.offset,
+            parts: vec![],
+            bytes: 0,
+            aborted: BTreeSet::new(),
+            skipped: None,
+        }
+    }
+
+    pub async fn read(mut self, loads: &mut Loads) -> Result<Tiered, ErrorCode> {
+        for _ in 0..CHUNKS_MAX {
+            let on_miss = if self.parts.is_empty() { loads.on_miss() } else { OnMiss::Nothing };
+            let records = match self.log.records(self.next, on_miss) {
+                Ok(Some(records)) => records,
+                // The consumer gets an error at the offset that has it, and not at one before it.
+                _ if !self.parts.is_empty() => break,
+                Err(ErrorCode::CorruptMessage) if self.skipped.is_some() => break,
+                Err(error) => return Err(error),
+                Ok(None) => {
+                    loads.waiting += 1;
+                    self.skipped = None;
+                    break;
+                }
+            };
+            self.take(&records).await;
+            if self.next < records.chunk.next {
+                break;
+            }
+            self.log.passed(&records.chunk);
+            // A response that ends with a chunk frees that chunk. Old clients' messages are converted from one part.
+            let fits_another =
+                self.reads_batches && self.bytes + u64::from(records.chunk.len) <= self.space.bytes;
+            if self.next >= self.end || !(self.parts.is_empty() || fits_another) {
+                break;
+            }
+            match is_remote(self.log.view, self.next) {
+                true => {}
+                false if self.parts.is_empty() => return Ok(Tiered::GapUpTo(self.next)),
+                false => break,
+            }
+        }
+        if let Some(last) = self.skipped.filter(|_| self.parts.is_empty()) {
+            let empty = match self.hides_markers && self.next == self.log.view.log.end {
+                true => end_marker(&self.log.view.log),
+                false => empty_batch(last.last_offset(), last.next_offset(), last.leader_epoch).bytes,
+            };
+            self.parts.extend(self.space.admits(0, empty.len() as u64).then_some(Part::Bytes(empty)));
+        }
+        let aborted = self.aborted.into_iter().map(|(first, producer)| (producer, first)).collect();
+        Ok(Tiered::Batches { parts: self.parts, aborted })
+    }
+
+    /// Adds as many batches of a chunk as fit.
+    async fn take(&mut self, records: &Records) {
+        let (mut runs, mut first, mut position) = (Vec::<Range<usize>>::new(), None, 0);
+        let mut batches = BatchIter::new(&records.batches);
+        while let Some(Ok((header, batch))) = batches.next() {
+            let range = position..position + batch.len();
+            position = range.end;
+            if header.next_offset() <= self.next {
+                continue;
+            }
+            if header.next_offset() > self.end {
+                break;
+            }
+            if self.reads_batches && self.has_no_record(header, records, range.clone()).await {
+                self.skipped = Some(header);
+            } else if self.space.admits(self.bytes, batch.len() as u64) {
+                self.bytes += batch.len() as u64;
+                first.get_or_insert(self.next);
+                match runs.last_mut().filter(|run| run.end == range.start) {
+                    Some(run) => run.end = range.end,
+                    None => runs.push(range),
+                }
+            } else {
+                self.skipped = None;
+                break;
+            }
+            self.next = header.next_offset();
+        }
+        self.parts.extend(runs.into_iter().map(|run| Part::Bytes(records.part(run))));
+        if let Some(first) = first {
+            self.aborted
+                .extend(records.aborted.overlapping(first, self.next).map(|it| (it.first, it.producer_id)));
+        }
+    }
+
+    /// Whether compaction has removed all records of the batch in `range` from the next offset on.
+    async fn has_no_record(&self, header: BatchHeader, records: &Records, range: Range<usize>) -> bool {
+        // With more records than offsets before the next one, a record is left.
+        if header.is_empty() || i64::from(header.record_count) > self.next.0 - header.base_offset.0 {
+            return header.is_empty();
+        }
+        let batch = Batch { header, bytes: records.batches.slice(range) };
+        self.decoding.last_record_offset(&batch).await.is_some_and(|last| last < self.next)
+    }
+}

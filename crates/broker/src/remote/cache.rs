@@ -1,0 +1,255 @@
+//! The cache of tiered records, and the task that fills it.
+//!
+//! - Readers look entries up and queue loads under a lock. Only the task asks the store, so a load outlives the request that caused it.
+//! - The task starts loads in their order, as memory and the byte rate allow.
+//! - It begins with the first load, and ends when the cache is dropped.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use futures::{future::OptionFuture, stream::FuturesUnordered, StreamExt};
+use norn_core::{metadata::Image, tier::FormatError};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    objects::{ObjectStore, StoreErrorKind},
+    pending::PendingWork,
+    select, task,
+};
+use norn_protocol::{types::Offset, ErrorCode};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::{
+    load::{Cached, Load, LoadError, Outcome},
+    memory::Memory,
+    table::{Key, Kind, Table},
+};
+use crate::{config::TierSettings, effective_config::EffectiveConfig, metrics::Metrics};
+
+/// Requests to the store at once. Each takes a connection.
+const RUNNING_MAX: usize = 32;
+/// Readers get an error, and try again, while so many loads wait.
+const QUEUED_MAX: usize = 1024;
+/// Nothing is read ahead while so many loads of chunks wait.
+const QUEUED_FOR_READ_AHEAD_MAX: usize = 4;
+/// How often queued loads are tried again. Time alone ends a protection, and pays for the byte rate.
+const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The least time between two lines in the log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct State {
+    pub table: Table<Cached>,
+    /// Manifests and footers go first: they are small, and a manifest is deleted soon after it is replaced.
+    indexes: VecDeque<Load>,
+    chunks: VecDeque<Load>,
+    warned_at: Option<Instant>,
+}
+
+impl State {
+    fn queued(&self) -> usize {
+        self.indexes.len() + self.chunks.len()
+    }
+}
+
+struct Shared {
+    state: Mutex<State>,
+    memory: Arc<Memory>,
+    store: ObjectStore,
+    timeout: Duration,
+    images: watch::Receiver<Arc<Image>>,
+    config: Arc<EffectiveConfig>,
+    metrics: Arc<Metrics>,
+}
+
+/// See the module. A broker has one.
+pub(crate) struct RemoteCache {
+    shared: Arc<Shared>,
+    task: OnceLock<task::Handle<()>>,
+}
+
+impl RemoteCache {
+    pub fn new(
+        settings: &TierSettings,
+        images: watch::Receiver<Arc<Image>>,
+        config: Arc<EffectiveConfig>,
+        metrics: Arc<Metrics>,
+    ) -> Arc<RemoteCache> {
+        metrics.remote_reads.cache_bytes.set(settings.cache_bytes as i64);
+        let state =
+            State { table: Table::new(), indexes: VecDeque::new(), chunks: VecDeque::new(), warned_at: None };
+        let shared = Shared {
+            state: Mutex::new(state),
+            memory: Memory::new(settings.cache_bytes, metrics.remote_reads.cache_used_bytes.clone()),
+            store: settings.store(),
+            timeout: settings.request_timeout,
+            images,
+            config,
+            metrics,
+        };
+        Arc::new(RemoteCache { shared: Arc::new(shared), task: OnceLock::new() })
+    }
+
+    /// Runs `f` under the lock.
+    pub(super) fn with_state<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.shared.state();
+        let result = f(&mut state);
+        // There may be a new load, or a reader may have ended the protection of an entry.
+        if state.queued() > 0 {
+            self.task.get_or_init(|| task::spawn("tier cache", run(self.shared.clone())));
+            self.shared.memory.changed.notify_one();
+        }
+        result
+    }
+
+    pub(super) fn cluster_id(&self) -> Arc<str> {
+        self.shared.images.borrow().cluster_id().unwrap_or_default().into()
+    }
+
+    /// Queues a load whose first piece contains `offset`. Returns the key of that piece.
+    pub(super) fn queue(&self, state: &mut State, load: Load, offset: Offset) -> Result<Key, ErrorCode> {
+        let first = load.pieces.first().filter(|_| state.queued() < QUEUED_MAX);
+        let first = first.ok_or(ErrorCode::KafkaStorageError)?.0;
+        for (key, piece) in &load.pieces {
+            state.table.begin(*key, offset.max(key.first), piece.memory());
+        }
+        match first.kind {
+            Kind::Chunk => state.chunks.push_back(load),
+            Kind::Manifest | Kind::Footer => state.indexes.push_back(load),
+        }
+        Ok(first)
+    }
+
+    /// The bytes that may be read ahead now. Half of the memory stays for the loads that readers wait for.
+    pub(super) fn spare_bytes(&self, state: &State) -> u64 {
+        if state.chunks.len() >= QUEUED_FOR_READ_AHEAD_MAX {
+            return 0;
+        }
+        let spare = (self.shared.memory.limit / 2).saturating_sub(state.table.needed_bytes());
+        spare.min(self.shared.rate().unwrap_or(u64::MAX))
+    }
+
+    /// Tells the operator why consumers get no records. The text begins with the partition.
+    pub(super) fn report(&self, state: &mut State, cause: String) {
+        self.shared.report(state, cause);
+    }
+}
+
+/// The bytes that were loaded ahead of the byte rate. They are not kept as a time, since the rate may change.
+struct Debt {
+    bytes: f64,
+    at: Instant,
+}
+
+impl Debt {
+    /// Up to a second of the rate can be saved.
+    fn is_paid(&mut self, rate: Option<u64>, now: Instant) -> bool {
+        let seconds = (now - std::mem::replace(&mut self.at, now)).as_secs_f64();
+        self.bytes = rate.map_or(0.0, |rate| (self.bytes - rate as f64 * seconds).max(-(rate as f64)));
+        self.bytes <= 0.0
+    }
+}
+
+async fn run(shared: Arc<Shared>) {
+    let (mut running, pending) = (FuturesUnordered::new(), PendingWork::of("tier cache"));
+    let mut debt = Debt { bytes: 0.0, at: clock::now() };
+    loop {
+        let now = clock::now();
+        while running.len() < RUNNING_MAX {
+            let Some(load) = shared.next_load(&mut debt, now) else { break };
+            let charges = load.pieces.iter().map(|(_, piece)| shared.memory.charge(piece.memory())).collect();
+            running.push(load.run(shared.store.clone(), charges, now + shared.timeout));
+        }
+        let expiry = shared.state().table.expire(now);
+        let queued = shared.state().queued();
+        shared.metrics.remote_reads.queued.set(queued as i64);
+        pending.show(|| [("loads", queued + running.len())]);
+        let timer = if queued > 0 { Some(now + QUEUE_CHECK_INTERVAL) } else { expiry };
+        select! {
+            Some(outcome) = running.next() => shared.finish(outcome),
+            () = task::idle(|| "a read of tiered records".into(), shared.memory.changed.notified()) => {}
+            Some(()) = OptionFuture::from(timer.map(clock::sleep_until)) => {}
+        }
+    }
+}
+
+impl Shared {
+    // Never locked across an await.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn rate(&self) -> Option<u64> {
+        self.config.remote_fetch_rate(&self.images.borrow())
+    }
+
+    /// Takes the next load if it may start, and frees its memory.
+    fn next_load(&self, debt: &mut Debt, now: Instant) -> Option<Load> {
+        let State { table, indexes, chunks, .. } = &mut *self.state();
+        let has_records = indexes.is_empty();
+        let queue = if has_records { chunks } else { indexes };
+        let bytes = queue.front()?.memory();
+        if has_records && !debt.is_paid(self.rate(), now) {
+            return None;
+        }
+        // Spent chunks serve only a reader that follows another closely, so they do not fill the cache.
+        while self.memory.is_half_used() && table.evict_spent() {}
+        while !self.memory.admits(bytes) {
+            table.evict(now).then_some(())?;
+        }
+        if has_records {
+            debt.bytes += bytes as f64;
+        }
+        queue.pop_front()
+    }
+
+    fn finish(&self, Outcome { topic, bytes, entries }: Outcome) {
+        let (metrics, now) = (&self.metrics.remote_reads, clock::now());
+        metrics.requests.inc();
+        metrics.bytes.inc_by(bytes);
+        metrics.errors.inc_by(entries.iter().any(|(_, result)| result.is_err()).into());
+        let mut state = self.state();
+        for (key, result) in entries {
+            match result {
+                Ok((value, charge)) => {
+                    let bytes = charge.bytes;
+                    if state.table.loaded(key, (value, charge), bytes, now) > 0 {
+                        metrics.set_failure(None);
+                    }
+                }
+                Err(error) => self.fail(&mut state, &topic, key, &error),
+            }
+        }
+        // A manifest may be longer than its guess.
+        while !self.memory.admits(0) && state.table.evict(now) {}
+    }
+
+    fn fail(&self, state: &mut State, topic: &str, key: Key, error: &LoadError) {
+        norn_env::sometimes!("a read from the tier fails");
+        let (kind, checksum) = match error {
+            LoadError::Store(cause) => (Some(cause.kind()), None),
+            LoadError::Invalid { cause: FormatError::Version(_), .. } => (None, None),
+            LoadError::Invalid { checksum, .. } => (None, Some(*checksum)),
+        };
+        if kind == Some(StoreErrorKind::NotFound) {
+            state.table.forget_way_to(key);
+        }
+        // A single failure is usual: retention may just have deleted the object.
+        if state.table.failed(key, checksum, clock::now()) > 1 || kind == Some(StoreErrorKind::TimedOut) {
+            let Key { source, first, next, .. } = key;
+            self.report(
+                state,
+                format!("{topic}-{} from offset {first} up to {next}: {error}", source.partition),
+            );
+        }
+    }
+
+    fn report(&self, state: &mut State, cause: String) {
+        if state.warned_at.is_none_or(|at| at + WARNING_INTERVAL <= clock::now()) {
+            state.warned_at = Some(clock::now());
+            warn!("consumers get no tiered records of {cause}");
+        }
+        self.metrics.remote_reads.set_failure(Some(cause));
+    }
+}

@@ -1,0 +1,71 @@
+//! Counts the memory of the cache. An evicted chunk counts until the last response with a part of it is sent.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::Notify;
+
+pub(super) struct Memory {
+    pub limit: u64,
+    used: Gauge,
+    /// Wakes the cache's task, since a queued load may be able to start.
+    pub changed: Notify,
+}
+
+impl Memory {
+    pub fn new(limit: u64, used: Gauge) -> Arc<Memory> {
+        Arc::new(Memory { limit, used, changed: Notify::new() })
+    }
+
+    /// Whether so many more bytes fit. A batch of more than half the limit needs only that half, or it might never be read.
+    pub fn admits(&self, bytes: u64) -> bool {
+        self.used.get() as u64 + bytes.min(self.limit / 2) <= self.limit
+    }
+
+    pub fn is_half_used(&self) -> bool {
+        self.used.get() as u64 > self.limit / 2
+    }
+
+    pub fn charge(self: &Arc<Self>, bytes: u64) -> Charge {
+        self.used.inc_by(bytes as i64);
+        Charge { memory: self.clone(), bytes }
+    }
+}
+
+/// Dropping it frees its bytes.
+pub(super) struct Charge {
+    memory: Arc<Memory>,
+    pub bytes: u64,
+}
+
+impl Charge {
+    /// For memory that is in use already, so the limit does not apply.
+    pub fn raise_to(&mut self, bytes: u64) {
+        self.memory.used.inc_by(bytes.saturating_sub(self.bytes) as i64);
+        self.bytes = self.bytes.max(bytes);
+    }
+
+    /// Keeps this charge as long as any slice of `bytes`.
+    pub fn attach(self: Arc<Self>, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Charged { bytes, _charge: self })
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.memory.used.dec_by(self.bytes as i64);
+        self.memory.changed.notify_one();
+    }
+}
+
+struct Charged {
+    bytes: Bytes,
+    _charge: Arc<Charge>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,313 @@
+//! What the cache has, what is on its way, and what is evicted first. It has no clock and does no I/O.
+//!
+//! Entries are found by offset, and none depends on another. So a reader advances even if the cache holds only one of them at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Excluded, Included},
+    sync::{Arc, Weak},
+};
+
+use norn_env::clock::{Duration, Instant};
+use norn_protocol::{
+    types::{LeaderEpoch, Offset, TopicId},
+    ErrorCode,
+};
+
+use crate::partition::ReadySet;
+
+/// How long a loaded entry waits for the reader that has asked for it. Other loads queue meanwhile, so a reader that has left delays them.
+const PROTECTED_FOR: Duration = Duration::from_secs(10);
+/// An entry that nobody uses for so long is dropped.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The pause after a failed load grows by this with each failure, up to the maximum.
+const RETRY_STEP: Duration = Duration::from_millis(100);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After the same invalid bytes so many times, the object is corrupt, and not its transfer.
+const CORRUPT_AFTER: u32 = 3;
+
+/// A partition in one leader epoch. Within that, an offset never gets another record, so an older manifest is as good as the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    pub topic_id: TopicId,
+    pub partition: i32,
+    pub epoch: LeaderEpoch,
+    /// That of its tier, which begins anew when it is switched off or recovered.
+    pub generation: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Manifest,
+    Footer,
+    Chunk,
+}
+
+/// An entry for the offsets `first..next`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub source: Source,
+    pub kind: Kind,
+    pub next: Offset,
+    pub first: Offset,
+}
+
+/// Entries are evicted in this order, and within a rank the least recently used first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rank {
+    /// A reader has passed its end.
+    Spent,
+    /// It is partly read, or was read ahead.
+    Useful,
+    /// The reader that has asked for it has not got it yet.
+    Awaited,
+}
+
+/// The failed loads of an entry, in a row.
+#[derive(Clone, Copy, Debug, Default)]
+struct Failures {
+    count: u32,
+    /// The checksum of the latest invalid bytes, and how often they came.
+    invalid: Option<(u32, u32)>,
+}
+
+enum State<V> {
+    Loading { waiters: Vec<(Weak<ReadySet>, u32)> },
+    Loaded(V),
+    Failed { error: ErrorCode, retry_at: Instant },
+}
+
+struct Entry<V> {
+    state: State<V>,
+    bytes: u64,
+    failures: Failures,
+    /// With the time of its last use. `None` while it is loading.
+    rank: Option<(Rank, Instant)>,
+}
+
+impl<V> Entry<V> {
+    fn needed_bytes(&self) -> u64 {
+        match self.rank {
+            Some((Rank::Spent, _)) => 0,
+            _ => self.bytes,
+        }
+    }
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Lookup<V> {
+    Loaded(V),
+    Loading(Key),
+    Failed(ErrorCode),
+    Missing,
+}
+
+/// See the module.
+pub(super) struct Table<V> {
+    entries: BTreeMap<Key, Entry<V>>,
+    by_rank: [BTreeSet<(Instant, Key)>; 3],
+    needed_bytes: u64,
+}
+
+impl<V: Clone> Table<V> {
+    pub fn new() -> Self {
+        Table { entries: BTreeMap::new(), by_rank: Default::default(), needed_bytes: 0 }
+    }
+
+    /// The bytes of the entries that are loading, or that no reader has passed yet.
+    pub fn needed_bytes(&self) -> u64 {
+        self.needed_bytes
+    }
+
+    /// The entries of a kind that end above `offset`.
+    fn above(&self, source: Source, kind: Kind, offset: Offset) -> impl Iterator<Item = Key> + '_ {
+        let ending_at = |next| Key { source, kind, next, first: Offset(i64::MAX) };
+        self.entries
+            .range((Excluded(ending_at(offset)), Included(ending_at(Offset(i64::MAX)))))
+            .map(|(key, _)| *key)
+    }
+
+    /// The entry with `offset`, in any state.
+    pub fn key_at(&self, source: Source, kind: Kind, offset: Offset) -> Option<Key> {
+        self.above(source, kind, offset).next().filter(|key| key.first <= offset)
+    }
+
+    /// Counts as a use.
+    pub fn get(&mut self, source: Source, kind: Kind, offset: Offset, now: Instant) -> Lookup<V> {
+        let Some(key) = self.key_at(source, kind, offset) else { return Lookup::Missing };
+        let value = match &self.entries[&key].state {
+            State::Loaded(value) => value.clone(),
+            State::Loading { .. } => return Lookup::Loading(key),
+            State::Failed { error, retry_at } if now < *retry_at => return Lookup::Failed(*error),
+            State::Failed { .. } => return Lookup::Missing,
+        };
+        self.set_rank(key, Rank::Useful, now);
+        Lookup::Loaded(value)
+    }
+
+    /// Adds `slot` to `set` when the load of this entry ends.
+    pub fn watch(&mut self, key: Key, set: &Arc<ReadySet>, slot: u32) {
+        if let Some(Entry { state: State::Loading { waiters }, .. }) = self.entries.get_mut(&key) {
+            let set = Arc::downgrade(set);
+            waiters.retain(|(other, its)| other.strong_count() > 0 && !(other.ptr_eq(&set) && *its == slot));
+            waiters.push((set, slot));
+        }
+    }
+
+    /// Adds an entry that is loading, in place of those that would hide it from a reader at `offset`.
+    pub fn begin(&mut self, key: Key, offset: Offset, bytes: u64) {
+        let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
+        let replaced = Vec::from_iter(hiding).into_iter().filter_map(|other| self.remove(other));
+        let failures = replaced.map(|entry| entry.failures).max_by_key(|it| it.count).unwrap_or_default();
+        self.insert(key, Entry { state: State::Loading { waiters: vec![] }, bytes, failures, rank: None });
+    }
+
+    /// Ends a load. Returns how many have failed before it.
+    pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> u32 {
+        let Some(before) = self.remove(key) else { return 0 };
+        let is_awaited = matches!(&before.state, State::Loading { waiters } if !waiters.is_empty());
+        let rank = Some((if is_awaited { Rank::Awaited } else { Rank::Useful }, now));
+        self.insert(key, Entry { state: State::Loaded(value), bytes, failures: Failures::default(), rank });
+        before.failures.count
+    }
+
+    /// Ends a load, which may have returned invalid bytes with this checksum. Returns how many have failed in a row.
+    pub fn failed(&mut self, key: Key, checksum: Option<u32>, now: Instant) -> u32 {
+        let Some(Entry { mut failures, .. }) = self.remove(key) else { return 0 };
+        failures.count = failures.count.saturating_add(1);
+        let repeats =
+            failures.invalid.filter(|(before, _)| Some(*before) == checksum).map_or(0, |(_, times)| times);
+        failures.invalid = checksum.map(|checksum| (checksum, repeats.saturating_add(1)));
+        let error = match failures.invalid {
+            Some((_, CORRUPT_AFTER..)) => ErrorCode::CorruptMessage,
+            _ => ErrorCode::KafkaStorageError,
+        };
+        let state =
+            State::Failed { error, retry_at: now + (RETRY_STEP * failures.count).min(RETRY_PAUSE_MAX) };
+        self.insert(key, Entry { state, bytes: 0, failures, rank: Some((Rank::Useful, now)) });
+        failures.count
+    }
+
+    /// A reader has passed the end of this entry.
+    pub fn spend(&mut self, key: Key, now: Instant) {
+        self.set_rank(key, Rank::Spent, now);
+    }
+
+    /// Drops the loaded manifests and footers that lead to this entry, since they name an object that no longer exists.
+    pub fn forget_way_to(&mut self, key: Key) {
+        for kind in [Kind::Manifest, Kind::Footer] {
+            let found = self.key_at(key.source, kind, key.first);
+            if let Some(found) = found.filter(|it| matches!(self.entries[it].state, State::Loaded(_))) {
+                self.remove(found);
+            }
+        }
+    }
+
+    /// Drops the entry that is needed least. Returns false if all are loading or protected.
+    pub fn evict(&mut self, now: Instant) -> bool {
+        let [spent, useful, awaited] = self.by_rank.each_ref().map(|entries| entries.first().copied());
+        let abandoned = awaited.filter(|(loaded, _)| *loaded + PROTECTED_FOR <= now);
+        spent.or(abandoned).or(useful).and_then(|(_, key)| self.remove(key)).is_some()
+    }
+
+    /// Drops the oldest entry that a reader has passed. Returns false if there is none.
+    pub fn evict_spent(&mut self) -> bool {
+        let oldest = self.by_rank[Rank::Spent as usize].first().copied();
+        oldest.and_then(|(_, key)| self.remove(key)).is_some()
+    }
+
+    /// Drops idle entries. Returns when the next one will be idle.
+    pub fn expire(&mut self, now: Instant) -> Option<Instant> {
+        loop {
+            let (used, key) = *self.by_rank.iter().filter_map(BTreeSet::first).min()?;
+            if now < used + IDLE_MAX {
+                return Some(used + IDLE_MAX);
+            }
+            self.remove(key);
+        }
+    }
+
+    fn set_rank(&mut self, key: Key, rank: Rank, now: Instant) {
+        let is_ranked = self.entries.get(&key).is_some_and(|entry| entry.rank.is_some());
+        if let Some(entry) = is_ranked.then(|| self.remove(key)).flatten() {
+            self.insert(key, Entry { rank: Some((rank, now)), ..entry });
+        }
+    }
+
+    fn insert(&mut self, key: Key, entry: Entry<V>) {
+        self.needed_bytes += entry.needed_bytes();
+        if let Some((rank, used)) = entry.rank {
+            self.by_rank[rank as usize].insert((used, key));
+        }
+        assert!(self.entries.insert(key, entry).is_none(), "an entry is removed before it is replaced");
+    }
+
+    /// Wakes the entry's waiters.
+    fn remove(&mut self, key: Key) -> Option<Entry<V>> {
+        let entry = self.entries.remove(&key)?;
+        self.needed_bytes -= entry.needed_bytes();
+        if let Some((rank, used)) = entry.rank {
+            self.by_rank[rank as usize].remove(&(used, key));
+        }
+        if let State::Loading { waiters } = &entry.state {
+            let present = waiters.iter().filter_map(|(set, slot)| Some((set.upgrade()?, *slot)));
+            present.for_each(|(set, slot)| set.add(slot));
+        }
+        Some(entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::clock;
+
+    use super::*;
+
+    const SOURCE: Source =
+        Source { topic_id: TopicId::NONE, partition: 0, epoch: LeaderEpoch(0), generation: 0 };
+
+    fn begin(table: &mut Table<()>, first: i64, next: i64) -> Key {
+        let key = Key { source: SOURCE, kind: Kind::Chunk, first: Offset(first), next: Offset(next) };
+        table.begin(key, key.first, 1);
+        key
+    }
+
+    #[test]
+    fn spent_chunks_are_evicted_first_and_an_awaited_one_only_once_it_is_abandoned() {
+        let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
+        let [awaited, ahead, spent, loading] = [0, 1, 2, 3].map(|first| begin(&mut table, first, first + 1));
+        table.watch(awaited, &ready, 7);
+        for key in [awaited, ahead, spent] {
+            table.loaded(key, (), 1, now);
+        }
+        table.spend(spent, now);
+        assert_eq!((ready.take(), table.needed_bytes()), (BTreeSet::from([7]), 3));
+        for key in [spent, ahead] {
+            assert!(table.evict(now) && !table.entries.contains_key(&key));
+        }
+        assert!(!table.evict(now) && table.evict(now + PROTECTED_FOR));
+        assert_eq!(table.expire(now + IDLE_MAX), None);
+        assert_eq!(Vec::from_iter(table.entries.into_keys()), [loading]);
+    }
+
+    #[test]
+    fn only_the_same_invalid_bytes_again_and_again_are_corrupt() {
+        let (mut table, now) = (Table::new(), clock::now());
+        let is_corrupt = [Some(1), Some(2), Some(2), None, Some(2), Some(2), Some(2)].map(|checksum| {
+            let key = begin(&mut table, 0, 5);
+            table.failed(key, checksum, now);
+            assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(4), now + RETRY_PAUSE_MAX), Lookup::Missing);
+            table.get(SOURCE, Kind::Chunk, Offset(4), now) == Lookup::Failed(ErrorCode::CorruptMessage)
+        });
+        assert_eq!(is_corrupt, [false, false, false, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_chunk_of_an_earlier_object_does_not_hide_a_new_one() {
+        let (mut table, now) = (Table::new(), clock::now());
+        let (earlier, new) = (begin(&mut table, 3, 5), begin(&mut table, 0, 9));
+        table.loaded(earlier, (), 1, now);
+        assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(1), now), Lookup::Loading(new));
+        assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(9), now), Lookup::Missing);
+    }
+}

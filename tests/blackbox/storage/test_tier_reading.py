@@ -1,0 +1,229 @@
+"""Every kind of reader gets the records that only the object store has, within a bounded cache."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from acl_server import Connection
+from broker import get
+from cluster import wait_for
+from commands import numbers
+from confluent_kafka import Producer
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from kafka.record.memory_records import MemoryRecords
+from share_members import configure
+from share_session import Session, acquired
+from share_wire import ACCEPT
+from test_compacted_reads import append
+from test_compaction import CLEANER, alter
+from tiered import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, TIERED, Directory, TieredCluster
+
+OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56
+MAX_TIMESTAMP = -3
+CACHE_BYTES = 32 << 10
+# A chunk has three batches of `fill`, and an object about five chunks.
+SMALL = {
+    "internal.remote.log.chunk.bytes": 4000,
+    "internal.remote.log.object.bytes": 16_000,
+    "remote.log.cache.bytes": CACHE_BYTES,
+    "transaction.state.log.num.partitions": 1,
+    "share.coordinator.state.topic.num.partitions": 1,
+}
+HOUR_AGO = int(time.time() - 3600) * 1000
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    return Directory(tmp_path_factory.mktemp("store"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, store):
+    with TieredCluster(1, tmp_path_factory.mktemp("reading"), store, **{**CLEANER, **SMALL}) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def node(cluster):
+    """Its topic `cold` has 1,000 records that only the store has."""
+    fill(cluster, "cold", 100)
+    return cluster.nodes[0]
+
+
+def value(topic, offset):
+    return f"{topic} {offset:05}".encode().ljust(100)
+
+
+def fill(cluster, topic, batches):
+    """Each batch has ten records, and is a second younger than the one before it."""
+    cluster.create(topic)
+    for batch in range(batches):
+        pairs = [(None, value(topic, 10 * batch + index)) for index in range(10)]
+        append(cluster.leader(topic), topic, pairs, timestamp=HOUR_AGO + 1000 * batch)
+    cluster.wait_until_only_tiered(topic)
+
+
+def records_in(data):
+    batches, records = MemoryRecords(bytes(data or b"")), []
+    while batches.has_next():
+        records += [(record.offset, record.value) for record in batches.next_batch()]
+    return records
+
+
+def fetch(node, offsets, version=11, max_bytes=1 << 20):
+    """The error and the records of each topic in one response."""
+    topics = [{"topic": topic, "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}
+              for topic, offset in offsets.items()]
+    with Connection(node.port) as connection:
+        response = connection.ask("Fetch", version, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=max_bytes, topics=topics)
+    return [(each["error_code"], records_in(each["records"])) for topic in response["responses"] for each in topic["partitions"]]
+
+
+def assert_reads(node, topic, offset, end, **options):
+    while offset < end:
+        [(error, records)] = fetch(node, {topic: offset}, **options)
+        new = [record for record in records if record[0] >= offset]
+        assert error == STORAGE_ERROR or new, error
+        assert new == [(at, value(topic, at)) for at in range(offset, offset + len(new))]
+        offset += len(new)
+
+
+def trim(node, topic, offset):
+    with Connection(node.port) as connection:
+        topics = [{"name": topic, "partitions": [{"partition_index": 0, "offset": offset}]}]
+        assert connection.ask("DeleteRecords", 1, timeout_ms=60_000, topics=topics)["topics"][0]["partitions"][0]["low_watermark"] == offset
+
+
+@pytest.mark.parametrize("version", [0, 3, 4, 12])
+def test_old_and_new_clients_read_from_within_a_batch_to_the_end(node, version):
+    assert_reads(node, "cold", 605, 1000, version=version)
+
+
+def test_a_response_keeps_its_limit_but_has_one_batch(node):
+    assert [len(fetch(node, {"cold": 0}, max_bytes=limit)[0][1]) for limit in (1, 2000)] == [10, 10]
+
+
+def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node):
+    with ThreadPoolExecutor(30) as threads:
+        readers = [threads.submit(assert_reads, node, "cold", first, first + 100) for first in range(0, 900, 30)]
+        for reader in readers:
+            assert node.metric("norn_tier_cache_used_bytes") <= CACHE_BYTES
+            reader.result()
+    assert node.metric("norn_tier_read_bytes_total") > 2 * CACHE_BYTES
+
+
+def test_a_consumer_passes_a_batch_beyond_the_cache_and_goes_on_in_the_local_log(cluster):
+    values = ["first", "x" * 3 * CACHE_BYTES, "local"]
+    cluster.create("mixed")
+    cluster.cli.write("mixed", values[:2])
+    cluster.wait_until_only_tiered("mixed")
+    alter(cluster.bootstrap, "mixed", "local.retention.ms", "-2")
+    cluster.cli.write("mixed", values[2:])
+    assert cluster.cli.values("mixed") == values
+
+
+def test_searches_by_time_find_tiered_records_but_no_deleted_ones(cluster, node):
+    asked = [EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, MAX_TIMESTAMP, 0, HOUR_AGO + 41_001, HOUR_AGO + 99_001]
+    assert [cluster.offset("cold", timestamp) for timestamp in asked] == [0, 1000, 999, 990, 0, 420, -1]
+    cluster.create("trimmed")
+    for seconds in (9, 1, 5, 2):
+        append(node, "trimmed", [(None, b"a"), (None, b"b")], timestamp=HOUR_AGO + 1000 * seconds)
+    cluster.wait_until_only_tiered("trimmed")
+    trim(node, "trimmed", 3)
+    assert [cluster.offset("trimmed", timestamp) for timestamp in (EARLIEST, 0, MAX_TIMESTAMP)] == [3, 3, 4]
+    assert fetch(node, {"trimmed": 2}) == [(OUT_OF_RANGE, [])]
+
+
+def shared(cluster, group, topic, last, **settings):
+    """The values that a member of a new share group acquires, up to the value `last`."""
+    configure(cluster.cli, group, **settings)
+    values, acks = [], []
+    with Session(cluster.nodes[0].port, group, topic).join() as member:
+        while last not in values:
+            response = member.fetch(*acks, wait_ms=60_000)
+            acks = [(first, final, ACCEPT) for first, final, _ in acquired(response)]
+            records = dict(records_in(response["partitions"][0]["records"]))
+            values += [records[offset] for first, final, _ in acks for offset in range(first, final + 1)]
+    return values
+
+
+def test_a_share_group_begins_by_time_and_gets_each_record_once(cluster, node):
+    values = [value("cold", offset) for offset in range(1000)]
+    assert shared(cluster, "queue", "cold", values[-1], auto_offset_reset="by_duration:P1D") == values
+
+
+def test_aborted_records_stay_hidden_although_their_marker_is_in_a_later_object(cluster):
+    cluster.create("ledger")
+    producer = Producer({**cluster.cli.settings, "transactional.id": "ledger", "batch.num.messages": 1})
+    producer.init_transactions(60)
+    for values, commits in [(["a"], True), (["x" * 3000] * 15, False), (["b"], True), (["y"], False), (["c"], True)]:
+        producer.begin_transaction()
+        for each in values:
+            producer.produce("ledger", each)
+        assert producer.flush(60) == 0
+        (producer.commit_transaction if commits else producer.abort_transaction)(60)
+    cluster.wait_until_only_tiered("ledger")
+    assert cluster.cli.values("ledger") == ["a", "b", "c"]
+    assert len(cluster.cli.values("ledger", isolation="read_uncommitted")) == 19
+    assert shared(cluster, "auditors", "ledger", b"c", isolation_level="read_committed") == [b"a", b"b", b"c"]
+
+
+def test_a_formerly_compacted_topic_has_gaps(cluster, node):
+    cluster.cli.create("table", cleanup__policy="compact", max__compaction__lag__ms=100, segment__ms=100)
+    for keys in ("ab", "b", "b", "b", "c"):
+        append(node, "table", [(key.encode(), b"") for key in keys])
+    wait_for(lambda: [message.offset() for message in cluster.cli.read("table")] == [0, 4, 5])
+    alter(cluster.bootstrap, "table", "cleanup.policy", "delete")
+    for name, setting in TIERED.items():
+        alter(cluster.bootstrap, "table", name, str(setting))
+    cluster.wait_until_only_tiered("table")
+    assert [message.offset() for message in cluster.cli.read("table")] == [0, 4, 5]
+    assert [fetch(node, {"table": 1}, version)[0][1][0][0] for version in (2, 11)] == [4, 4]
+
+
+def test_a_corrupt_or_missing_object_is_reported_and_keeps_no_other_records_back(cluster, node, store):
+    fill(cluster, "broken", 1)
+    cluster.cli.create("plain")
+    cluster.cli.write("plain", numbers(1))
+    [path] = [path for path in store.objects() if path.suffix == ".records" and b"broken" in path.read_bytes()]
+    intact = path.read_bytes()
+    path.write_bytes(intact.replace(b"broken", b"Broken"))
+    wait_for(lambda: fetch(node, {"broken": 0}) == [(CORRUPT_MESSAGE, [])] and path.name in get(node.http, "/healthz")[1])
+    path.unlink()
+    wait_for(lambda: fetch(node, {"broken": 0, "plain": 0}) == [(STORAGE_ERROR, []), (0, [(0, b"0")])])
+    path.write_bytes(intact)
+    assert_reads(node, "broken", 0, 10)
+    assert path.name not in get(node.http, "/healthz")[1]
+
+
+def test_the_byte_rate_holds_reads_back_until_it_is_raised(cluster, node):
+    def set_rate(rate):
+        entry = ConfigEntry("remote.log.manager.fetch.max.bytes.per.second", str(rate), incremental_operation=AlterConfigOpType.SET)
+        [done] = cluster.cli.admin.incremental_alter_configs([ConfigResource("broker", str(node.id), incremental_configs=[entry])]).values()
+        done.result(60)
+
+    fill(cluster, "slow", 9)
+    set_rate(1)
+    with ThreadPoolExecutor(1) as threads:
+        reader = threads.submit(assert_reads, node, "slow", 0, 90)
+        wait_for(lambda: node.metric("norn_tier_read_queue"))
+        assert not reader.done()
+        set_rate(2**63 - 1)
+        reader.result()
+
+
+def test_followers_serve_tiered_records_and_leaders_know_their_epochs(tmp_path):
+    with TieredCluster(3, tmp_path, Directory(tmp_path / "store"), **SMALL) as cluster:
+        fill(cluster, "t", 2)
+        first = cluster.leader("t")
+        first.stop()
+        first.process.wait(60)
+        leader = cluster.leader("t")
+        append(leader, "t", [(None, value("t", 20))])
+        cluster.wait_until_only_tiered("t")
+        with Connection(leader.port) as connection:
+            topics = [{"topic": "t", "partitions": [{"partition": 0, "current_leader_epoch": -1, "leader_epoch": 0}]}]
+            wait_for(lambda: connection.ask("OffsetForLeaderEpoch", 2, topics=topics)["topics"][0]["partitions"][0]["end_offset"] == 20)
+        [follower] = [node for node in cluster.running() if node is not leader]
+        wait_for(lambda: fetch(follower, {"t": 0})[0][1] and follower.metric("norn_tier_read_bytes_total"))
+        assert_reads(follower, "t", 0, 21)
