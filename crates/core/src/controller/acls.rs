@@ -10,7 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
 use crate::acl::{Acl, InvalidAcl, Mode, ACLS_MAX, MODE_SETTING};
-use crate::metadata::{FeatureLevel, Image, Record};
+use crate::metadata::{FeatureLevel, Image, MirrorRecord, Record};
 
 /// Why the controller rejects a request that concerns ACLs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -48,13 +48,17 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
     let image = draft.image();
     image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
     acls.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+    // A mirror's copy becomes a local ACL, which stays when the source removes it.
+    let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
+    let mut records =
+        Vec::from_iter(copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })));
     let new: BTreeSet<Acl> = acls.into_iter().filter(|acl| !image.acls().contains(acl)).collect();
     let (present, added) = (image.acls().len(), new.len());
     if present + added > ACLS_MAX {
         return Err(AclError::TooMany { present, added }.into());
     }
     bounds::check_image(image, new.iter().map(Acl::bytes).sum())?;
-    let records: Vec<Record> = new.into_iter().map(|acl| Record::Acl { acl, is_removed: false }).collect();
+    records.extend(new.into_iter().map(|acl| Record::Acl { acl, is_removed: false }));
     draft.write(&records)?;
     Ok(Response::Done)
 }

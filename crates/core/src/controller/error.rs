@@ -14,6 +14,7 @@ use super::nodes::NodeError;
 use super::reassignment::ReassignmentError;
 use super::topics::PARTITIONS_MAX;
 use crate::metadata::{ConfigError, LevelTooLow, PartitionEpoch};
+use crate::mirror::definition::MirrorError;
 
 /// A request that the present image does not allow.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -141,6 +142,8 @@ pub enum ControllerError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
+    Mirror(#[from] MirrorError),
+    #[error(transparent)]
     Config(#[from] ConfigError),
     /// What a change of the brokers' settings would do to a topic.
     #[error("Topic {topic}: {source}")]
@@ -195,6 +198,7 @@ impl ControllerError {
             E::NoSuccessor | E::EligibleLeadersNotAvailable => ErrorCode::EligibleLeadersNotAvailable,
             E::Reassignment(error) => error.code(),
             E::Node(error) => error.code(),
+            E::Mirror(error) => error.code(),
             E::Acl(error) => error.code(),
             E::MutationQuota => ErrorCode::ThrottlingQuotaExceeded,
             E::ElectionNotNeeded => ErrorCode::ElectionNotNeeded,

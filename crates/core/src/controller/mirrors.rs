@@ -1,0 +1,311 @@
+//! Creates and deletes mirrors, records what their supervisor finds at the source, and promotes their topics.
+
+use std::collections::BTreeSet;
+
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::acls::AclError;
+use super::configs::{topic_changes, ConfigChange, ConfigEdit, ConfigOp, Wanted};
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Response};
+use super::mutations::Meter;
+use super::placement::Placement;
+use super::topics::{self, CreatableTopic, PartitionsToCreate};
+use super::{bounds, ControllerConfig};
+use crate::acl::{Acl, Permission, ACLS_MAX};
+use crate::metadata::{
+    ConfigMap, FeatureLevel, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
+};
+use crate::mirror::definition::{self, one_line, MirrorError, PRODUCER_ID_STEP};
+use crate::mirror::topics::{TopicChange, COPIED_SETTINGS};
+use crate::Millis;
+
+/// The most steps by which the producer ids move. They stay below 2^53, which JavaScript's numbers hold.
+const PRODUCER_ID_STEPS_MAX: u128 = 4096;
+
+/// A change of mirrors.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum MirrorRequest {
+    Create {
+        mirror: Box<Mirror>,
+        replace: bool,
+    },
+    Delete {
+        name: String,
+    },
+    /// A leader has found that the source no longer continues this topic. Does nothing unless the topic is being copied.
+    Halt {
+        topic: TopicId,
+        reason: String,
+    },
+    /// Promotes those of the topics that are mirrored, whatever they lack.
+    Force {
+        topics: Vec<Promotion>,
+    },
+    /// Fails unless the mirror is in this epoch.
+    Supervised {
+        mirror: Uuid,
+        epoch: u64,
+        step: MirrorStep,
+    },
+}
+
+/// What a supervisor asks for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum MirrorStep {
+    /// Begins the next epoch, for the supervisor on this node.
+    Claim(NodeId),
+    /// Each change succeeds or fails by itself.
+    Topics(Vec<TopicChange>),
+    Acls {
+        added: Vec<Acl>,
+        removed: Vec<Acl>,
+    },
+    /// Promotes all of the topics, or none if one has changed since it was measured.
+    Promote(Vec<Promotion>),
+}
+
+/// A topic with its high watermarks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Promotion {
+    pub topic: TopicId,
+    pub ends: Vec<Offset>,
+    leader_epochs: Vec<LeaderEpoch>,
+}
+
+impl Promotion {
+    /// `topic` is from an image that is older than `ends`.
+    pub fn of(topic: &Topic, ends: Vec<Offset>) -> Promotion {
+        Promotion { topic: topic.id, ends, leader_epochs: leader_epochs(topic) }
+    }
+}
+
+fn leader_epochs(topic: &Topic) -> Vec<LeaderEpoch> {
+    topic.partitions().map(|(_, partition)| partition.leader_epoch).collect()
+}
+
+pub(super) fn decide(
+    config: &ControllerConfig,
+    draft: &mut Draft<'_>,
+    meter: &mut Meter<'_>,
+    request: MirrorRequest,
+) -> Result<Response, ControllerError> {
+    draft.image().require_level(FeatureLevel::TIERS_AND_MIRRORS, "Mirroring")?;
+    match request {
+        MirrorRequest::Create { mirror, replace } => create(draft, *mirror, replace)?,
+        MirrorRequest::Delete { name } => delete(draft, name)?,
+        MirrorRequest::Halt { topic, reason } => halt(draft, topic, &reason),
+        MirrorRequest::Force { topics } => promote(draft, topics, true)?,
+        MirrorRequest::Supervised { mirror, epoch, step } => {
+            let found = draft.image().mirrors().find(|it| (it.id, it.epoch) == (mirror, epoch)).cloned();
+            let mirror = found.ok_or(MirrorError::Fenced)?;
+            match step {
+                MirrorStep::Claim(node) if draft.image().mirror_supervisor() == Some(node) => {
+                    draft.write(&[defined(Mirror { epoch: epoch + 1, ..Mirror::clone(&mirror) })])?;
+                }
+                MirrorStep::Claim(_) => return Err(MirrorError::Fenced.into()),
+                MirrorStep::Topics(changes) => {
+                    let change = |change| change_topic(config, draft, meter, &mirror.name, change);
+                    return Ok(Response::Items(changes.into_iter().map(change).collect()));
+                }
+                MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
+                MirrorStep::Promote(topics) => promote(draft, topics, false)?,
+            }
+        }
+    }
+    Ok(Response::Done)
+}
+
+fn defined(mirror: Mirror) -> Record {
+    Record::Mirror(MirrorRecord::Mirror { name: mirror.name.clone(), mirror: Some(Box::new(mirror)) })
+}
+
+fn with_origin(id: TopicId, origin: Mirrored) -> Record {
+    Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin) })
+}
+
+fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), ControllerError> {
+    let image = draft.image();
+    definition::check(image, &mirror, replace)?;
+    bounds::check_cluster_id(&mirror.source_cluster)?;
+    bounds::check_image(image, mirror.bytes())?;
+    let steps = 1 + (mirror.id.as_u128() % PRODUCER_ID_STEPS_MAX) as i64;
+    let mut records = vec![match image.mirror(&mirror.name) {
+        Some(former) if former.options == mirror.options => return Ok(()),
+        Some(former) => defined(Mirror { id: former.id, epoch: former.epoch + 1, ..mirror }),
+        None => defined(mirror),
+    }];
+    // A producer that moves without a restart keeps its id of the source, which no producer here may get.
+    if image.next_producer_id().0 < PRODUCER_ID_STEP {
+        let next = ProducerId(steps * PRODUCER_ID_STEP);
+        records.push(Record::ProducerIds {
+            node: NodeId::NONE,
+            broker_epoch: image.last_broker_epoch(),
+            next,
+        });
+    }
+    draft.write(&records)
+}
+
+/// The mirror's promoted topics and its ACLs stay, as local ones.
+fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
+    let image = draft.image();
+    definition::find(image, &name)?;
+    let topics = image.topics_of_mirror(&name);
+    if let Some((topic, _)) = topics.iter().find(|(topic, _)| topic.mirrored().is_some()) {
+        return Err(MirrorError::HasTopics { name, first: topic.name.to_string() }.into());
+    }
+    let topics = topics.iter().map(|(topic, _)| MirrorRecord::Topic { id: topic.id, origin: None });
+    let acls = image.acls_of_mirror(&name).map(|acl| MirrorRecord::Acl { acl: acl.clone(), mirror: None });
+    let mut records: Vec<_> = acls.chain(topics).collect();
+    records.push(MirrorRecord::Mirror { name, mirror: None });
+    records.into_iter().for_each(|record| draft.write_splitting(&Record::Mirror(record)));
+    Ok(())
+}
+
+fn copying(image: &Image, id: TopicId) -> Option<(&Topic, &Mirrored)> {
+    let topic = image.topic(id)?;
+    Some((topic, topic.origin().filter(|origin| origin.is_copying())?))
+}
+
+fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
+    change_origin(draft, id, |origin| origin.stage = MirrorStage::Halted { reason: one_line(reason) });
+}
+
+/// Does nothing unless the topic is being copied.
+fn change_origin(draft: &mut Draft<'_>, id: TopicId, change: impl FnOnce(&mut Mirrored)) {
+    if let Some(mut origin) = copying(draft.image(), id).map(|(_, origin)| origin.clone()) {
+        change(&mut origin);
+        draft.write_splitting(&with_origin(id, origin));
+    }
+}
+
+fn change_topic(
+    config: &ControllerConfig,
+    draft: &mut Draft<'_>,
+    meter: &mut Meter<'_>,
+    mirror: &str,
+    change: TopicChange,
+) -> Result<(), Failure> {
+    match change {
+        TopicChange::Create { name, id, source_id, partitions, configs, at_ms } => {
+            let configs = configs.into_iter().map(|(name, value)| (name, Some(value))).collect();
+            let topic =
+                CreatableTopic { name, id, partitions, replication_factor: -1, assignments: vec![], configs };
+            let Response::Topics(mut created) =
+                topics::create_topics(config, draft, meter, None, &[topic], true)
+            else {
+                unreachable!("a creation has a result for each topic")
+            };
+            created.remove(0)?;
+            let origin = Mirrored {
+                mirror: mirror.to_owned(),
+                source_id,
+                stage: MirrorStage::Copying,
+                caught_up_at: Millis(at_ms),
+                may_lack_tombstones: false,
+            };
+            // In the same batch, so that no image lets a producer write to the topic.
+            draft.write_last(&with_origin(id, origin));
+        }
+        TopicChange::Grow { id, total } => {
+            let Some((topic, _)) = copying(draft.image(), id) else { return Ok(()) };
+            let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
+            let mut placement = Placement::of(draft.image());
+            topics::grow(config, draft, &mut placement, None, &asked)?;
+        }
+        TopicChange::Configure { id, configs } => configure(config, draft, id, configs)?,
+        TopicChange::Halt { id, reason } => halt(draft, id, &reason),
+        TopicChange::CaughtUp { id, at_ms, may_lack_tombstones } => change_origin(draft, id, |origin| {
+            origin.caught_up_at = Millis(at_ms);
+            origin.may_lack_tombstones |= may_lack_tombstones;
+        }),
+    }
+    Ok(())
+}
+
+fn configure(
+    config: &ControllerConfig,
+    draft: &mut Draft<'_>,
+    id: TopicId,
+    configs: ConfigMap,
+) -> Result<(), Failure> {
+    let Some((topic, _)) = copying(draft.image(), id) else { return Ok(()) };
+    let edits =
+        configs.into_iter().map(|(name, value)| ConfigEdit { name, op: ConfigOp::Set, value: Some(value) });
+    let (resource, changes) =
+        topic_changes(config, draft.image(), &topic.name, &Wanted::Edited(edits.collect()))?;
+    let record = |ConfigChange { name, value }| Record::Config { resource, name, value };
+    Ok(draft.write(&Vec::from_iter(changes.into_iter().map(record)))?)
+}
+
+/// Local ACLs stay as they are, also where the source has the same.
+fn replace_acls(
+    draft: &mut Draft<'_>,
+    mirror: &str,
+    added: Vec<Acl>,
+    removed: Vec<Acl>,
+) -> Result<(), ControllerError> {
+    let image = draft.image();
+    added.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+    let is_grant = |acl: &Acl| acl.permission == Permission::Allow;
+    // Denials come first and go last, so that no batch in between allows what neither set does.
+    let added = added.into_iter().filter(|acl| !image.acls().contains(acl));
+    let added = BTreeSet::from_iter(added.map(|acl| (is_grant(&acl), acl)));
+    let removed = removed.into_iter().filter(|acl| image.mirror_of_acl(acl) == Some(mirror));
+    let removed = BTreeSet::from_iter(removed.map(|acl| (!is_grant(&acl), acl)));
+    let present = image.acls().len() - removed.len();
+    if present + added.len() > ACLS_MAX {
+        return Err(AclError::TooMany { present, added: added.len() }.into());
+    }
+    bounds::check_image(image, added.iter().map(|(_, acl)| 2 * acl.bytes()).sum())?;
+    for (_, acl) in added {
+        let mark = MirrorRecord::Acl { acl: acl.clone(), mirror: Some(mirror.to_owned()) };
+        draft.write_splitting_before(&[Record::Acl { acl, is_removed: false }, Record::Mirror(mark)]);
+    }
+    removed.into_iter().for_each(|(_, acl)| draft.write_splitting(&Record::Acl { acl, is_removed: true }));
+    Ok(())
+}
+
+/// One batch makes the topics ordinary and raises their leader epochs, which fences the fetches in flight.
+fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Result<(), ControllerError> {
+    let (image, mut records, mut seen) = (draft.image(), vec![], BTreeSet::new());
+    for Promotion { topic: id, ends, leader_epochs: measured_in } in topics {
+        // A leader that was elected since may have fewer records.
+        if !is_forced && copying(image, id).is_none_or(|(topic, _)| leader_epochs(topic) != measured_in) {
+            return Err(MirrorError::Changed.into());
+        }
+        let Some(topic) = image.topic(id).filter(|_| seen.insert(id)) else { continue };
+        let Some(origin) = topic.mirrored() else { continue };
+        // The offsets of a halted topic say nothing about those of the source.
+        let ends = if origin.is_copying() { ends } else { vec![Offset::NONE; ends.len()] };
+        let stage = MirrorStage::Promoted { is_forced, ends };
+        records.push(with_origin(id, Mirrored { stage, ..origin.clone() }));
+        records.extend(topic.partitions().map(|(index, partition)| {
+            let leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
+            let change = partition.change_to(Partition { leader_epoch, ..Partition::clone(partition) });
+            Record::PartitionChange { topic: id, index, change }
+        }));
+    }
+    draft.write(&records)
+}
+
+/// Rejects a client's change of `what` if the topic takes that from its source.
+pub(super) fn protect(image: &Image, topic: &str, what: &str) -> Result<(), Failure> {
+    let Some(origin) = image.topic_by_name(topic).and_then(|topic| topic.mirrored()) else { return Ok(()) };
+    let message = format!(
+        "Topic {topic} takes {what} from the source of mirror {}: change that there, or promote the topic.",
+        origin.mirror
+    );
+    Err(Failure { code: ErrorCode::PolicyViolation, message })
+}
+
+/// The same for changes of settings. A local `cleanup.policy` could remove records that the source keeps.
+pub(super) fn protect_settings(image: &Image, topic: &str, changes: &[ConfigChange]) -> Result<(), Failure> {
+    let copied = changes.iter().find(|change| COPIED_SETTINGS.contains(&change.name.as_str()));
+    copied.map_or(Ok(()), |change| protect(image, topic, &change.name))
+}

@@ -1,0 +1,226 @@
+//! Mirrors in the metadata, with the decisions of their supervisor against a source that changes.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use norn_protocol::types::Offset;
+use proptest::prelude::*;
+
+use super::*;
+use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use crate::metadata::{FeatureLevel, ImageDelta, Mirror, MirrorOptions};
+use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
+use crate::mirror::progress::{Copied, Reading, Tracker};
+use crate::mirror::topics::{
+    changes, compare, found, halt_reason, Listed, Listing, SourceTopic, TopicChange,
+};
+use crate::Millis;
+
+fn mirror() -> Mirror {
+    let options = MirrorOptions { topics: "t.*".into(), ..MirrorOptions::default() };
+    Mirror { name: "old".into(), id: Uuid::from_u128(7), source_cluster: "there".into(), options, epoch: 0 }
+}
+
+fn creation(mirror: Mirror) -> Request {
+    Request::ChangeMirrors(MirrorRequest::Create { mirror: Box::new(mirror), replace: false })
+}
+
+fn supervised(step: MirrorStep) -> Request {
+    Request::ChangeMirrors(MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step })
+}
+
+fn at_level(level: FeatureLevel) -> Cluster {
+    let mut cluster = Cluster::with(settings());
+    cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
+    cluster.start(register(1, 1));
+    cluster
+}
+
+fn compacted(tombstone_ms: u32) -> ConfigMap {
+    [("cleanup.policy".into(), "compact".into()), ("delete.retention.ms".into(), tombstone_ms.to_string())]
+        .into()
+}
+
+/// The mirror has the topic `t`, whose id is 1 in both clusters.
+fn mirroring() -> Cluster {
+    let mut cluster = at_level(FeatureLevel::TIERS_AND_MIRRORS);
+    assert_eq!(cluster.ask(creation(mirror())), Response::Done);
+    let configs = compacted(5000);
+    let create = TopicChange::Create {
+        name: "t".into(),
+        id: id(1),
+        source_id: id(1),
+        partitions: 1,
+        configs,
+        at_ms: 0,
+    };
+    assert_eq!(cluster.ask_for(None, supervised(MirrorStep::Topics(vec![create]))).batches.len(), 1);
+    cluster
+}
+
+fn assert_restores(cluster: &Cluster) {
+    assert_eq!(State::restore(cluster.state.snapshot(256)).unwrap(), cluster.state);
+}
+
+fn acl(number: u8) -> Acl {
+    Acl {
+        principal: format!("User:{number}"),
+        resource_type: ResourceType::Topic,
+        pattern: PatternType::Literal,
+        name: "t".to_owned(),
+        host: "*".to_owned(),
+        operation: Operation::Read,
+        permission: if number < 2 { Permission::Deny } else { Permission::Allow },
+    }
+}
+
+#[test]
+fn a_mirror_needs_the_level_another_cluster_and_a_name_for_a_file() {
+    assert_eq!(at_level(FeatureLevel::GROUPS).fail(creation(mirror())).code, ErrorCode::UnsupportedVersion);
+    let mut cluster = mirroring();
+    assert!(cluster.image().next_producer_id().0 >= PRODUCER_ID_STEP);
+    assert!(cluster.ask_for(None, creation(mirror())).batches.is_empty());
+    for (wrong, code) in [
+        (Mirror { source_cluster: "here".into(), ..mirror() }, ErrorCode::InvalidRequest),
+        (Mirror { name: "../old".into(), ..mirror() }, ErrorCode::InvalidRequest),
+        (Mirror { source_cluster: "third".into(), ..mirror() }, ErrorCode::DuplicateResource),
+        (Mirror { options: MirrorOptions::default(), ..mirror() }, ErrorCode::DuplicateResource),
+    ] {
+        assert_eq!(cluster.fail(creation(wrong)).code, code);
+    }
+}
+
+#[test]
+fn a_new_supervisor_fences_the_former_one() {
+    let mut cluster = mirroring();
+    assert_eq!(cluster.fail(supervised(MirrorStep::Claim(NodeId(2)))).code, ErrorCode::FencedLeaderEpoch);
+    assert_eq!(cluster.ask(supervised(MirrorStep::Claim(NodeId(1)))), Response::Done);
+    assert_eq!(cluster.fail(supervised(MirrorStep::Topics(vec![]))).code, ErrorCode::FencedLeaderEpoch);
+}
+
+#[test]
+fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
+    let mut cluster = mirroring();
+    let promotion = |cluster: &Cluster| {
+        supervised(MirrorStep::Promote(vec![Promotion::of(
+            cluster.image().topic(id(1)).unwrap(),
+            vec![Offset(9)],
+        )]))
+    };
+    let deletion = Request::ChangeMirrors(MirrorRequest::Delete { name: "old".into() });
+    let local = [grow("t", 2, None), alter_topic("t", &[edit("cleanup.policy", ConfigOp::Delete, None)])];
+    for request in local.clone() {
+        assert_eq!(code(cluster.item(request)), ErrorCode::PolicyViolation);
+    }
+    assert_eq!(cluster.fail(deletion.clone()).code, ErrorCode::PolicyViolation);
+    let outdated = promotion(&cluster);
+    cluster.start(register(1, 2));
+    assert_eq!(cluster.fail(outdated).code, ErrorCode::FencedLeaderEpoch);
+
+    let (before, epoch, current) = (cluster.image().clone(), cluster.led(1).1, promotion(&cluster));
+    assert_eq!(cluster.ask_for(None, current).batches.len(), 1);
+    assert_eq!(cluster.led(1).1, epoch + 1);
+    assert!(ImageDelta::between(&before, cluster.image()).changed[0].configs);
+    let halt = Request::ChangeMirrors(MirrorRequest::Halt { topic: id(1), reason: "late".into() });
+    assert!(cluster.ask_for(None, halt).batches.is_empty());
+    assert_restores(&cluster);
+    for request in local {
+        assert_eq!(cluster.item(request), Ok(()));
+    }
+    assert_eq!(cluster.ask(deletion), Response::Done);
+    assert!(cluster.image().topic(id(1)).unwrap().origin().is_none());
+    assert_restores(&cluster);
+}
+
+fn listed() -> impl Strategy<Value = Listed> {
+    let topic = (1..3_u128, 1..4_usize).prop_map(|(n, count)| {
+        Listed::Found(SourceTopic { id: id(n), leaders: vec![(NodeId(1), LeaderEpoch(0)); count] })
+    });
+    prop_oneof![6 => topic, 1 => Just(Listed::Missing), 1 => Just(Listed::Denied), 1 => Just(Listed::Unavailable)]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn a_topic_follows_only_its_original_and_never_shrinks(
+        rounds in prop::collection::vec((listed(), prop::option::of(1..4_u32)), 1..8),
+    ) {
+        let (mut cluster, selection) = (mirroring(), Selection::of("old", &mirror().options).unwrap());
+        cluster.create(plain("taken")).unwrap();
+        for (listed, setting) in rounds {
+            let listing: Listing = ["t", "t2", "taken", "other"].map(|name| (name.to_owned(), listed.clone())).into();
+            let (before, configs) = (cluster.image().clone(), setting.map(compacted));
+            let planned = |image: &Image| -> Vec<TopicChange> {
+                let compared = compare(image, "old", &selection, &listing);
+                let of = |name: &String| {
+                    changes(image, name, found(&listing, name).unwrap(), configs.as_ref(), (Millis(0), || id(2)))
+                };
+                compared.new.iter().chain(&compared.continued).flat_map(of).collect()
+            };
+            cluster.ask(supervised(MirrorStep::Topics(planned(&before))));
+            let after = cluster.image();
+            prop_assert!(planned(after).is_empty(), "one round is enough");
+            prop_assert!(after.topic_by_name("other").is_none());
+            prop_assert_eq!(before.topic_by_name("taken"), after.topic_by_name("taken"));
+            prop_assert!(after.topic(id(2)).is_none_or(|new| new.configs.contains_key("cleanup.policy")));
+
+            let (old, new) = (before.topic(id(1)).unwrap(), after.topic(id(1)).unwrap());
+            let original = found(&listing, "t").filter(|source| source.id == id(1));
+            let is_gone = original.is_none() && matches!(listed, Listed::Found(_) | Listed::Missing);
+            prop_assert_eq!(halt_reason(&listing, old).is_some(), is_gone);
+            let count = original.map_or(0, |source| source.leaders.len());
+            prop_assert_eq!(new.partitions().len(), old.partitions().len().max(count));
+            prop_assert_eq!(&new.configs, original.and(configs.as_ref()).unwrap_or(&old.configs));
+        }
+        assert_restores(&cluster);
+    }
+
+    #[test]
+    fn the_acls_are_those_of_the_source_and_the_local_ones(
+        rounds in prop::collection::vec((prop::collection::btree_set(0..5_u8, 0..4), prop::option::of(0..5_u8)), 1..8),
+    ) {
+        let (mut cluster, mut local) = (mirroring(), BTreeSet::new());
+        for (source, created) in rounds {
+            local.extend(created);
+            cluster.ask(Request::CreateAcls { acls: created.into_iter().map(acl).collect() });
+            let removed = (0..5).filter(|number| !source.contains(number)).map(acl).collect();
+            cluster.ask(supervised(MirrorStep::Acls { added: source.iter().copied().map(acl).collect(), removed }));
+            let present = Vec::from_iter(cluster.image().acls().iter().map(|acl| Acl::clone(acl)));
+            prop_assert_eq!(present, Vec::from_iter(source.union(&local).copied().map(acl)));
+            assert_restores(&cluster);
+        }
+    }
+
+    /// A round takes a second. In each the source may grow, and the mirror may copy all or be unreachable.
+    #[test]
+    fn a_topic_is_ready_exactly_when_it_has_all_of_a_quiet_source(
+        rounds in prop::collection::vec((prop::bool::weighted(0.3), prop::option::of(any::<bool>())), 1..30),
+    ) {
+        #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+        let start = Instant::now();
+        let cluster = mirroring();
+        let topic = cluster.image().topic(id(1)).unwrap();
+        let mut tracker = Tracker::new(topic.origin().unwrap());
+        let (mut source, mut here, mut ends) = (0, 0, vec![0]);
+        for (second, (grows, copies)) in (1_u64..).zip(rounds) {
+            source += i64::from(grows);
+            ends.push(source);
+            here = if copies == Some(true) { source } else { here };
+            let report = Copied { end: Offset(here), since_fetch: Some(Duration::ZERO), ..Copied::default() };
+            let (copied, now) = ([copies.map(|_| report)], start + Duration::from_secs(second));
+            let reading = Reading { ends: vec![Some(Offset(source))], ..Reading::default() };
+            let (before, wall) = (tracker.caught_up_at(), Millis(second as i64 * 1000));
+            tracker.observe(topic, reading, &copied, now, wall);
+
+            let has_all = copies.is_some() && here == source;
+            let is_quiet = ends[1..].ends_with(&[source; 3]);
+            prop_assert_eq!(tracker.ready(&copied, now, Duration::from_secs(2)).is_ok(), has_all && is_quiet);
+            prop_assert!(ends[tracker.caught_up_at().0 as usize / 1000] <= here);
+            prop_assert_eq!(tracker.caught_up_at() == wall, has_all);
+            if has_all && wall.since(before) > 5000 {
+                prop_assert!(tracker.note(topic, Duration::from_secs(3600)).is_some(), "a tombstone may be gone");
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Mirrors in the image: what each one copies, and which topics and ACLs are its copies. No secret is among them.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use norn_protocol::types::{NodeId, Offset, TopicId};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::apply::Applied;
+use super::image::Image;
+use super::record::Record;
+use super::size::Resize;
+use super::topics::Topic;
+use crate::acl::Acl;
+use crate::Millis;
+
+/// The size of a record's ids, numbers and lengths, for the bound on the image.
+const FIXED_BYTES: usize = 64;
+
+/// What the operator has asked a mirror to copy.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorOptions {
+    /// The source's addresses. Without them, each broker reads its file `NAME.properties`.
+    pub from: Option<String>,
+    /// A pattern for the whole names of topics.
+    pub topics: String,
+    /// The same for groups. The empty one selects none.
+    pub groups: String,
+    #[serde(default)]
+    pub acls: bool,
+    /// The most bytes per second that are fetched.
+    pub rate: Option<u64>,
+}
+
+/// A source cluster from which topics are copied.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Mirror {
+    pub name: String,
+    /// Distinguishes the mirror from a deleted one with its name.
+    pub id: Uuid,
+    pub source_cluster: String,
+    pub options: MirrorOptions,
+    /// Rises with each new supervisor, which fences the requests of the former one.
+    pub epoch: u64,
+}
+
+/// Where a topic comes from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mirrored {
+    /// The name of its mirror.
+    pub mirror: String,
+    /// Its id at the source; [`TopicId::NONE`] if the source has no ids.
+    pub source_id: TopicId,
+    pub stage: MirrorStage,
+    /// The topic has all that the source had at this time. At first it is the time of its creation.
+    pub caught_up_at: Millis,
+    /// The topic is compacted, and has lagged for longer than its tombstones stay.
+    pub may_lack_tombstones: bool,
+}
+
+/// Whether a topic is still copied. It never returns to an earlier stage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MirrorStage {
+    Copying,
+    /// The source no longer continues this topic, which stays read-only.
+    Halted {
+        reason: String,
+    },
+    /// The topic is an ordinary one. Each partition has the source's records below its entry in `ends`, which is
+    /// [`Offset::NONE`] if it is unknown.
+    Promoted {
+        is_forced: bool,
+        ends: Vec<Offset>,
+    },
+}
+
+/// A fact about mirrors. `None` removes the former value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MirrorRecord {
+    Mirror {
+        name: String,
+        mirror: Option<Box<Mirror>>,
+    },
+    Topic {
+        id: TopicId,
+        origin: Option<Mirrored>,
+    },
+    /// An existing ACL is the copy of this mirror.
+    Acl {
+        acl: Acl,
+        mirror: Option<String>,
+    },
+}
+
+impl Mirror {
+    pub(crate) fn bytes(&self) -> usize {
+        let MirrorOptions { from, topics, groups, .. } = &self.options;
+        let texts = [&self.name, &self.source_cluster, topics, groups].into_iter().chain(from);
+        FIXED_BYTES + texts.map(String::len).sum::<usize>()
+    }
+}
+
+impl Mirrored {
+    /// Why the topic is no longer copied, if it has halted.
+    pub fn halt(&self) -> Option<&str> {
+        match &self.stage {
+            MirrorStage::Halted { reason } => Some(reason),
+            _ => None,
+        }
+    }
+
+    pub fn is_copying(&self) -> bool {
+        self.stage == MirrorStage::Copying
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let of_stage = match &self.stage {
+            MirrorStage::Copying => 0,
+            MirrorStage::Halted { reason } => reason.len(),
+            MirrorStage::Promoted { ends, .. } => size_of_val(ends.as_slice()),
+        };
+        FIXED_BYTES + self.mirror.len() + of_stage
+    }
+}
+
+impl Topic {
+    /// Where the topic comes from, until its mirror is deleted.
+    pub fn origin(&self) -> Option<&Mirrored> {
+        self.origin.as_deref()
+    }
+
+    /// The same until the topic is promoted. Clients cannot write to such a topic.
+    pub fn mirrored(&self) -> Option<&Mirrored> {
+        self.origin().filter(|origin| !matches!(origin.stage, MirrorStage::Promoted { .. }))
+    }
+}
+
+/// All mirrors. Clones are cheap.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct MirrorsImage {
+    by_name: OrdMap<String, Arc<Mirror>>,
+    /// The copied ACLs, each with the name of its mirror.
+    acls: OrdMap<Acl, String>,
+}
+
+impl MirrorsImage {
+    pub fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
+        let MirrorsImage { by_name, acls } = self.clone();
+        let mirrors = by_name.into_iter().map(|(name, mirror)| MirrorRecord::Mirror {
+            name,
+            mirror: Some(Box::new(Mirror::clone(&mirror))),
+        });
+        let acls = acls.into_iter().map(|(acl, name)| MirrorRecord::Acl { acl, mirror: Some(name) });
+        mirrors.chain(acls).map(Record::Mirror)
+    }
+
+    /// Makes the ACL a local one. Returns the bytes that this frees.
+    pub fn release(&mut self, acl: &Acl) -> usize {
+        self.acls.remove(acl).map_or(0, |_| acl.bytes())
+    }
+
+    #[cfg(test)]
+    pub fn bytes(&self) -> usize {
+        self.by_name.values().map(|mirror| mirror.bytes()).chain(self.acls.keys().map(Acl::bytes)).sum()
+    }
+}
+
+impl Image {
+    /// All mirrors, by name.
+    pub fn mirrors(&self) -> impl ExactSizeIterator<Item = &Arc<Mirror>> {
+        self.mirrors.by_name.values()
+    }
+
+    pub fn mirror(&self, name: &str) -> Option<&Arc<Mirror>> {
+        self.mirrors.by_name.get(name)
+    }
+
+    /// The mirror's topics in any stage, by name. This reads all topics.
+    pub fn topics_of_mirror(&self, name: &str) -> Vec<(&Topic, &Mirrored)> {
+        let all = self.topics_by_name().filter_map(|topic| Some((&**topic, topic.origin()?)));
+        all.filter(|(_, origin)| origin.mirror == name).collect()
+    }
+
+    /// The ACLs that the mirror has copied.
+    pub fn acls_of_mirror<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Acl> {
+        self.mirrors.acls.iter().filter(move |(_, mirror)| *mirror == name).map(|(acl, _)| acl)
+    }
+
+    /// The name of the mirror that has copied the ACL.
+    pub fn mirror_of_acl(&self, acl: &Acl) -> Option<&str> {
+        self.mirrors.acls.get(acl).map(String::as_str)
+    }
+
+    /// The broker that supervises all mirrors. It is not the controller, since a dedicated one needs no access to a source.
+    pub fn mirror_supervisor(&self) -> Option<NodeId> {
+        self.brokers().find(|broker| broker.is_active()).map(|broker| broker.node)
+    }
+
+    pub(super) fn change_mirrors(&mut self, record: &MirrorRecord) -> Applied {
+        match record {
+            MirrorRecord::Mirror { name, mirror: Some(mirror) } => {
+                let former = self.mirrors.by_name.insert(name.clone(), Arc::from(mirror.clone()));
+                Ok(Resize { before: former.map_or(0, |former| former.bytes()), after: mirror.bytes() })
+            }
+            MirrorRecord::Mirror { name, mirror: None } => Ok(Resize::removed(
+                self.mirrors.by_name.remove(name).ok_or("there is no such mirror")?.bytes(),
+            )),
+            MirrorRecord::Topic { id, origin } => self.topics.set_origin(*id, origin.as_ref()),
+            MirrorRecord::Acl { acl, .. } if !self.acls.contains(acl) => Err("there is no such ACL"),
+            MirrorRecord::Acl { acl, mirror: Some(name) } => {
+                let before = self.mirrors.release(acl);
+                self.mirrors.acls.insert(acl.clone(), name.clone());
+                Ok(Resize { before, after: acl.bytes() })
+            }
+            MirrorRecord::Acl { acl, mirror: None } => Ok(Resize::removed(self.mirrors.release(acl))),
+        }
+    }
+}

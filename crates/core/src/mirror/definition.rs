@@ -1,0 +1,166 @@
+//! Which mirrors may exist, what their patterns select, and why a command is rejected.
+
+use std::sync::Arc;
+
+use norn_protocol::ErrorCode;
+
+use crate::assignor::{Pattern, PatternError};
+use crate::controller::Failure;
+use crate::metadata::{is_internal, Image, Mirror, MirrorOptions};
+
+/// Each mirror has its own tasks, connections and series of metrics.
+pub const MIRRORS_MAX: usize = 32;
+/// The first mirror moves the cluster's producer ids to a multiple of this, beyond those of any Kafka.
+pub const PRODUCER_ID_STEP: i64 = 1 << 40;
+const NAME_BYTES_MAX: usize = 64;
+const ADDRESSES_BYTES_MAX: usize = 4096;
+/// The characters of a message that may quote a source.
+const LINE_CHARS_MAX: usize = 600;
+
+/// Why a request about mirrors is rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MirrorError {
+    #[error("a mirror's name has 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-', and begins with a letter or a digit")]
+    Name,
+    #[error("--from takes HOST:PORT, or several with commas, in at most {ADDRESSES_BYTES_MAX} bytes")]
+    Addresses,
+    #[error("--rate must be above 0: leave it out for no limit")]
+    Rate,
+    #[error("--{flag} is not a valid regular expression: {reason}")]
+    Pattern { flag: &'static str, reason: String },
+    #[error("the source has this cluster's own id: a cluster cannot mirror itself")]
+    OwnCluster,
+    #[error("mirror {name} exists with other options: pass --replace to change them")]
+    Exists { name: String },
+    #[error("mirror {name} exists, and copies from another cluster: choose another name")]
+    OtherSource { name: String },
+    #[error("the cluster has {MIRRORS_MAX} mirrors, which is the most")]
+    TooMany,
+    #[error("there is no mirror {name}: `norn mirror status` lists all")]
+    Unknown { name: String },
+    #[error("mirror {name} has no topic {topic}: `norn mirror status {name}` lists its topics")]
+    UnknownTopic { name: String, topic: String },
+    #[error("mirror {name} still has topics, such as {first}: promote them first, with --force if the source is gone")]
+    HasTopics { name: String, first: String },
+    #[error(
+        "topic {topic} has halted: {reason}. Promote it with --force, or delete it to have it copied again"
+    )]
+    Halted { topic: String, reason: String },
+    #[error("the mirror has another supervisor by now")]
+    Fenced,
+    #[error("a topic has changed since it was compared with the source")]
+    Changed,
+}
+
+impl MirrorError {
+    pub fn code(&self) -> ErrorCode {
+        use MirrorError as E;
+        match self {
+            E::Name | E::Addresses | E::Rate | E::Pattern { .. } | E::OwnCluster => ErrorCode::InvalidRequest,
+            E::Exists { .. } | E::OtherSource { .. } => ErrorCode::DuplicateResource,
+            E::TooMany | E::HasTopics { .. } | E::Halted { .. } => ErrorCode::PolicyViolation,
+            E::Unknown { .. } => ErrorCode::ResourceNotFound,
+            E::UnknownTopic { .. } => ErrorCode::UnknownTopicOrPartition,
+            E::Fenced | E::Changed => ErrorCode::FencedLeaderEpoch,
+        }
+    }
+}
+
+impl From<MirrorError> for Failure {
+    fn from(error: MirrorError) -> Failure {
+        Failure { code: error.code(), message: error.to_string() }
+    }
+}
+
+/// The compiled patterns of a mirror.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    topics: Pattern,
+    groups: Pattern,
+}
+
+impl Selection {
+    /// Also validates the name, which becomes that of a file, and the other options.
+    pub fn of(name: &str, options: &MirrorOptions) -> Result<Selection, MirrorError> {
+        let begins_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
+        if !begins_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_name_char) {
+            return Err(MirrorError::Name);
+        }
+        // This also keeps `user:password@host` out of the metadata and the log.
+        let is_address_char = |c: char| is_name_char(c) || ":,/[]% ".contains(c);
+        let is_valid = |from: &String| {
+            from.contains(':') && from.len() <= ADDRESSES_BYTES_MAX && from.chars().all(is_address_char)
+        };
+        if !options.from.iter().all(is_valid) {
+            return Err(MirrorError::Addresses);
+        }
+        if options.rate == Some(0) {
+            return Err(MirrorError::Rate);
+        }
+        Ok(Selection {
+            topics: compile("topics", &options.topics)?,
+            groups: compile("groups", &options.groups)?,
+        })
+    }
+
+    pub fn has_topic(&self, name: &str) -> bool {
+        // Kafka's tiered storage keeps its state in a topic that it does not flag as internal.
+        !is_internal(name) && name != "__remote_log_metadata" && self.topics.matches(name)
+    }
+
+    pub fn has_group(&self, name: &str) -> bool {
+        self.groups.matches(name)
+    }
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "._-".contains(c)
+}
+
+fn compile(flag: &'static str, text: &str) -> Result<Pattern, MirrorError> {
+    // The id of a group may contain a line end, which `.*` has to match too.
+    Pattern::compile(&format!("(?s){text}")).map_err(|error| {
+        let reason = match error {
+            PatternError::Invalid { reason, .. } => reason,
+            PatternError::TooLong { len } => format!("{len} bytes are too many"),
+            PatternError::TooManyGroups { groups } => format!("{groups} capturing groups are too many"),
+        };
+        MirrorError::Pattern { flag, reason }
+    })
+}
+
+/// The text with which each alternative of a pattern begins. A source hides what a user may not describe, so only a request for
+/// such a name reveals the missing grant.
+pub fn prefixes(pattern: &str) -> Vec<String> {
+    let alternatives = if pattern.contains('(') { vec![pattern] } else { pattern.split('|').collect() };
+    let prefix = |alternative: &str| {
+        let literal =
+            alternative.split(".*").next().unwrap_or_default().split(".+").next().unwrap_or_default();
+        literal.replace(r"\.", ".").trim_start_matches('^').chars().take_while(|c| is_name_char(*c)).collect()
+    };
+    alternatives.into_iter().map(prefix).collect()
+}
+
+/// Whether the cluster may get this mirror.
+pub fn check(image: &Image, mirror: &Mirror, replace: bool) -> Result<(), MirrorError> {
+    Selection::of(&mirror.name, &mirror.options)?;
+    let name = mirror.name.clone();
+    match image.mirror(&name) {
+        _ if image.cluster_id() == Some(&mirror.source_cluster) => Err(MirrorError::OwnCluster),
+        Some(former) if former.source_cluster != mirror.source_cluster => {
+            Err(MirrorError::OtherSource { name })
+        }
+        Some(former) if former.options != mirror.options && !replace => Err(MirrorError::Exists { name }),
+        None if image.mirrors().len() >= MIRRORS_MAX => Err(MirrorError::TooMany),
+        _ => Ok(()),
+    }
+}
+
+pub fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Mirror>, MirrorError> {
+    image.mirror(name).ok_or_else(|| MirrorError::Unknown { name: one_line(name) })
+}
+
+/// A text that may come from a source or a client, fit for the log, health and the metadata.
+pub fn one_line(text: &str) -> String {
+    text.chars().take(LINE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

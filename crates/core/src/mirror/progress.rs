@@ -1,0 +1,170 @@
+//! Follows one topic through the rounds of its supervisor: when it was last caught up, and whether a promotion would lose anything.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex};
+use serde::{Deserialize, Serialize};
+
+use super::topics::TopicChange;
+use crate::metadata::{Mirrored, Topic, TopicConfig};
+use crate::Millis;
+
+/// What the leader of a mirrored partition reports.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Copied {
+    /// Its high watermark.
+    pub end: Offset,
+    /// The source's high watermark and last stable offset, as of the last fetch.
+    pub source_end: Option<Offset>,
+    pub source_stable: Option<Offset>,
+    /// The time since the last fetch that has succeeded.
+    pub since_fetch: Option<Duration>,
+    /// The offsets that the source has deleted before this leader could copy them.
+    pub skipped: u64,
+    pub error: Option<String>,
+}
+
+/// A group's offset in a partition.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Commit {
+    pub group: Arc<str>,
+    pub partition: PartitionIndex,
+    pub offset: Offset,
+    pub metadata: String,
+}
+
+/// A topic at the source, as one round has read it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Reading {
+    pub leaders: Vec<(NodeId, LeaderEpoch)>,
+    /// The high watermarks, where the leaders have answered.
+    pub ends: Vec<Option<Offset>>,
+    /// Sorted.
+    pub commits: Vec<Commit>,
+}
+
+impl Commit {
+    /// The offset to store here. A consumer whose offset lies beyond the log would reset it (KAFKA-12468).
+    pub fn capped(&self, copied: &[Option<Copied>]) -> Option<Offset> {
+        let partition = copied.get(usize::try_from(self.partition.0).ok()?)?.as_ref()?;
+        Some(self.offset.min(partition.end))
+    }
+}
+
+/// What the supervisor remembers of a topic.
+#[derive(Clone, Debug)]
+pub struct Tracker {
+    /// The last reading, and since when each was the same.
+    last: Option<(Reading, Instant)>,
+    /// The source's ends at a time. A busy topic never has the present ones, but it passes these.
+    target: Option<(Vec<Offset>, Millis)>,
+    caught_up_at: Millis,
+    may_lack_tombstones: bool,
+}
+
+impl Tracker {
+    pub fn new(origin: &Mirrored) -> Tracker {
+        Tracker { last: None, target: None, caught_up_at: origin.caught_up_at, may_lack_tombstones: false }
+    }
+
+    /// The topic has all that the source had at this time.
+    pub fn caught_up_at(&self) -> Millis {
+        self.caught_up_at
+    }
+
+    /// Takes a reading that has ended `now`.
+    pub fn observe(
+        &mut self,
+        topic: &Topic,
+        reading: Reading,
+        copied: &[Option<Copied>],
+        now: Instant,
+        wall: Millis,
+    ) {
+        let is_reached = |(ends, _): &(Vec<Offset>, Millis)| {
+            let has =
+                |(end, copied): (&Offset, &Option<Copied>)| copied.as_ref().is_some_and(|it| it.end >= *end);
+            ends.len() <= copied.len() && ends.iter().zip(copied).all(has)
+        };
+        let present = reading.ends.iter().copied().collect::<Option<Vec<_>>>().map(|ends| (ends, wall));
+        let former = self.target.take_if(|target| is_reached(target));
+        if let Some((_, at)) = present.clone().filter(is_reached).or(former) {
+            self.may_lack_tombstones |= outlasts_tombstones(topic, wall.since(self.caught_up_at));
+            (self.caught_up_at, self.target) = (at, None);
+        }
+        self.target = self.target.take().or(present);
+        if self.last.as_ref().is_none_or(|(last, _)| *last != reading) {
+            self.last = Some((reading, now));
+        }
+    }
+
+    /// What the metadata should say, for the next supervisor. They learn the time only once in each `interval`.
+    pub fn note(&self, topic: &Topic, interval: Duration) -> Option<TopicChange> {
+        let (origin, may_lack_tombstones) = (topic.origin()?, self.may_lack_tombstones);
+        let is_due = self.caught_up_at.since(origin.caught_up_at) >= interval.as_millis() as i64;
+        (is_due || may_lack_tombstones && !origin.may_lack_tombstones).then_some(TopicChange::CaughtUp {
+            id: topic.id,
+            at_ms: self.caught_up_at.0,
+            may_lack_tombstones,
+        })
+    }
+
+    /// The ends at which the topic may be promoted, or what it waits for. The last reading and `copied` are later than `began`.
+    pub fn ready(
+        &self,
+        copied: &[Option<Copied>],
+        began: Instant,
+        quiet: Duration,
+    ) -> Result<Vec<Offset>, String> {
+        let Some((reading, since)) = &self.last else {
+            return Err("the source has not answered yet".to_owned());
+        };
+        if reading.ends.len() != copied.len() {
+            return Err(format!(
+                "it has {} partitions here and {} at the source",
+                copied.len(),
+                reading.ends.len()
+            ));
+        }
+        let mut ends = vec![];
+        for (index, (end, copied)) in reading.ends.iter().zip(copied).enumerate() {
+            ends.push(equal_end(*end, copied.as_ref()).map_err(|wait| format!("partition {index} {wait}"))?);
+        }
+        let unchanged = began.saturating_duration_since(*since);
+        if unchanged < quiet {
+            return Err(format!(
+                "its records and offsets at the source must stay the same for {} s",
+                quiet.as_secs()
+            ));
+        }
+        // Equal ends do not prove equal records. A fetch from the source's present leader does.
+        match copied.iter().flatten().position(|it| it.since_fetch.is_none_or(|time| time > unchanged)) {
+            Some(index) => {
+                Err(format!("partition {index} has not been compared with the source's leader yet"))
+            }
+            None => Ok(ends),
+        }
+    }
+}
+
+fn equal_end(source_end: Option<Offset>, copied: Option<&Copied>) -> Result<Offset, String> {
+    let copied = copied.ok_or("has no leader here that answers")?;
+    let end = source_end.ok_or("has no leader at the source that answers")?;
+    match (&copied.error, end.0.saturating_sub(copied.end.0)) {
+        (Some(error), _) => Err(format!("cannot be copied: {error}")),
+        (None, 0) => Ok(end),
+        (None, ..0) => Err(format!("ends at offset {} here, and at {end} at the source", copied.end)),
+        (None, _) if copied.source_stable == Some(copied.end) && copied.source_end > copied.source_stable => {
+            Err(format!("has an open transaction at the source, from offset {} on", copied.end))
+        }
+        (None, lag) => Err(format!("is {lag} offsets behind")),
+    }
+}
+
+/// Whether the source may remove a tombstone of this topic within the time.
+fn outlasts_tombstones(topic: &Topic, lag_ms: i64) -> bool {
+    let is_compacted = topic.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+    is_compacted
+        && TopicConfig::with_overrides(&topic.configs).is_ok_and(|config| lag_ms > config.delete_retention_ms)
+}

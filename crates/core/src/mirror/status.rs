@@ -1,0 +1,125 @@
+//! Describes a mirror to its operator, from the image and from what its supervisor and its leaders report.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{Offset, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::api::{Behind, MirrorStatus, TopicState, TopicStatus};
+use super::definition::one_line;
+use super::progress::Copied;
+use crate::health::Partitions;
+use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, Topic};
+
+/// The lines of one kind that an answer has.
+const LINES_MAX: usize = 20;
+
+/// The reports of leaders, by topic and partition.
+pub type Copies = BTreeMap<TopicId, Vec<Option<Copied>>>;
+
+/// What the supervisor has found in its last round.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub last_contact_ms: Option<u64>,
+    /// The last known high watermarks of the source, by the topic here.
+    pub source_ends: BTreeMap<TopicId, Vec<Option<Offset>>>,
+    /// The topics that are not created yet.
+    pub new: Vec<TopicStatus>,
+    pub groups: usize,
+    pub errors: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// The first few of the lines, and the number of the others.
+pub fn shortened(lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut lines = lines.into_iter();
+    let mut first = Vec::from_iter(lines.by_ref().take(LINES_MAX).map(|line| one_line(&line)));
+    first.extend(Some(lines.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
+    first
+}
+
+pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies) -> MirrorStatus {
+    let (mut topics, mut errors, mut warnings) = (vec![], vec![], vec![]);
+    for (topic, origin) in image.topics_of_mirror(&mirror.name) {
+        let (name, copied) = (&topic.name, copies.get(&topic.id).map_or(&[][..], Vec::as_slice));
+        let source_ends = report.source_ends.get(&topic.id).map_or(&[][..], Vec::as_slice);
+        topics.push(describe_topic(topic, origin, source_ends, copied));
+        let failing =
+            copied.iter().flatten().find_map(|it| it.error.as_ref()).filter(|_| origin.is_copying());
+        errors.extend(failing.map(|error| format!("topic {name}: {error}")));
+        if let skipped @ 1.. = copied.iter().flatten().map(|it| it.skipped).fold(0, u64::saturating_add) {
+            warnings.push(format!(
+                "topic {name}: the source has deleted {skipped} offsets before they were copied"
+            ));
+        }
+        if origin.may_lack_tombstones {
+            warnings.push(format!(
+                "topic {name} has lagged for longer than delete.retention.ms, so it may keep keys that the source has deleted"
+            ));
+        }
+    }
+    topics.extend(report.new.iter().filter(|new| image.topic_by_name(&new.name).is_none()).cloned());
+    MirrorStatus {
+        name: mirror.name.clone(),
+        source_cluster: mirror.source_cluster.clone(),
+        options: mirror.options.clone(),
+        last_contact_ms: report.last_contact_ms,
+        topics,
+        groups: report.groups,
+        acls: image.acls_of_mirror(&mirror.name).count(),
+        errors: [report.errors.clone(), shortened(errors)].concat(),
+        warnings: [report.warnings.clone(), shortened(warnings)].concat(),
+    }
+}
+
+fn describe_topic(
+    topic: &Topic,
+    origin: &Mirrored,
+    source_ends: &[Option<Offset>],
+    copied: &[Option<Copied>],
+) -> TopicStatus {
+    let (state, ends): (_, Vec<Option<Offset>>) = match &origin.stage {
+        MirrorStage::Copying => {
+            let end = |index: usize| Some(copied.get(index)?.as_ref()?.end);
+            (TopicState::Copying, (0..topic.partitions().len()).map(end).collect())
+        }
+        MirrorStage::Halted { .. } => (TopicState::Halted, vec![None; topic.partitions().len()]),
+        MirrorStage::Promoted { is_forced, ends } => (
+            if *is_forced { TopicState::Forced } else { TopicState::Promoted },
+            ends.iter().map(|end| (*end != Offset::NONE).then_some(*end)).collect(),
+        ),
+    };
+    let (mut lag, mut behind) = (Some(0_u64), vec![]);
+    for partition in 0..ends.len().max(source_ends.len()) {
+        let fetched = copied.get(partition).and_then(|it| it.as_ref()?.source_end);
+        let source_end = source_ends.get(partition).copied().flatten().max(fetched);
+        // Of a partition that only the source has, nothing is copied.
+        match ends.get(partition).copied().unwrap_or(Some(Offset::ZERO)).zip(source_end) {
+            Some((Offset(copied), Offset(source_end))) if copied < source_end => {
+                lag = lag.map(|lag| lag.saturating_add(source_end.abs_diff(copied)));
+                behind.push(Behind { partition, copied, source_end });
+            }
+            Some(_) => {}
+            None => lag = None,
+        }
+    }
+    let (name, halt) = (topic.name.to_string(), origin.halt().map(str::to_owned));
+    TopicStatus { name, state, partitions: topic.partitions().len(), lag, behind, halt }
+}
+
+/// A line for health on each mirror with halted topics.
+pub fn halts(image: &Image) -> Vec<String> {
+    let line = |mirror: &str| {
+        let (mut names, mut first) = (Partitions::default(), None);
+        for (topic, origin) in image.topics_of_mirror(mirror) {
+            let Some(reason) = origin.halt() else { continue };
+            names.add(&topic.name);
+            first.get_or_insert((&topic.name, reason));
+        }
+        let (topic, reason) = first?;
+        Some(format!(
+            "mirror {mirror} has halted {names}: promote each with --force, or delete it to have it copied again ({topic}: {reason})"
+        ))
+    };
+    image.mirrors().filter_map(|mirror| line(&mirror.name)).collect()
+}

@@ -1,0 +1,164 @@
+//! Compares the topics of a source with those of its mirror, and decides what to change here. An answer that is partial or outdated
+//! changes nothing that the next one could not correct.
+
+use std::collections::BTreeMap;
+
+use norn_protocol::types::{LeaderEpoch, NodeId, TopicId};
+use serde::{Deserialize, Serialize};
+
+use super::definition::Selection;
+use crate::metadata::{ConfigMap, Image, Topic, TOPIC_CONFIGS};
+use crate::Millis;
+
+/// The settings that decide which records a topic has. Their effective values are copied, since the source's defaults may differ.
+pub const COPIED_SETTINGS: [&str; 11] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
+/// These are copied only where the source's topic sets them itself, to a value that is valid here.
+pub const OPTIONAL_SETTINGS: [&str; 4] =
+    ["compression.type", "internal.segment.bytes", "segment.bytes", "segment.ms"];
+/// Longer than any valid value of those settings.
+const VALUE_CHARS_MAX: usize = 64;
+
+/// What one broker of the source says about topics, by their names.
+pub type Listing = BTreeMap<String, Listed>;
+
+/// A topic in the source's metadata.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Listed {
+    Found(SourceTopic),
+    Missing,
+    /// The mirror's user may not read it, and does not learn whether it exists.
+    Denied,
+    /// Any other error.
+    Unavailable,
+}
+
+/// A topic that the mirror's user may read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SourceTopic {
+    pub id: TopicId,
+    /// By partition.
+    pub leaders: Vec<(NodeId, LeaderEpoch)>,
+}
+
+/// A change of one mirrored topic, for the controller.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TopicChange {
+    Create { name: String, id: TopicId, source_id: TopicId, partitions: i32, configs: ConfigMap, at_ms: i64 },
+    Grow { id: TopicId, total: i32 },
+    Configure { id: TopicId, configs: ConfigMap },
+    Halt { id: TopicId, reason: String },
+    CaughtUp { id: TopicId, at_ms: i64, may_lack_tombstones: bool },
+}
+
+/// The names of the topics that concern a mirror, by what becomes of them.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Comparison {
+    /// To be created here.
+    pub new: Vec<String>,
+    /// Being copied, and still the same at the source.
+    pub continued: Vec<String>,
+    /// Being copied, and not in the listing as they were. Only [`halt_reason`] says whether they are gone.
+    pub doubtful: Vec<String>,
+    /// Selected, but another topic has the name here.
+    pub taken: Vec<String>,
+    /// Selected, but not readable now.
+    pub unreadable: Vec<String>,
+}
+
+pub fn found<'a>(listing: &'a Listing, name: &str) -> Option<&'a SourceTopic> {
+    match listing.get(name)? {
+        Listed::Found(topic) => Some(topic),
+        _ => None,
+    }
+}
+
+/// The source's topic of which this one is a copy. Without ids, only fewer partitions reveal another topic.
+pub fn original<'a>(listing: &'a Listing, topic: &Topic) -> Option<&'a SourceTopic> {
+    let (source, known) = (found(listing, &topic.name)?, topic.origin()?.source_id);
+    let is_same = match (known, source.id) {
+        (TopicId::NONE, _) | (_, TopicId::NONE) => source.leaders.len() >= topic.partitions().len(),
+        _ => known == source.id,
+    };
+    is_same.then_some(source)
+}
+
+pub fn compare(image: &Image, mirror: &str, selection: &Selection, listing: &Listing) -> Comparison {
+    let mut sorted = Comparison::default();
+    for (topic, _) in image.topics_of_mirror(mirror).into_iter().filter(|(_, origin)| origin.is_copying()) {
+        let names =
+            if original(listing, topic).is_some() { &mut sorted.continued } else { &mut sorted.doubtful };
+        names.push(topic.name.to_string());
+    }
+    for (name, listed) in listing.iter().filter(|(name, _)| selection.has_topic(name)) {
+        match (image.topic_by_name(name), listed) {
+            (_, Listed::Missing) => {}
+            (Some(topic), _) if topic.origin().is_some_and(|origin| origin.mirror == mirror) => {}
+            (Some(_), _) => sorted.taken.push(name.clone()),
+            (None, Listed::Found(_)) => sorted.new.push(name.clone()),
+            (None, Listed::Denied | Listed::Unavailable) => sorted.unreadable.push(name.clone()),
+        }
+    }
+    sorted
+}
+
+/// Why the topic would halt by this answer to a request for its name. One broker's metadata may be outdated, so the topic halts only
+/// if each broker of the source gives a reason.
+pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
+    match listing.get(&*topic.name)? {
+        Listed::Missing => Some("it was deleted at the source"),
+        Listed::Found(_) if original(listing, topic).is_none() => {
+            Some("it was deleted and created again at the source")
+        }
+        _ => None,
+    }
+}
+
+/// The value that a setting of the source gets here, if it is copied.
+pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
+    let (def, value) =
+        (TOPIC_CONFIGS.get(name).ok()?, String::from_iter(value.chars().take(VALUE_CHARS_MAX)));
+    let is_optional = OPTIONAL_SETTINGS.contains(&name) && is_own && def.check(&value).is_ok();
+    (COPIED_SETTINGS.contains(&name) || is_optional).then(|| def.canonical(&value))
+}
+
+/// The changes for a topic that is new or continued, with the source's settings if they could be read.
+pub fn changes(
+    image: &Image,
+    name: &str,
+    source: &SourceTopic,
+    configs: Option<&ConfigMap>,
+    (now, new_id): (Millis, impl FnOnce() -> TopicId),
+) -> Vec<TopicChange> {
+    let partitions = source.leaders.len() as i32;
+    let Some(topic) = image.topic_by_name(name) else {
+        // Under this cluster's defaults, the topic could lose records that the source keeps (KAFKA-12254).
+        let Some(configs) = configs.cloned() else { return vec![] };
+        let (name, source_id) = (name.to_owned(), source.id);
+        return vec![TopicChange::Create {
+            name,
+            id: new_id(),
+            source_id,
+            partitions,
+            configs,
+            at_ms: now.0,
+        }];
+    };
+    let mut configs = configs.cloned().unwrap_or_default();
+    configs.retain(|name, value| topic.configs.get(name) != Some(value));
+    let configure = (!configs.is_empty()).then_some(TopicChange::Configure { id: topic.id, configs });
+    let grow = (partitions > topic.partition_count())
+        .then_some(TopicChange::Grow { id: topic.id, total: partitions });
+    configure.into_iter().chain(grow).collect()
+}
