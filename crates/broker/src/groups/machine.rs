@@ -251,7 +251,9 @@ fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<B
 
 /// What the simulator needs of an append to load groups again.
 fn writes(token: AppendToken, records: &[Record]) -> GroupObservation {
-    let of_groups = records.iter().filter(|record| !matches!(record, Record::Offset { .. }));
+    let of_groups = records
+        .iter()
+        .filter(|record| !matches!(record, Record::Offset { .. } | Record::CopiedOffset { .. }));
     GroupObservation::Writes { append: token.0, records: of_groups.cloned().collect() }
 }
 

@@ -179,7 +179,11 @@ pub struct PartitionOutcome {
 impl OffsetsResponse {
     /// The same outcome for all of a commit's partitions.
     pub(super) fn of_commit(request: &super::CommitRequest, error: ErrorCode) -> OffsetsResponse {
-        let topics = request.topics.iter().map(|topic| {
+        OffsetsResponse::of_topics(&request.topics, error)
+    }
+
+    fn of_topics(topics: &[super::TopicCommits], error: ErrorCode) -> OffsetsResponse {
+        let topics = topics.iter().map(|topic| {
             let outcome = |commit: &super::PartitionCommit| PartitionOutcome {
                 partition: commit.partition,
                 error: Some(error),
@@ -247,6 +251,9 @@ impl Event {
             Event::Share(event) => event.rejected(error).map(|(slot, it)| (slot, Response::Share(it)))?,
             Event::CommitOffsets { slot, request } => {
                 (slot, Response::CommitOffsets(OffsetsResponse::of_commit(&request, error)))
+            }
+            Event::CopyOffsets { slot, request } => {
+                (slot, Response::CommitOffsets(OffsetsResponse::of_topics(&request.topics, error)))
             }
             Event::DeleteOffsets { slot, .. } => (slot, Response::DeleteOffsets(Err(error))),
             Event::DeleteGroup { slot, .. } => (slot, Response::DeleteGroup(Err(error))),

@@ -69,7 +69,12 @@ impl StepContext<'_> {
         self.append(Vec::new(), reply, FollowUp::Transaction(TransactionWrite::Marker(ending)));
     }
 
-    fn value(&self, commit: PartitionCommit, expires_at: Option<Millis>, topic_id: TopicId) -> OffsetValue {
+    pub(super) fn value(
+        &self,
+        commit: PartitionCommit,
+        expires_at: Option<Millis>,
+        topic_id: TopicId,
+    ) -> OffsetValue {
         OffsetValue {
             offset: commit.offset,
             leader_epoch: commit.leader_epoch,
@@ -80,7 +85,7 @@ impl StepContext<'_> {
         }
     }
 
-    fn validate_partition(&self, topic: &str, commit: &PartitionCommit) -> Result<(), ErrorCode> {
+    pub(super) fn validate_partition(&self, topic: &str, commit: &PartitionCommit) -> Result<(), ErrorCode> {
         let metadata_len_max = self.config.offset_metadata_len_max.min(NAME_LEN_MAX);
         if topic.len() > NAME_LEN_MAX {
             return Err(ErrorCode::InvalidTopicException);

@@ -132,6 +132,7 @@ fn handle(groups: &mut Groups, event: Event, ctx: &mut StepContext) {
         }
         Event::Share(event) => share::step(groups, event, ctx),
         Event::CommitOffsets { slot, request } => ctx.commit_offsets(groups, slot, request),
+        Event::CopyOffsets { slot, request } => ctx.copy_offsets(groups, slot, &request),
         Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
         Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, group_id),
         Event::EndTransaction { slot, ending } => ctx.end_transaction(slot, ending),
@@ -279,6 +280,9 @@ fn complete_append(
                     groups.ensure(&group);
                 }
                 ctx.offsets.apply(group, (topic, partition), value);
+            } else if let Record::CopiedOffset { group, topic, partition, value, mark } = record {
+                groups.ensure(&group);
+                ctx.offsets.apply_copy(group, (topic, partition), value, mark);
             }
         }
     }

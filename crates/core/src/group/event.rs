@@ -7,6 +7,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::consumer::{Computed, ConsumerHeartbeat};
+use super::records::CopyMark;
 use super::shapes::TopicChanges;
 use super::share::ShareEvent;
 use super::transaction::Transaction;
@@ -58,6 +59,11 @@ pub enum Event {
         slot: Slot,
         request: CommitRequest,
     },
+    /// Its response is that of a commit.
+    CopyOffsets {
+        slot: Slot,
+        request: CopyRequest,
+    },
     DeleteOffsets {
         slot: Slot,
         request: DeleteOffsetsRequest,
@@ -99,6 +105,7 @@ impl Event {
             Self::Share(event) => event.name(),
             Self::TopicsChanged(_) => "topics-changed",
             Self::CommitOffsets { .. } => "commit-offsets",
+            Self::CopyOffsets { .. } => "copy-offsets",
             Self::DeleteOffsets { .. } => "delete-offsets",
             Self::DeleteGroup { .. } => "delete-group",
             Self::EndTransaction { .. } => "end-transaction",
@@ -119,6 +126,7 @@ impl Event {
             Self::Computed { group, .. } => Some(group),
             Self::Share(event) => event.group(),
             Self::CommitOffsets { request, .. } => Some(&request.group_id),
+            Self::CopyOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteGroup { group_id, .. } => Some(group_id),
             Self::EndTransaction { .. }
@@ -214,6 +222,23 @@ pub struct CommitRequest {
     /// The offsets count only once this transaction commits.
     pub transaction: Option<Transaction>,
     pub topics: Vec<TopicCommits>,
+}
+
+/// The offsets that a group has at the source of a mirror.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CopyRequest {
+    pub group_id: Arc<str>,
+    pub mark: CopyMark,
+    /// A promotion follows. Unchanged offsets get the mark too, so that no delayed copy can replace them.
+    pub is_last: bool,
+    pub topics: Vec<TopicCommits>,
+}
+
+impl CopyRequest {
+    /// The outcome for a partition whose offset a consumer of this cluster has committed.
+    pub const COMMITTED_HERE: ErrorCode = ErrorCode::PolicyViolation;
+    /// The outcome for one whose copy has a higher mark.
+    pub const OUTDATED: ErrorCode = ErrorCode::FencedLeaderEpoch;
 }
 
 /// The offsets to commit for one topic.

@@ -119,6 +119,10 @@ impl Loader {
                 }
                 return offsets.apply(group, (topic, partition), value);
             }
+            Record::CopiedOffset { group, topic, partition, value, mark } => {
+                groups.ensure(&group);
+                return offsets.apply_copy(group, (topic, partition), value, mark);
+            }
             Record::Group { group, value: Some(value) } => {
                 let loaded = ClassicGroup::loaded(group.clone(), value);
                 return groups.insert(group, Group::Classic(Box::new(loaded)));

@@ -17,6 +17,7 @@ mod config;
 mod consumer;
 mod context;
 mod coordinator;
+mod copied;
 mod error;
 mod event;
 mod group_type;
@@ -62,8 +63,8 @@ pub use consumer::{
 };
 pub use coordinator::Coordinator;
 pub use event::{
-    AppendToken, CommitRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JobId, JoinRequest,
-    LeaveRequest, LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
+    AppendToken, CommitRequest, CopyRequest, DeleteOffsetsRequest, Event, HeartbeatRequest, JobId,
+    JoinRequest, LeaveRequest, LeavingMember, PartitionCommit, Protocol, Slot, SyncRequest, TopicCommits,
 };
 pub use group_type::GroupType;
 pub use job::{Job, JobKind};
@@ -73,8 +74,9 @@ pub use read::{
     DescribedGroup, DescribedMember, FetchedOffset, FetchedPart, FetchedTopic, ListedGroup, StateFilter,
 };
 pub use records::{
-    ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata, MemberState,
-    MemberValue, OffsetValue, Owned, Record, RecordError, RecordKey, ResolvedPattern, TargetEpoch,
+    ClassicMetadata, ConsumerRecord, CopyMark, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata,
+    MemberState, MemberValue, OffsetValue, Owned, Record, RecordError, RecordKey, ResolvedPattern,
+    TargetEpoch,
 };
 pub use shapes::{TopicChanges, TopicShapes};
 pub use topics::Topics;

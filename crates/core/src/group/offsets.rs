@@ -12,14 +12,16 @@ use norn_protocol::{PartitionIndex, ProducerId, TopicId};
 
 use super::event::AppendToken;
 use super::pending::PendingOffsets;
-use super::records::{OffsetValue, Record};
+use super::records::{CopyMark, OffsetValue, Record};
 use super::topics::{is_same, Partition};
-use crate::reload::same;
+use crate::reload::{same, same_entries};
 
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     committed: BTreeMap<Arc<str>, BTreeMap<Partition, OffsetValue>>,
+    /// The committed offsets that a mirror has copied.
+    marks: BTreeMap<(Arc<str>, Partition), CopyMark>,
     pub(super) pending: PendingOffsets,
     /// Keys of pending appends. A removal of offsets must write tombstones for these too, since their records come
     /// first in the log.
@@ -38,7 +40,8 @@ pub(super) struct InFlight {
 impl Offsets {
     /// See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
-        let Offsets { committed, pending, in_flight: _ } = self;
+        let Offsets { committed, marks, pending, in_flight: _ } = self;
+        same_entries("the mark of a copied offset", marks, &loaded.marks)?;
         for group in committed.keys().chain(loaded.committed.keys()) {
             let partitions = self.of_group(group, None).chain(loaded.of_group(group, None));
             for (key @ (topic, index), _) in partitions {
@@ -154,7 +157,7 @@ impl Offsets {
     pub(super) fn begin(&mut self, token: AppendToken, records: &[Record], in_transaction: bool) {
         for (group, partition, value) in offset_records(records) {
             let keys = self.in_flight.entry(group.clone()).or_default();
-            let topic_id = value.as_ref().map(|value| value.topic_id);
+            let topic_id = value.map(|value| value.topic_id);
             let of_key = keys.entry(partition).or_default();
             match of_key.last_mut().filter(|last| last.token == token) {
                 Some(last) => last.topic_id = topic_id,
@@ -181,15 +184,34 @@ impl Offsets {
         }
     }
 
+    /// The mark of a committed offset, if a mirror has copied it.
+    pub(super) fn mark(&self, group: &Arc<str>, partition: &Partition) -> Option<CopyMark> {
+        self.marks.get(&(group.clone(), partition.clone())).copied()
+    }
+
+    fn unmark(&mut self, group: &Arc<str>, partition: &Partition) {
+        if !self.marks.is_empty() {
+            self.marks.remove(&(group.clone(), partition.clone()));
+        }
+    }
+
+    /// Applies a committed record of a mirror.
+    pub(super) fn apply_copy(&mut self, group: Arc<str>, key: Partition, value: OffsetValue, mark: CopyMark) {
+        self.apply(group.clone(), key.clone(), Some(value));
+        self.marks.insert((group, key), mark);
+    }
+
     /// Applies a committed marker.
     pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool) {
         for (group, partition, value) in self.pending.end(producer, is_commit) {
+            self.unmark(&group, &partition);
             self.committed.entry(group).or_default().insert(partition, value);
         }
     }
 
     /// Applies a committed record outside of transactions.
     pub(super) fn apply(&mut self, group: Arc<str>, partition: Partition, value: Option<OffsetValue>) {
+        self.unmark(&group, &partition);
         match value {
             Some(_) => self.pending.replace(&group, &partition),
             None => self.pending.delete(&group, &partition),
@@ -209,10 +231,13 @@ impl Offsets {
     }
 }
 
-fn offset_records(records: &[Record]) -> impl Iterator<Item = (&Arc<str>, Partition, &Option<OffsetValue>)> {
+fn offset_records(records: &[Record]) -> impl Iterator<Item = (&Arc<str>, Partition, Option<&OffsetValue>)> {
     records.iter().filter_map(|record| match record {
         Record::Offset { group, topic, partition, value } => {
-            Some((group, (topic.clone(), *partition), value))
+            Some((group, (topic.clone(), *partition), value.as_ref()))
+        }
+        Record::CopiedOffset { group, topic, partition, value, .. } => {
+            Some((group, (topic.clone(), *partition), Some(value)))
         }
         Record::Group { .. } | Record::Consumer { .. } | Record::Share { .. } => None,
     })

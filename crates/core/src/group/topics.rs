@@ -24,6 +24,11 @@ pub trait Topics {
         None
     }
 
+    /// Whether the topic belongs to a mirror, and is not promoted yet.
+    fn is_mirrored(&self, _id: TopicId) -> bool {
+        false
+    }
+
     /// The names of all topics.
     fn names(&self) -> Vec<Arc<str>> {
         Vec::new()
@@ -46,6 +51,10 @@ impl Topics for Image {
 
     fn name_of(&self, id: TopicId) -> Option<Arc<str>> {
         self.topic(id).map(|topic| topic.name.clone())
+    }
+
+    fn is_mirrored(&self, id: TopicId) -> bool {
+        self.topic(id).is_some_and(|topic| topic.mirrored().is_some())
     }
 
     fn names(&self) -> Vec<Arc<str>> {

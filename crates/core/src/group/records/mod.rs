@@ -26,7 +26,7 @@ pub(super) use assignment::{partitions_of, read_assignment, write_assignment};
 pub use consumer::{ConsumerRecord, GroupEpoch, TargetEpoch};
 pub use consumer_values::{ClassicMetadata, CurrentAssignment, MemberMetadata, MemberState, ResolvedPattern};
 pub use group_value::{GroupValue, MemberValue};
-pub use offset_value::OffsetValue;
+pub use offset_value::{CopyMark, OffsetValue};
 
 use super::share::ShareRecord;
 pub use crate::record_format::RecordError;
@@ -85,10 +85,32 @@ impl RecordKey {
 /// A record of the coordinator. A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    Offset { group: Arc<str>, topic: Arc<str>, partition: PartitionIndex, value: Option<OffsetValue> },
-    Group { group: Arc<str>, value: Option<GroupValue> },
-    Consumer { group: Arc<str>, record: ConsumerRecord },
-    Share { group: Arc<str>, record: ShareRecord },
+    Offset {
+        group: Arc<str>,
+        topic: Arc<str>,
+        partition: PartitionIndex,
+        value: Option<OffsetValue>,
+    },
+    /// An offset that a mirror has copied. Kafka reads it as any other.
+    CopiedOffset {
+        group: Arc<str>,
+        topic: Arc<str>,
+        partition: PartitionIndex,
+        value: OffsetValue,
+        mark: CopyMark,
+    },
+    Group {
+        group: Arc<str>,
+        value: Option<GroupValue>,
+    },
+    Consumer {
+        group: Arc<str>,
+        record: ConsumerRecord,
+    },
+    Share {
+        group: Arc<str>,
+        record: ShareRecord,
+    },
 }
 
 impl Record {
@@ -104,7 +126,7 @@ impl Record {
         match self {
             Record::Consumer { group, record } => group.len() + record.bytes(),
             Record::Share { group, record } => group.len() + record.bytes(),
-            Record::Offset { .. } | Record::Group { .. } => {
+            Record::Offset { .. } | Record::CopiedOffset { .. } | Record::Group { .. } => {
                 let (key, value) = self.encode();
                 key.len() + value.map_or(0, |value| value.len())
             }
@@ -119,6 +141,11 @@ impl Record {
                     RecordKey::Offset { group: group.clone(), topic: topic.clone(), partition: *partition };
                 (key.encode(), value.as_ref().map(OffsetValue::encode))
             }
+            Record::CopiedOffset { group, topic, partition, value, mark } => {
+                let key =
+                    RecordKey::Offset { group: group.clone(), topic: topic.clone(), partition: *partition };
+                (key.encode(), Some(value.encode_with_tags(Some(*mark))))
+            }
             Record::Group { group, value } => {
                 let key = RecordKey::Group { group: group.clone() };
                 (key.encode(), value.as_ref().map(GroupValue::encode))
@@ -132,8 +159,12 @@ impl Record {
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, RecordError> {
         Ok(match RecordKey::decode(key)? {
             RecordKey::Offset { group, topic, partition } => {
-                let value = value.map(OffsetValue::decode).transpose()?;
-                Some(Record::Offset { group, topic, partition, value })
+                Some(match value.map(OffsetValue::decode).transpose()? {
+                    Some((value, Some(mark))) => {
+                        Record::CopiedOffset { group, topic, partition, value, mark }
+                    }
+                    other => Record::Offset { group, topic, partition, value: other.map(|(value, _)| value) },
+                })
             }
             RecordKey::Group { group } => {
                 let value = value.map(GroupValue::decode).transpose()?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use norn_protocol::{LeaderEpoch, Offset, TopicId};
-use uuid::Uuid;
+use serde::{Deserialize, Serialize};
 
 use super::RecordError;
 use crate::record_format::{Reader, Writer};
@@ -12,6 +12,16 @@ use crate::Millis;
 
 const VERSION_MAX: i16 = 4;
 const NO_EXPIRY: i64 = -1;
+const TOPIC_ID_TAG: u32 = 0;
+/// Far above Kafka's tags.
+const MARK_TAG: u32 = 30_000;
+
+/// When a mirror has read an offset at its source: in which of its epochs, and in which round of that epoch's supervisor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CopyMark {
+    pub epoch: u64,
+    pub round: u64,
+}
 
 /// A committed offset with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,20 +58,28 @@ impl OffsetValue {
                 writer.i64(self.committed_at.0);
                 writer.finish()
             }
-            (None, topic_id) => {
-                let mut writer = Writer::new(4);
-                writer.i64(self.offset.0);
-                writer.i32(self.leader_epoch.0);
-                writer.compact_string(&self.metadata);
-                writer.i64(self.committed_at.0);
-                // The one tagged field: tag 0, 16 bytes.
-                writer.tagged_uuid(0, topic_id.0.as_bytes());
-                writer.finish()
-            }
+            (None, _) => self.encode_with_tags(None),
         }
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<OffsetValue, RecordError> {
+    pub(super) fn encode_with_tags(&self, mark: Option<CopyMark>) -> Bytes {
+        let mut writer = Writer::new(4);
+        writer.i64(self.offset.0);
+        writer.i32(self.leader_epoch.0);
+        writer.compact_string(&self.metadata);
+        writer.i64(self.committed_at.0);
+        let id = self.topic_id.0.as_bytes();
+        match mark {
+            None => writer.tagged_uuid(TOPIC_ID_TAG, id),
+            Some(CopyMark { epoch, round }) => {
+                let mark = [epoch.to_be_bytes(), round.to_be_bytes()].concat();
+                writer.tags(&[(TOPIC_ID_TAG, id.to_vec()), (MARK_TAG, mark)]);
+            }
+        }
+        writer.finish()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<(OffsetValue, Option<CopyMark>), RecordError> {
         let mut reader = Reader::new(bytes);
         let version = reader.i16()?;
         if !(0..=VERSION_MAX).contains(&version) {
@@ -73,14 +91,16 @@ impl OffsetValue {
         let metadata = reader.string(flexible)?;
         let committed_at = Millis(reader.i64()?);
         let expires_at = if version == 1 { Some(reader.i64()?).filter(|&at| at != NO_EXPIRY) } else { None };
-        let topic_id = reader.tagged_uuid(flexible, 0)?.map(Uuid::from_bytes);
-        Ok(OffsetValue {
-            offset,
-            leader_epoch,
-            metadata,
-            committed_at,
-            expires_at: expires_at.map(Millis),
-            topic_id: topic_id.map_or(TopicId::NONE, TopicId),
-        })
+        let (mut topic_id, mut mark) = (TopicId::NONE, None);
+        reader.tags(flexible, |tag, field| {
+            match tag {
+                TOPIC_ID_TAG => topic_id = TopicId(field.uuid()?),
+                MARK_TAG => mark = Some(CopyMark { epoch: field.i64()? as u64, round: field.i64()? as u64 }),
+                _ => {}
+            }
+            Ok(())
+        })?;
+        let expires_at = expires_at.map(Millis);
+        Ok((OffsetValue { offset, leader_epoch, metadata, committed_at, expires_at, topic_id }, mark))
     }
 }

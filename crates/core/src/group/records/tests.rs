@@ -62,14 +62,14 @@ fn offsets_of_every_version_are_read() {
         ),
     ];
     for (hex, value) in cases {
-        assert_eq!(OffsetValue::decode(&unhex(hex)), Ok(value.clone()), "{hex}");
+        assert_eq!(OffsetValue::decode(&unhex(hex)), Ok((value.clone(), None)), "{hex}");
         let version = i16::from_str_radix(&hex[..4], 16).unwrap();
         if matches!(version, 1 | 3 | 4) {
             assert_eq!(value.encode(), unhex(hex), "version {version} is written as Kafka writes it");
         }
     }
     let without_tags =
-        OffsetValue::decode(&unhex("00040000000000000000ffffffff01000000000000000000")).unwrap();
+        OffsetValue::decode(&unhex("00040000000000000000ffffffff01000000000000000000")).unwrap().0;
     assert_eq!((without_tags.leader_epoch, without_tags.topic_id), (LeaderEpoch::NONE, TopicId::NONE));
 }
 

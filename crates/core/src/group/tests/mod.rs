@@ -2,6 +2,7 @@
 //! runs.
 
 mod consumer;
+mod copied;
 mod model;
 mod ops;
 mod script;

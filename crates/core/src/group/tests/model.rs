@@ -376,7 +376,10 @@ impl Model {
                     let left = expected.keys().any(|(of, _)| *of == group);
                     assert!(!left, "{group} is gone from the log, but not all of its offsets");
                 }
-                Record::Group { value: Some(_), .. } | Record::Consumer { .. } | Record::Share { .. } => {}
+                Record::Group { value: Some(_), .. }
+                | Record::Consumer { .. }
+                | Record::Share { .. }
+                | Record::CopiedOffset { .. } => {}
             }
         }
         expected

@@ -389,7 +389,7 @@ fn show_record(record: &Record) -> String {
             format!("{group} {topic}/{partition} gone")
         }
         Record::Consumer { record, .. } => consumer::show_record(record),
-        Record::Share { .. } => format!("{record:?}"),
+        Record::Share { .. } | Record::CopiedOffset { .. } => format!("{record:?}"),
         Record::Group { group, value: None } => format!("{group} gone"),
         Record::Group { group, value: Some(value) } => {
             let member =

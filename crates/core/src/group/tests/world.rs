@@ -53,6 +53,10 @@ impl Topics for TopicIds {
         self.1.iter().find(|(_, shape)| shape.0 == id).map(|(name, _)| name.clone())
     }
 
+    fn is_mirrored(&self, id: TopicId) -> bool {
+        self.0.get("mirrored") == Some(&Some(id))
+    }
+
     fn names(&self) -> Vec<Arc<str>> {
         self.1.keys().cloned().collect()
     }

@@ -1,0 +1,85 @@
+//! Stores the offsets that a mirror copies from its source. A copy replaces only an older copy, and only in a group without
+//! members. So a consumer that has moved here is never rewound.
+
+use std::sync::Arc;
+
+use norn_protocol::{ErrorCode, LeaderEpoch};
+
+use super::action::{OffsetsResponse, PartitionOutcome, Response};
+use super::append::FollowUp;
+use super::config::NAME_LEN_MAX;
+use super::context::StepContext;
+use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
+use super::groups::{Group, Groups};
+use super::records::Record;
+
+/// An unchanged copy is written again after this part of the retention, so that most of that is left after a promotion.
+const RENEWALS_PER_RETENTION: u32 = 8;
+
+impl StepContext<'_> {
+    /// The response omits the offsets that need no write.
+    pub(super) fn copy_offsets(&mut self, groups: &Groups, slot: Slot, request: &CopyRequest) {
+        let (mut records, mut topics) = (vec![], vec![]);
+        for topic in &request.topics {
+            let mut outcomes = vec![];
+            for commit in &topic.partitions {
+                let needed = self.needs_copy(groups.get(&request.group_id), request, topic, commit);
+                if needed == Ok(true) {
+                    // With an epoch of the source above that of the partition here, Java's consumer would read nothing.
+                    let commit = PartitionCommit { leader_epoch: LeaderEpoch::NONE, ..commit.clone() };
+                    records.push(Record::CopiedOffset {
+                        group: request.group_id.clone(),
+                        topic: topic.topic.clone(),
+                        partition: commit.partition,
+                        value: self.value(commit, None, topic.topic_id),
+                        mark: request.mark,
+                    });
+                }
+                if needed != Ok(false) {
+                    outcomes.push(PartitionOutcome { partition: commit.partition, error: needed.err() });
+                }
+            }
+            topics.push((Arc::clone(&topic.topic), outcomes));
+        }
+        if !records.is_empty() {
+            self.append(records, None, FollowUp::Nothing);
+        }
+        self.reply_when_written(slot, Response::CommitOffsets(OffsetsResponse { topics }));
+    }
+
+    fn needs_copy(
+        &self,
+        group: Option<&Group>,
+        request: &CopyRequest,
+        topic: &TopicCommits,
+        commit: &PartitionCommit,
+    ) -> Result<bool, ErrorCode> {
+        let (id, key) = (&request.group_id, (topic.topic.clone(), commit.partition));
+        if id.len() > NAME_LEN_MAX || matches!(group, Some(Group::Share(_))) {
+            return Err(ErrorCode::InvalidGroupId);
+        }
+        if !self.topics.is_mirrored(topic.topic_id) {
+            return Err(ErrorCode::UnknownTopicOrPartition);
+        }
+        self.validate_partition(&topic.topic, commit)?;
+        let stored = self.offsets.get(id, &key.0, key.1).filter(|value| value.is_of(Some(topic.topic_id)));
+        match stored.map(|_| self.offsets.mark(id, &key)) {
+            Some(None) => return Err(CopyRequest::COMMITTED_HERE),
+            Some(Some(mark)) if mark > request.mark => return Err(CopyRequest::OUTDATED),
+            _ => {}
+        }
+        // Either may become a commit of a consumer here.
+        let is_pending =
+            !self.offsets.in_flight(id, &key).is_empty() || !self.offsets.pending.of_key(id, &key).is_empty();
+        if is_pending || group.is_some_and(Group::is_dead) {
+            return Err(ErrorCode::UnstableOffsetCommit);
+        }
+        let metadata = commit.metadata.as_deref().unwrap_or_default();
+        let same = stored.filter(|value| value.offset == commit.offset && &*value.metadata == metadata);
+        if group.is_some_and(|group| !group.is_empty()) {
+            return same.map(|_| false).ok_or(ErrorCode::NonEmptyGroup);
+        }
+        let renewal_ms = (self.config.offsets_retention / RENEWALS_PER_RETENTION).as_millis() as i64;
+        Ok(request.is_last || same.is_none_or(|value| self.wall.since(value.committed_at) >= renewal_ms))
+    }
+}

@@ -1,0 +1,98 @@
+//! Offsets that a mirror copies, among local commits, delayed copies and new coordinators.
+
+use std::time::Duration;
+
+use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use proptest::prelude::*;
+use uuid::Uuid;
+
+use super::super::*;
+use super::world::World;
+
+const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
+/// What consumers of this cluster commit. A copy's offset is its round, and lower.
+const LOCAL: u64 = 100;
+
+fn world() -> World {
+    let mut world =
+        World::new(GroupConfig { offsets_retention: Duration::from_secs(3600), ..GroupConfig::default() });
+    world.topics.0.extend([("t".into(), Some(TOPIC)), ("mirrored".into(), Some(TOPIC))]);
+    world
+}
+
+fn topics(offset: u64) -> Vec<TopicCommits> {
+    let (partition, offset) = (PartitionIndex(0), Offset(offset as i64));
+    let commit = PartitionCommit { partition, offset, leader_epoch: LeaderEpoch(9), metadata: None };
+    vec![TopicCommits { topic: "t".into(), topic_id: TOPIC, partitions: vec![commit] }]
+}
+
+fn copy(round: u64, is_last: bool) -> Event {
+    let request = CopyRequest {
+        group_id: "g".into(),
+        mark: CopyMark { epoch: 1, round },
+        is_last,
+        topics: topics(round),
+    };
+    Event::CopyOffsets { slot: Slot(0), request }
+}
+
+fn commit() -> Event {
+    let request = CommitRequest {
+        group_id: "g".into(),
+        generation: -1,
+        member_id: "".into(),
+        instance_id: None,
+        retention_ms: None,
+        knows_group_id_not_found: true,
+        transaction: None,
+        topics: topics(LOCAL),
+    };
+    Event::CommitOffsets { slot: Slot(0), request }
+}
+
+fn stored(world: &World) -> Option<(u64, LeaderEpoch)> {
+    let value = world.coordinator.offsets.get("g", &"t".into(), PartitionIndex(0))?;
+    Some((value.offset.0 as u64, value.leader_epoch))
+}
+
+#[test]
+fn a_copy_has_no_epoch_and_expires_only_after_the_promotion() {
+    let mut world = world();
+    for (is_last, appends) in [(false, 1), (false, 1), (true, 2)] {
+        world.step(copy(3, is_last));
+        world.drain();
+        assert_eq!(world.log.len(), appends);
+    }
+    for expected in [Some((3, LeaderEpoch::NONE)), None] {
+        world.advance(Duration::from_secs(3 * 3600));
+        world.drain();
+        assert_eq!(stored(&world), expected);
+        world.topics.0.remove("mirrored");
+    }
+    world.step(copy(4, true));
+    assert!(world.pending.is_empty(), "a promoted topic takes no copy");
+}
+
+proptest! {
+    #[test]
+    fn no_copy_replaces_a_later_one_or_a_local_commit(ops in prop::collection::vec((0..12_u8, 0..8_u64), 0..30)) {
+        let mut world = world();
+        for (op, round) in ops {
+            let before = stored(&world);
+            match (op, world.pending.keys().next().copied()) {
+                (0, _) => world.step(commit()),
+                (1, _) => world.reload(),
+                (2, Some(token)) => world.end_append(token, Err(ErrorCode::NotEnoughReplicas)),
+                (3..7, Some(token)) => world.end_append(token, Ok(())),
+                _ => world.step(copy(round, op == 11)),
+            };
+            prop_assert!(stored(&world) >= before);
+        }
+        world.drain();
+        let expected = stored(&world).max(Some((8, LeaderEpoch::NONE)));
+        world.step(copy(8, false));
+        world.drain();
+        prop_assert_eq!(stored(&world), expected);
+        prop_assert_eq!(world.coordinator.offsets.compare(&world.loaded().offsets), Ok(()));
+    }
+}
