@@ -135,7 +135,7 @@ impl TopicCreator {
     }
 
     /// Creates the topic for committed offsets and group metadata, unless it exists.
-    pub(super) async fn create_offsets_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
+    pub(crate) async fn create_offsets_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let offsets = &self.offsets;
         let configs = internal_configs(offsets.topic_segment_bytes, &[("cleanup.policy", "compact")]);
         let (partitions, factor) = (offsets.topic_num_partitions, offsets.topic_replication_factor);

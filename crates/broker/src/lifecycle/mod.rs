@@ -6,6 +6,7 @@ mod broker;
 mod controller_session;
 mod coordination;
 mod membership;
+mod mirrors;
 mod peer_protocol;
 mod recovery;
 mod shutdown;

@@ -4,7 +4,10 @@
 
 use std::ops::Range;
 
-use norn_core::controller::{Request, Response};
+use norn_core::{
+    controller::{Request, Response},
+    mirror::definition::PRODUCER_ID_STEP,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     task::{self, Handle},
@@ -28,6 +31,7 @@ const QUEUE: usize = 256;
 /// Assigns each id only once in the cluster.
 pub(crate) struct ProducerIds {
     callers: mpsc::Sender<oneshot::Sender<ProducerId>>,
+    controller: Controller,
     _task: Handle<()>,
 }
 
@@ -35,7 +39,11 @@ impl ProducerIds {
     /// Starts the task, which requests the first block at once.
     pub fn start(controller: Controller) -> Self {
         let (callers, queue) = mpsc::channel(QUEUE);
-        ProducerIds { callers, _task: task::spawn("producer ids", run(controller, queue)) }
+        ProducerIds {
+            callers,
+            controller: controller.clone(),
+            _task: task::spawn("producer ids", run(controller, queue)),
+        }
     }
 
     /// Returns the next id.
@@ -43,6 +51,16 @@ impl ProducerIds {
     /// # Errors
     /// COORDINATOR_LOAD_IN_PROGRESS, which clients retry, if this broker has no block by the deadline.
     pub async fn next(&self, deadline: Instant) -> Result<ProducerId, ErrorCode> {
+        loop {
+            let id = self.take(deadline).await?;
+            // The first mirror has moved the ids beyond those of its source, so the rest of an older block is skipped.
+            if id.0 >= PRODUCER_ID_STEP || self.controller.image().next_producer_id().0 < PRODUCER_ID_STEP {
+                return Ok(id);
+            }
+        }
+    }
+
+    async fn take(&self, deadline: Instant) -> Result<ProducerId, ErrorCode> {
         let (reply, id) = oneshot::channel();
         let what = || "a block of producer ids".into();
         let assigned = async {

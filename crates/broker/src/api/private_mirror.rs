@@ -1,0 +1,76 @@
+//! The commands of `norn mirror` in Norn's private API.
+
+use std::sync::Arc;
+
+use norn_core::{
+    acl::Operation,
+    metadata::MirrorOptions,
+    mirror::api::{Answer, Command},
+};
+use norn_env::clock::{self, Duration};
+
+use super::{
+    change::{end_next, word},
+    Change, Client,
+};
+use crate::mirror::control::Mirrors;
+
+/// Longer than the brokers take to give up on a source.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+/// Holds two patterns of the longest kind, or the names of a thousand topics.
+const COMMAND_BYTES_MAX: usize = 64 << 10;
+
+/// `None` if the body is no command for mirrors, or too long for one.
+pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
+    #[derive(serde::Deserialize)]
+    struct Tagged {
+        command: String,
+    }
+    let tagged: Tagged = (body.len() <= COMMAND_BYTES_MAX).then(|| serde_json::from_slice(body))?.ok()?;
+    let parsed = || serde_json::from_slice(body).map_err(|error| word(&error.to_string()).to_owned());
+    tagged.command.starts_with(Command::PREFIX).then(parsed)
+}
+
+/// A dry run counts as a change, since it makes brokers connect to a source.
+pub(super) fn operation(command: &Command) -> Operation {
+    match command {
+        Command::Status { .. } => Operation::Describe,
+        Command::Create { .. } | Command::Promote { .. } | Command::Delete { .. } => Operation::Alter,
+    }
+}
+
+pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> Answer {
+    let what = described(&command);
+    // The requests that only keep a planned promotion going would fill the log.
+    let is_repeated = matches!(command, Command::Promote { force: false, .. });
+    let change = what.as_ref().filter(|_| !is_repeated).map(|what| Change::new(&client, what));
+    let outcome = mirrors.execute(command, clock::now() + COMMAND_TIMEOUT).await;
+    if let (Some(what), true) = (what, outcome.as_ref().is_ok_and(|done| done.begins_promotion)) {
+        Change::new(&client, what).end(None);
+    }
+    end_next(&mut change.into_iter(), outcome).map_or_else(Answer::from, |done| done.answer)
+}
+
+/// What the command changes, for the audit log.
+fn described(command: &Command) -> Option<String> {
+    Some(match command {
+        Command::Status { .. }
+        | Command::Create { dry_run: true, .. }
+        | Command::Promote { dry_run: true, .. } => return None,
+        Command::Create { name, options: MirrorOptions { from, topics, groups, acls, rate }, .. } => format!(
+            "create mirror {} from {}, topics {}, groups {}, ACLs {acls}, rate {}",
+            word(name),
+            from.as_deref().map_or("its file", word),
+            word(topics),
+            word(groups),
+            rate.map_or("unlimited".to_owned(), |rate| rate.to_string()),
+        ),
+        Command::Promote { name, topics, force, .. } => format!(
+            "{} the promotion of mirror {}, {}",
+            if *force { "force" } else { "begin" },
+            word(name),
+            if topics.is_empty() { "all topics".to_owned() } else { topics.join(", ") },
+        ),
+        Command::Delete { name } => format!("delete mirror {}", word(name)),
+    })
+}

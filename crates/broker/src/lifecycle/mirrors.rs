@@ -1,0 +1,51 @@
+//! Connects the control of mirrors with the components that it uses.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use norn_env::task::{self, Handle};
+
+use super::startup::Partitions;
+use crate::{
+    api::TopicCreator,
+    config::Config,
+    coordinator::Coordinators,
+    mirror::{
+        control::{supervise, MirrorGauges, Mirrors},
+        source::Sources,
+    },
+    rpc::MirrorCall,
+};
+
+pub(super) fn assemble(
+    config: &Config,
+    partitions: &Partitions,
+    coordinators: &Arc<Coordinators>,
+) -> Arc<Mirrors> {
+    let Partitions { service, board, metrics, .. } = partitions;
+    let controller = service.controller.clone();
+    metrics.register_collector(MirrorGauges { board: board.clone(), images: controller.images() });
+    let creator =
+        Arc::new(TopicCreator::new(controller.clone(), service.tables.clone(), config, board.clone()));
+    Arc::new(Mirrors {
+        controller,
+        sources: Sources::new(config),
+        copying: Arc::default(),
+        partitions: service.clone(),
+        coordinators: coordinators.clone(),
+        create_offsets_topic: Box::new(move |deadline| {
+            let creator = creator.clone();
+            // The creator reports its failure, and the next round tries again.
+            async move { _ = creator.create_offsets_topic(deadline).await }.boxed()
+        }),
+        board: board.clone(),
+        interval: config.mirror().sync_interval,
+        mailboxes: Default::default(),
+    })
+}
+
+/// Supervises mirrors and answers the calls about them, until the result is dropped.
+pub(super) fn start(mirrors: &Arc<Mirrors>) -> Handle<()> {
+    let service = mirrors.controller.calls().serve::<MirrorCall>(mirrors.clone());
+    task::spawn("supervisors of mirrors", supervise(mirrors.clone()).map(|()| drop(service)))
+}

@@ -1,0 +1,114 @@
+//! Both ends of the calls that brokers make to each other about mirrors.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use norn_core::{
+    group::CopyMark,
+    metadata::{Image, MirrorOptions},
+    mirror::{progress::Copied, status::Copies},
+    nodes::PartitionId,
+};
+use norn_env::clock::{self, Duration, Instant};
+use norn_protocol::types::NodeId;
+use serde::{de::DeserializeOwned, Deserialize, Serialize};
+use tonic::Status;
+use uuid::Uuid;
+
+use super::{
+    mailbox::Order,
+    offsets::{self, GroupOffsets},
+    probe, Mirrors,
+};
+use crate::rpc::{Answer, Handler, MirrorCall};
+
+/// How long a broker may take to answer from its memory.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Call {
+    /// To each broker, before a mirror is created.
+    Probe { name: String, options: MirrorOptions },
+    /// To the supervisor.
+    Report { mirror: Uuid, order: Option<Order> },
+    /// To the leader of these partitions.
+    Copied(Vec<PartitionId>),
+    /// To the coordinator of these groups.
+    Store { mark: CopyMark, is_last: bool, groups: Vec<GroupOffsets> },
+}
+
+fn encoded(message: &impl Serialize) -> MirrorCall {
+    MirrorCall { json: serde_json::to_vec(message).expect("a call has a form in JSON") }
+}
+
+impl Handler<MirrorCall> for Mirrors {
+    async fn handle(&self, call: MirrorCall, deadline: Instant) -> Answer<MirrorCall> {
+        let call =
+            serde_json::from_slice(&call.json).map_err(|_| Status::invalid_argument("an unknown call"))?;
+        Ok(match call {
+            Call::Probe { name, options } => encoded(&Box::pin(probe::run(self, &name, &options)).await),
+            Call::Report { mirror, order } => encoded(
+                &self
+                    .mailboxes
+                    .ask(mirror, order)
+                    .ok_or_else(|| Status::unavailable("not the supervisor"))?,
+            ),
+            Call::Copied(partitions) => encoded(&self.copied_here(&partitions)),
+            Call::Store { mark, is_last, groups } => {
+                encoded(&offsets::store_here(&self.coordinators, (mark, is_last), groups, deadline).await)
+            }
+        })
+    }
+}
+
+impl Mirrors {
+    /// `None` if the node has not answered by the deadline.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        call: Call,
+        deadline: Instant,
+    ) -> Option<T> {
+        let answer = self.controller.calls().ask(node, encoded(&call), deadline).await?;
+        serde_json::from_slice(&answer.json).ok()
+    }
+
+    fn copied_here(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Copied)> {
+        let (led, now) = (self.partitions.table().readable_offsets(partitions), clock::now());
+        let reports = led.into_iter().map(|((topic, index), readable)| {
+            let progress = self.copying.progress(topic, index.0).unwrap_or_default();
+            let copied = Copied {
+                end: readable.end,
+                source_end: progress.source_end,
+                source_stable: progress.source_stable,
+                since_fetch: progress.contact_at.map(|at| now.saturating_duration_since(at)),
+                skipped: progress.skipped,
+                error: progress.error.map(|error| error.to_string()),
+            };
+            ((topic, index), copied)
+        });
+        reports.collect()
+    }
+
+    /// Asks the leaders of all partitions that the mirror is copying.
+    pub(super) async fn copies(&self, image: &Image, mirror: &str) -> Copies {
+        let (mut copies, mut led) = (Copies::new(), BTreeMap::<NodeId, Vec<PartitionId>>::new());
+        for (topic, _) in image.topics_of_mirror(mirror).into_iter().filter(|(_, origin)| origin.is_copying())
+        {
+            copies.insert(topic.id, vec![None; topic.partitions().len()]);
+            for (index, leader) in topic.partitions().filter_map(|(index, it)| Some((index, it.leader?))) {
+                led.entry(leader).or_default().push((topic.id, index));
+            }
+        }
+        let deadline = clock::now() + REPORT_TIMEOUT;
+        let ask = |(leader, led)| self.ask::<Vec<(PartitionId, Copied)>>(leader, Call::Copied(led), deadline);
+        for ((topic, index), copied) in
+            join_all(led.into_iter().map(ask)).await.into_iter().flatten().flatten()
+        {
+            if let Some(entry) = copies.get_mut(&topic).and_then(|all| all.get_mut(index.0 as usize)) {
+                *entry = Some(copied);
+            }
+        }
+        copies
+    }
+}

@@ -1,0 +1,74 @@
+//! The metrics of each mirror as a whole. Only its supervisor's broker has these series.
+
+use std::{fmt, sync::Arc};
+
+use norn_core::metadata::{Image, Mirrored};
+use norn_env::clock;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{gauge::ConstGauge, MetricType},
+};
+use tokio::sync::watch;
+
+use crate::status::{Board, MirrorHealth};
+
+type Measure = fn(&MirrorHealth, &[&Mirrored]) -> i64;
+
+const GAUGES: [(&str, &str, Measure); 7] = [
+    ("norn_mirror_topics", "Topics that the mirror is copying", |_, topics| {
+        topics.iter().filter(|it| it.is_copying()).count() as i64
+    }),
+    ("norn_mirror_halted_topics", "Topics of the mirror that the source no longer continues", |_, topics| {
+        topics.iter().filter_map(|it| it.halt()).count() as i64
+    }),
+    (
+        "norn_mirror_behind_seconds",
+        "The mirror has all records that its source had this long ago",
+        |health, _| health.caught_up_at_ms.map_or(0, |at| clock::wall_ms().saturating_sub(at).max(0) / 1000),
+    ),
+    (
+        "norn_mirror_last_contact_seconds",
+        "Time since the source has answered the mirror's supervisor",
+        |health, _| clock::now().saturating_duration_since(health.contact_at).as_secs() as i64,
+    ),
+    (
+        "norn_mirror_sync_failing",
+        "1 while topics, settings, offsets or ACLs of the source cannot be copied",
+        |health, _| health.is_failing.into(),
+    ),
+    (
+        "norn_mirror_skipped_groups",
+        "Groups whose offsets are not copied, since they have members or commits here",
+        |health, _| health.skipped_groups as i64,
+    ),
+    (
+        "norn_mirror_late_offsets",
+        "Offsets that the source has got after the planned promotion of their topics",
+        |health, _| health.late_offsets.try_into().unwrap_or(i64::MAX),
+    ),
+];
+
+#[derive(Debug)]
+pub(crate) struct MirrorGauges {
+    pub board: Arc<Board>,
+    pub images: watch::Receiver<Arc<Image>>,
+}
+
+impl Collector for MirrorGauges {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let (image, mirrors) = (self.images.borrow().clone(), self.board.mirrors.borrow().clone());
+        let origins = |name: &String| {
+            Vec::from_iter(image.topics_of_mirror(name).into_iter().map(|(_, origin)| origin))
+        };
+        let origins = Vec::from_iter(mirrors.keys().map(origins));
+        for (name, help, measure) in GAUGES {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for ((mirror, health), origins) in mirrors.iter().zip(&origins) {
+                ConstGauge::new(measure(health, origins))
+                    .encode(family.encode_family(&[("mirror", mirror.as_str())])?)?;
+            }
+        }
+        Ok(())
+    }
+}

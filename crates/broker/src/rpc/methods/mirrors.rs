@@ -1,0 +1,16 @@
+//! The calls between the supervisor of mirrors, the brokers that copy, and the one that has the operator's command. From feature
+//! level 6 on.
+
+use crate::rpc::Method;
+
+impl Method for MirrorCall {
+    const PATH: &str = "/norn.Broker/Mirror";
+    type Response = MirrorCall;
+}
+
+/// The request and the response.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct MirrorCall {
+    #[prost(bytes = "vec", tag = "1")]
+    pub json: Vec<u8>,
+}

@@ -1,0 +1,92 @@
+//! Sends the commands for mirrors to whichever broker answers, so that a promotion outlives a failover.
+
+use norn_core::acl::Operation;
+use norn_core::mirror::api::{Answer, Command};
+use norn_env::clock::{self, Duration};
+use norn_protocol::ErrorCode;
+
+use crate::client::{Client, ClientError, Grant, Retry};
+use crate::failed::Failed;
+use crate::output::printable;
+use crate::target::Bootstrap;
+
+/// How long a broker may take to answer. It gives up earlier by itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a command goes on while no broker answers it.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const OTHER_BROKER: &str =
+    "is it a broker of Norn 0.4 or later? --bootstrap-server names the cluster that gets the copies";
+
+pub(super) struct Session {
+    client: Client,
+    has_answered: bool,
+}
+
+impl Session {
+    pub async fn open(at: &Bootstrap) -> Result<Session, Failed> {
+        let mut client = at.connect().await?;
+        // The client turns to these when its broker fails.
+        client.brokers().await?;
+        Ok(Session { client, has_answered: false })
+    }
+
+    /// Repeats the command until the cluster has executed or rejected it.
+    pub async fn ask(&mut self, command: &Command) -> Result<Answer, Failed> {
+        let request = serde_json::to_vec(command).expect("a command has a form in JSON");
+        let (mut retry, mut is_repeated) = (Retry::new(SILENCE_MAX), false);
+        loop {
+            let error = match self.exchange(&request).await {
+                Err(error @ ClientError::Closed { .. }) if is_repeated && !self.has_answered => {
+                    return Err(Failed::because(format!("{error}: {OTHER_BROKER}")));
+                }
+                Err(error) => error,
+                Ok(body) => {
+                    let malformed =
+                        |error| Failed::because(format!("the broker sent a malformed answer: {error}"));
+                    let answer: Answer = serde_json::from_slice(&body).map_err(malformed)?;
+                    self.has_answered = true;
+                    match ErrorCode::try_from_code(answer.error_code) {
+                        None => return Ok(answer),
+                        // The first attempt has deleted it.
+                        Some(ErrorCode::ResourceNotFound)
+                            if is_repeated && matches!(command, Command::Delete { .. }) =>
+                        {
+                            return Ok(Answer::default());
+                        }
+                        Some(code @ (ErrorCode::RequestTimedOut | ErrorCode::NotController)) => {
+                            ClientError::Rejected {
+                                what: "the cluster".to_owned(),
+                                code,
+                                message: Some(answer.error),
+                            }
+                        }
+                        Some(ErrorCode::ClusterAuthorizationFailed) => return Err(denied(command).into()),
+                        Some(_) => return Err(Failed::because(printable(&answer.error))),
+                    }
+                }
+            };
+            retry.pause_after(error).await?;
+            is_repeated = true;
+        }
+    }
+
+    async fn exchange(&mut self, request: &[u8]) -> Result<bytes::Bytes, ClientError> {
+        let connection = self.client.any().await?;
+        let address = connection.address().to_owned();
+        let answer = clock::timeout_at(clock::now() + ANSWER_TIMEOUT, connection.call_private(request)).await;
+        answer.map_err(|_| ClientError::Silent {
+            address,
+            to: "the command".to_owned(),
+            waited: ANSWER_TIMEOUT,
+        })?
+    }
+}
+
+fn denied(command: &Command) -> ClientError {
+    match command {
+        Command::Status { .. } => {
+            Grant::cluster(Operation::Describe).denied("could not list the mirrors".to_owned())
+        }
+        _ => Grant::cluster(Operation::Alter).denied("could not change the mirror".to_owned()),
+    }
+}
