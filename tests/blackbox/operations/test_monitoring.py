@@ -14,6 +14,7 @@ from broker import ROOT, Broker, get, norn, wait_until_healthy
 from cluster import Cluster, free_port, wait_for
 from confluent_kafka import Consumer, Producer, TopicPartition
 from load import commit
+from mirrored import idle_mirror
 from oauth_provider import Key, jwks
 from secured import SecuredCluster
 from secured_broker import SecuredBroker, with_tokens
@@ -61,7 +62,8 @@ def consume(settings, group, topic, counts):
 def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
     with SecuredBroker(tmp_path, **with_tokens(tmp_path)) as broker:
         wait_for(lambda: series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], "norn_jwks_failing"))
-        _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
+        with idle_mirror(tmp_path, broker, lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[1]):
+            _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
     labels = {"up": {"job", "instance"}}
     for name, text in re.findall(r"^(\w+)(\S*)", page, re.MULTILINE):
         labels.setdefault(name, set()).update(re.findall(r'[{,](\w+)="', text))
@@ -168,7 +170,7 @@ def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
         def without_data():
             return [text for text in of_series if all(math.isnan(float(one["value"][1])) for one in query(text))]
 
-        with contextlib.suppress(SystemExit):
+        with idle_mirror(tmp_path, cluster, cluster.nodes[0].metrics_page), contextlib.suppress(SystemExit):
             wait_for(lambda: not without_data())
         assert without_data() == []
         assert query('ALERTS{alertstate="firing"}') == []

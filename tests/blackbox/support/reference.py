@@ -13,6 +13,7 @@ from typing import Any
 from broker import ROOT, Broker, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from kafka.protocol.api_key import ApiKey
+from mirrored import idle_mirror
 from secured_broker import SecuredBroker, with_tokens
 
 PAGES = ROOT / "docs/reference"
@@ -117,7 +118,8 @@ def metrics(data: Path) -> dict[str, Metric]:
     with SecuredBroker(data / "secured", **with_tokens(data)) as secured:
         address = f"127.0.0.1:{secured.http}"
         wait_for(lambda: "norn_jwks_failing{" in scrape(address))
-        text += scrape(address)
+        with idle_mirror(data, secured, lambda: scrape(address)):
+            text += scrape(address)
     found: dict[str, Metric] = {}
     for family, meaning, kind, samples in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)\n(?:# UNIT .*\n)?((?:[^#].*\n)*)", text):
         metric = found.setdefault(f"{family}_total" if kind == "counter" else family, Metric(kind, meaning.removesuffix("."), set()))
@@ -210,7 +212,7 @@ def metrics_page(data: Path) -> str:
     curl http://127.0.0.1:9644/metrics
 
 Each node serves its metrics in Prometheus' text format on `http.port`. Names that begin with `kafka_` follow Kafka's JMX exporter. A
-histogram has the series `_bucket`, `_sum` and `_count`. The metrics of logins and of OAUTHBEARER exist only on a node that has those.
+histogram has the series `_bucket`, `_sum` and `_count`. The metrics of mirrors, of logins and of OAUTHBEARER exist only on a node that has those.
 
 {table(["metric", "type", "labels", "meaning"], rows)}"""
 

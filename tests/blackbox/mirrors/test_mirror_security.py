@@ -1,0 +1,59 @@
+"""A mirror of a source with TLS, logins and ACLs."""
+
+from broker import Broker
+from commands import Commands, numbers
+from mirrored import QUICK, Mirror, eventually
+from secured import AUTHORIZER
+from secured_broker import SecuredBroker
+
+PASSWORD = "of-the-mirror"
+
+
+def test_create_names_each_missing_grant_and_then_records_and_acls_follow(tmp_path):
+    settings = {**QUICK, "mirror.config.dir": tmp_path, "authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    with SecuredBroker(tmp_path / "source", **QUICK) as there, Broker(tmp_path / "target", **settings) as here:
+        source = Commands(there.bootstrap, "--command-config", there.security.admin_config, **there.security.admin.librdkafka())
+        target, create = Commands(here.bootstrap), ["mirror", "create", "old", "--topics", "orders.*", "--acls"]
+        source.create("orders")
+        source.write("orders", numbers(10))
+        source.done("user", "set", "mirror", "--password-stdin", input=PASSWORD)
+
+        def log_in_with(password):
+            there.security.login("mirror", password).write(tmp_path / "old.properties", {"bootstrap.servers": there.bootstrap})
+
+        assert "TLS" in target.failed(*create, "--from", there.bootstrap)
+        log_in_with("wrong")
+        assert "could not log in" in target.failed(*create)
+        log_in_with(PASSWORD)
+        for missing, grant in [
+            ("READ on the topics that match orders.*", ["describe", "--topic", "orders"]),
+            ("READ on topic orders", ["read", "--topic", "orders"]),
+            ("DESCRIBE_CONFIGS on topic orders", ["describe-configs", "--topic", "orders"]),
+            ("DESCRIBE on the groups that match .*", ["describe", "--group", "*"]),
+            ("DESCRIBE on the cluster", ["describe", "--cluster"]),
+        ]:
+            assert missing in target.failed(*create)
+            source.done("acl", "add", "--allow", "mirror", "--operation", *grant)
+        assert target.json("mirror", "status") == target.json("acl", "list") == []
+
+        denial = ["--deny", "intruder", "--operation", "read", "--topic", "orders"]
+        source.done("acl", "add", *denial)
+        target.done("acl", "add", "--allow", "local", "--operation", "read", "--topic", "orders")
+        target.done(*create, "--wait")
+        mirror = Mirror("old", source, target)
+        assert target.values("orders") == numbers(10)
+        eventually(lambda: "User:intruder" in target.done("acl", "list"))
+        source.done("acl", "remove", *denial)
+        assert "User:local" in eventually(lambda: target.done("acl", "list"), lambda text: "User:intruder" not in text)
+
+        # A topic that the source hides is not a deleted one.
+        hiding = ["--deny", "mirror", "--operation", "all", "--topic", "orders"]
+        source.done("acl", "add", *hiding)
+        eventually(mirror.status, lambda status: "user needs READ on topic orders" in str(status["errors"]))
+        source.write("orders", numbers(10, 20))
+        source.done("acl", "remove", *hiding)
+        mirror.promote()
+        assert target.values("orders") == numbers(20)
+        target.done("mirror", "delete", "old")
+        assert len(target.json("acl", "list")) == 6
+        assert PASSWORD not in here.log()
