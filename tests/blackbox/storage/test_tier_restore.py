@@ -33,7 +33,7 @@ def append(cluster, topic, values, partition=0):
 
 def test_a_new_cluster_restores_offsets_settings_and_aborts_and_can_itself_be_restored(tmp_path, store):
     with TieredCluster(1, tmp_path / "first", store, transaction__state__log__num__partitions=1) as first:
-        first.create("t", 3, max__message__bytes=77_777)
+        first.create("t", 3, max__message__bytes=77_777, local__retention__ms=-2)
         append(first, "t", numbers(100))
         first.cli.done("topic", "trim", "t", "--before", 30, "--partition", 0)
         append(first, "t", numbers(100, 110))
@@ -50,7 +50,7 @@ def test_a_new_cluster_restores_offsets_settings_and_aborts_and_can_itself_be_re
         assert [value.decode() for *_, value in written] == [*numbers(30, 110), "committed"]
     shutil.rmtree(tmp_path / "first")
 
-    # This retention would delete all that is restored.
+    # This retention would delete all that is restored, so it must apply only to the disks.
     with TieredCluster(3, tmp_path / "second", store, log__retention__ms=1, **BRIEF) as second:
         restore = ["tier", "restore", "--from", first.id, "--take-over", "--replication-factor", 3]
         planned = second.cli.json(*restore, "--dry-run")
@@ -67,6 +67,7 @@ def test_a_new_cluster_restores_offsets_settings_and_aborts_and_can_itself_be_re
 
         second.leader("t").kill()
         append(second, "t", ["later"])
+        second.wait_until_only_tiered("t")
         records = [it for it in second.cli.read("t") if it.partition() == 0]
         assert records[-1].offset() == 110 and records[-1].leader_epoch() > records[0].leader_epoch()
         written = content(second, "t")
@@ -128,11 +129,11 @@ def test_namesakes_need_an_id_and_a_corrupt_manifest_stops_only_its_own_topic(tm
         manifest.write_bytes(manifest.read_bytes()[:-1])
 
     # A new cluster may get the settings of the lost one, with its id.
-    with TieredCluster(1, tmp_path / "new", store, cluster__id=old.id) as new:
+    with TieredCluster(1, tmp_path / "new", store, cluster__id=old.id, **BRIEF) as new:
         error = new.cli.failed("tier", "restore", "--from", old.id)
         assert "several topics twice" in error and f"{ids['torn']}/0/" in error
         assert [it["topic"] for it in new.cli.json("tier", "status")] == ["whole"]
         # An id may begin with a dash.
-        restored = norn("tier", "restore", "--from", old.id, *new.cli.flags, "--", ids["twice"])
+        restored = norn("tier", "restore", "--from", old.id, "--take-over", *new.cli.flags, "--", ids["twice"])
         assert restored.returncode == 0, restored.stderr
         assert new.cli.values("twice") == ["twice"]

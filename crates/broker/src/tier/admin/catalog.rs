@@ -91,15 +91,20 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manif
 /// The claims of all clusters with this id, except those of this one.
 pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
     let (store, parent) = (&context.store, cluster_folder(cluster));
-    let own = context.controller.image().tier_store().map(|own| store_folder(&context.cluster, own.id));
     let (children, mut names) = (store.objects.folders(&parent, store.deadline()).await?, vec![]);
     for child in children {
         let folder = format!("{parent}/{child}");
-        if parse_uuid(&child).is_none() && own.as_ref() != Some(&folder) {
+        if parse_uuid(&child).is_none() {
             let listed = store.objects.list(&folder, None, PAGE, store.deadline()).await?;
             names.extend(listed.into_iter().map(|it| it.name).filter(|name| Claim::of_name(name).is_some()));
             names.truncate(PAGE);
         }
+    }
+    // A copy from a backup shares its folder with its original, whose claims are higher than any that this metadata has.
+    let image = context.controller.current_image(store.deadline()).await?;
+    if let Some(own) = image.tier_store() {
+        let folder = store_folder(&context.cluster, own.id);
+        names.retain(|name: &String| !name.starts_with(&folder) || Claim::of_name(name) > Some(own.claim));
     }
     Ok(Claims { names, interval_ms: context.settings.task_interval.as_millis() as u64 })
 }

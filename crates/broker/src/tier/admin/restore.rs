@@ -4,7 +4,7 @@
 use futures::future::join_all;
 use norn_core::{
     controller::{CreatableTopic, Failure, Request, Response},
-    metadata::{ConfigMap, Tier, TopicConfig, TIERED_SETTING},
+    metadata::{ConfigMap, Tier, TierConfig, TopicConfig, TIERED_SETTING},
     tier::{
         api::{Restore, Restored},
         topic_folder, Prefix, Retention, StoredTopic,
@@ -92,11 +92,25 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
     topic.configs.insert(TIERED_SETTING.to_owned(), "true".to_owned());
     let defaults = TopicConfig::resolve(&context.effective_config.topic_layers(&image, &ConfigMap::new()));
     let inherited = defaults.map(|it| Retention { ms: it.retention_ms, bytes: it.retention_bytes });
+    let local_limits = |configs: &ConfigMap| {
+        let config = TierConfig::resolve(&context.effective_config.topic_layers(&image, configs));
+        config.ok().filter(|config| config.copies).unwrap_or_default().local
+    };
+    let before = local_limits(&topic.configs);
     for name in topic.lift_retention(inherited.unwrap_or_default()) {
         warnings.push(format!(
             "it gets {name}=-1, since the old cluster's default is unknown. `norn topic config {} --unset {name}` applies this cluster's",
             topic.name
         ));
+    }
+    // Local limits follow the total ones by default, but the disks still need them.
+    let after = local_limits(&topic.configs);
+    for (name, before, after) in
+        [("local.retention.ms", before.ms, after.ms), ("local.retention.bytes", before.bytes, after.bytes)]
+    {
+        if let (Some(limit), None) = (before, after) {
+            topic.configs.insert(name.to_owned(), limit.to_string());
+        }
     }
     warnings
 }
