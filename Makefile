@@ -71,7 +71,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test s3-test page-test sweep-short corpus deadlocks
+.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -86,7 +86,7 @@ test-all: ## run both, then fresh seeds, all known bugs, coverage and long runs 
 	$(MAKE) blackbox-full
 	$(MAKE) mirror-test
 	$(MAKE) monitoring-test
-	$(MAKE) s3-test
+	$(MAKE) minio-test
 	$(MAKE) chaos-real
 	$(MAKE) model-mutants
 	$(MAKE) sim-coverage
@@ -132,7 +132,7 @@ monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes
 	program=$$(tests/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
-s3-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
+minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
 	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3.py
 
 page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser

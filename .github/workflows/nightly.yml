@@ -94,7 +94,7 @@ jobs:
       - run: make blackbox-full
       - run: make mirror-test
       - run: make monitoring-test
-      - run: make s3-test
+      - run: make minio-test
       - run: make chaos-real MINUTES=30
   summary:
     needs: sweep
