@@ -11,7 +11,7 @@ from commands import Commands, numbers
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
-from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, QUICK, TIERED, Directory, TieredCluster, list_offset
+from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, QUICK, TIERED, Directory, TieredCluster, list_offset
 
 HASTY = {"remote.log.manager.task.interval.ms": 300, "internal.remote.log.sweep.interval.ms": 500, "internal.remote.log.deletion.grace.ms": 300}
 
@@ -195,6 +195,11 @@ def test_tiering_waits_for_its_feature_level(tmp_path):
         assert not (tmp_path / "data" / ".remote").exists()
 
 
+def recover(broker):
+    recovered = norn("metadata", "recover", "--force", *(f"--set={name}={value}" for name, value in broker.settings.items()))
+    assert recovered.returncode == 0, recovered.stderr
+
+
 @pytest.mark.parametrize("is_recovered", [False, True], ids=["backup", "recovered"])
 def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered):
     store = Directory(tmp_path / "store")
@@ -211,8 +216,7 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
         original.stop()
         shutil.copytree(original.directory / "data", copy.directory / "data")
         if is_recovered:
-            recovered = norn("metadata", "recover", "--force", *(f"--set={name}={value}" for name, value in copy.settings.items()))
-            assert recovered.returncode == 0, recovered.stderr
+            recover(copy)
         original.start()
         write(original, "kept", 3, 6)
         records = [path for path in store.objects() if path.suffix == ".records"]
@@ -234,6 +238,49 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
         write(copy, "kept", 8, 9)
         assert Commands(copy.bootstrap).values("kept") == numbers(9)
         wait_for(lambda: kinds(store, "").count(".manifest") == 1)
+
+
+def test_old_metadata_keeps_the_records_of_a_topic_that_was_switched_off_or_on_since(tmp_path):
+    store, backup = Directory(tmp_path / "store"), tmp_path / "backup"
+    with Broker(tmp_path, **QUICK, **{**HASTY, "remote.log.manager.task.interval.ms": 100}, **store.settings) as broker:
+        cli, metadata = Commands(broker.bootstrap), tmp_path / "data" / "__cluster_metadata"
+        cli.create("off", remote__storage__enable="true")
+        cli.create("on", local__retention__ms=1)
+        for topic in ("off", "on"):
+            cli.write(topic, numbers(3))
+        wait_for(lambda: list_offset(broker.port, "off", LATEST_TIERED) == 2)
+        broker.stop()
+        shutil.copytree(metadata, backup)
+        broker.start()
+        cli.done("topic", "config", "off", "remote.storage.enable=false", "remote.log.delete.on.disable=true")
+        wait_for(lambda: ".records" not in kinds(store, ""))
+        cli.done("topic", "config", "on", "remote.storage.enable=true")
+        wait_for(lambda: list_offset(broker.port, "on", EARLIEST_LOCAL) == 3)
+        broker.stop()
+
+        shutil.rmtree(metadata)
+        backup.rename(metadata)
+        (tmp_path / "data" / ".metadata-log-end").unlink(missing_ok=True)
+        recover(broker)
+        broker.start()
+        for topic in ("off", "on"):
+            cli.done("topic", "config", topic, "remote.storage.enable=true", "local.retention.ms=1")
+            cli.write(topic, ["3"])
+            wait_for(lambda topic=topic: list_offset(broker.port, topic, EARLIEST_LOCAL) == 4)
+            assert cli.values(topic) == numbers(4)
+
+
+def test_a_lost_manifest_costs_no_record_that_the_disks_have(cluster, store):
+    cluster.create("again", **{"local.retention.ms": -2})
+    folder = folder_of(cluster, "again")
+    cluster.cli.write("again", numbers(3))
+    cluster.wait_until_copied("again")
+    for path in store.objects(folder):
+        path.unlink(missing_ok=True)
+    wait_for(lambda: ".records" in kinds(store, folder))
+    cluster.cli.done("topic", "config", "again", "local.retention.ms=1")
+    cluster.wait_until_only_tiered("again")
+    assert cluster.cli.values("again") == numbers(3)
 
 
 def test_the_rate_holds_copies_back_until_it_is_lifted(tmp_path):

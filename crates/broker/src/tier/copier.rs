@@ -5,7 +5,7 @@
 
 use norn_core::{
     metadata::{ConfigMap, Tier, Topic},
-    tier::{newest_manifest, Manifest, ObjectName, Span, TierChange, Uploads},
+    tier::{Span, TierChange, Uploads},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -16,8 +16,8 @@ use tracing::{debug, info};
 
 use super::{
     error::TierError,
+    finding::{committed_manifest, find_forgotten, find_manifest, may_have_forgotten},
     led::{spans_from, LedPartition, Snapshot},
-    probe::read_marker,
     reporter::Reporter,
     source::Source,
     store::LONG_OBJECTS,
@@ -81,17 +81,19 @@ impl Copier<'_> {
         let context = &self.led.context;
         let Some(now) = self.snapshot().filter(|_| context.is_verified()) else { return Ok(false) };
         let is_manifest_due = self.manifest_at <= clock::now();
-        if now.tier.is_outdated || !context.may_change() {
-            // The original of this cluster keeps replacing the manifest that readers need.
-            if now.tier.is_outdated || is_manifest_due && now.tier.has_records() {
-                let _permit = context.permits.acquire(1).await;
-                find_manifest(self.led, &now).await?;
-                self.manifest_at = clock::now() + context.manifest_interval();
-            }
+        let tier = now.tier;
+        // The original of this cluster keeps replacing the manifest that readers need.
+        let is_stale = tier.is_outdated || !context.may_change() && is_manifest_due && tier.has_records();
+        if is_stale || may_have_forgotten(self.led, &now) {
+            drop(now);
+            return self.find().await.map(|()| false);
+        }
+        if !context.may_change() {
             return Ok(false);
         }
         if !now.topic.is_tiered() {
-            return self.clear(&now.tier).await.map(|()| false);
+            drop(now);
+            return self.clear(&tier).await.map(|()| false);
         }
         // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
         let copied = self.copy(now, is_manifest_due).await;
@@ -103,6 +105,18 @@ impl Copier<'_> {
         copied
     }
 
+    async fn find(&mut self) -> Result<(), TierError> {
+        let _permit = self.led.context.permits.acquire(1).await;
+        let Some(now) = self.snapshot() else { return Ok(()) };
+        match may_have_forgotten(self.led, &now) {
+            true => find_forgotten(self.led, &now).await?,
+            false => find_manifest(self.led, &now).await?,
+        }
+        self.manifest_at = clock::now() + self.led.context.manifest_interval();
+        Ok(())
+    }
+
+    /// A snapshot keeps the files of deleted segments open. So none is held in a queue, which a slow store can make hours long.
     fn snapshot(&mut self) -> Option<Snapshot> {
         let now = self.led.snapshot()?;
         if self.uploads.follow(&now.tier, now.view.log.start) || !now.topic.is_tiered() {
@@ -119,8 +133,12 @@ impl Copier<'_> {
             self.waiting_since = None;
             return Ok(false);
         }
-        let is_late = clock::now() - *self.waiting_since.get_or_insert_with(clock::now)
-            >= context.settings.copy_interval;
+        let waited = clock::now() - *self.waiting_since.get_or_insert_with(clock::now);
+        // This replica may have expired records just before the topic was tiered. Retention then closes the gap.
+        if first < now.view.log.start && waited < 3 * context.manifest_interval() {
+            return Ok(false);
+        }
+        let is_late = waited >= context.settings.copy_interval;
         let is_urgent = is_late || now.locally_expired(clock::wall_ms(), now.view.log_end) > Some(first);
         let bytes = self.measure(&now, first).await;
         if !(is_urgent && is_manifest_due || bytes >= context.settings.object_bytes) {
@@ -130,10 +148,17 @@ impl Copier<'_> {
         // Corrupt records hide the size.
         let bytes =
             if bytes == 0 { context.settings.object_bytes } else { bytes.min(context.settings.object_bytes) };
+        drop(now);
         let _memory = context.buffer.acquire(bytes as usize).await;
+        let Some(now) = self.snapshot().filter(|now| now.config.copies && context.may_change()) else {
+            return Ok(false);
+        };
+        let first = self.uploads.next_offset(&now.tier, now.view.log.start);
+        if first >= now.view.last_stable {
+            return Ok(false);
+        }
         let object =
             self.source.read(self.led, &now, self.uploads.next_id(rand::u64()), first, bytes).await?;
-        // It keeps the files of deleted segments open.
         drop(now);
         let entry = object.entry;
         context.pace(entry.bytes).await;
@@ -168,7 +193,7 @@ impl Copier<'_> {
     /// Deletes the known garbage. At the start of the epoch, after a failed put and daily, it also lists the folder for more.
     async fn tidy(&mut self) -> Result<(), TierError> {
         let (context, garbage) = (&self.led.context, std::mem::take(&mut self.garbage));
-        if !garbage.is_empty() {
+        if !garbage.is_empty() && context.may_change() {
             let _permit = context.permits.acquire(1).await;
             context.store.delete(&garbage).await.inspect_err(|_| self.sweep_at = clock::now())?;
         }
@@ -176,7 +201,10 @@ impl Copier<'_> {
             return Ok(());
         }
         let _permit = context.permits.acquire(1).await;
-        let Some(now) = self.snapshot().filter(|now| now.tier.manifest.is_some()) else { return Ok(()) };
+        let Some(now) = self.snapshot().filter(|now| now.tier.manifest.is_some() && context.may_change())
+        else {
+            return Ok(());
+        };
         let manifest = committed_manifest(self.led, &now).await?;
         let is_lost = now.tier.manifest != Some(manifest.id);
         let later = if is_lost { vec![] } else { context.store.sweep(&manifest).await? };
@@ -194,14 +222,17 @@ impl Copier<'_> {
         let is_current = now.tier.manifest.is_some()
             && !now.tier.is_trimmed
             && self.described == Some(describe(&now.topic));
-        now.topic.is_tiered() && !(is_current && self.uploads.is_empty())
+        self.led.context.may_change() && now.topic.is_tiered() && !(is_current && self.uploads.is_empty())
     }
 
     /// Puts and commits the next manifest, if it would differ from the last.
     async fn publish(&mut self) -> Result<(), TierError> {
         let (led, context) = (self.led, &self.led.context);
-        let Some(now) = self.snapshot().filter(|now| self.needs_manifest(now)) else { return Ok(()) };
+        if !self.snapshot().is_some_and(|now| self.needs_manifest(&now)) {
+            return Ok(());
+        }
         let _permit = context.permits.acquire(1).await;
+        let Some(now) = self.snapshot().filter(|now| self.needs_manifest(now)) else { return Ok(()) };
         let (tier, base) = (now.tier, committed_manifest(led, &now).await?);
         let mut next = self.uploads.next_manifest(&base, &tier, now.view.log.start);
         (next.id, next.written_ms) = (self.uploads.next_id(rand::u64()), clock::wall_ms());
@@ -264,47 +295,4 @@ impl Copier<'_> {
 
 fn describe(topic: &Topic) -> Description {
     (topic.partition_count(), topic.replication_factor() as i16, topic.configs.clone())
-}
-
-/// The tier's manifest; an empty one before the first commit.
-async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
-    let Some(id) = now.tier.manifest.filter(|_| now.tier.has_records()) else {
-        return led.context.store.obsolete_manifest(&led.prefix, now.tier.manifest).await;
-    };
-    match led.context.store.manifest(&led.prefix, id).await {
-        Err(cause) if cause.is_lost_object() => {
-            find_manifest(led, now).await?;
-            Err(TierError::LostManifest { cause: Box::new(cause), end: now.tier.end })
-        }
-        read => read,
-    }
-}
-
-/// Commits the store's newest manifest, if the metadata does not know it. This changes no object.
-async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
-    let (store, tier, log) = (&led.context.store, now.tier, &now.view.log);
-    let names = store.list(&led.prefix.folder()).await?;
-    let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
-    let newest = match id {
-        Some(id) if tier.is_outdated => Tier::of(&store.manifest(&led.prefix, id).await?),
-        // The log has gone its own way since.
-        Some(id) => Tier::of(&store.manifest(&led.prefix, id).await?.ending_at(tier.end)),
-        None if !tier.is_outdated => return Ok(()),
-        // The lost metadata has deleted the topic, or switched it off.
-        None if names.iter().all(|name| ObjectName::parse(name).is_none()) => {
-            // A directory that was unmounted since the last check is empty too.
-            let id = now.image.tier_store().map(|store| store.id).unwrap_or_default();
-            read_marker(&led.context, id, store.deadline()).await?;
-            tier.starting_at(tier.end)
-        }
-        None => tier,
-    };
-    let last_epoch = log.epoch_at(newest.end.plus(-1)).filter(|_| log.start < newest.end);
-    let is_continued = newest.end <= tier.end || newest.is_continued_by(log.end, last_epoch);
-    if tier.is_outdated {
-        norn_env::sometimes!("tier manifest found after a recovery");
-        info!(log = %led.name, known = %tier.end, found = %newest.end, "read the tiered end from the remote storage");
-    }
-    led.commit(&tier, TierChange::Found { newest, is_continued }).await;
-    Ok(())
 }

@@ -21,8 +21,13 @@ pub(super) enum TierError {
     AwaitsRepair(Offset),
     #[error("{name} is corrupt: {cause}")]
     Corrupt { name: String, cause: FormatError },
-    #[error("the manifest is lost ({cause}): put it back, or give up the tiered records with `norn topic trim --before {end}`")]
-    LostManifest { cause: Box<TierError>, end: Offset },
+    #[error("the manifest is lost ({cause}): put it back, or give up the tiered records with `norn topic trim --before {local_start}`")]
+    LostManifest { cause: Box<TierError>, local_start: Offset },
+    #[error(
+        "the remote storage has records from before a recovery, which the log does not continue: restore them into another cluster, \
+         and then give them up here with `norn topic trim --before {0}`"
+    )]
+    OtherHistory(Offset),
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
     #[error(

@@ -1,5 +1,7 @@
 //! Retention of a led partition. It runs beside the copier and needs no store, so it goes on while that is down.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use norn_core::{metadata::Partition, tier::TierChange};
 use norn_env::{clock, select};
 use norn_protocol::types::Offset;
@@ -46,7 +48,7 @@ fn is_moved_from_tier(led: &LedPartition, now: &Snapshot) -> bool {
 /// Applies local retention.
 fn discard_local(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) {
     // A store that is missing or another's may not keep these records.
-    if !led.context.may_change() {
+    if !led.context.may_change() || led.is_manifest_lost.load(Relaxed) {
         return;
     }
     let limit = now.tier.end.min(now.view.last_stable);

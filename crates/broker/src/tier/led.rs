@@ -1,6 +1,6 @@
 //! A tiered partition during one leader epoch of this broker, as its copier and its retention see it.
 
-use std::sync::Arc;
+use std::sync::{atomic::AtomicBool, Arc};
 
 use norn_core::{
     metadata::{Image, Tier, TierConfig, Topic},
@@ -23,6 +23,8 @@ pub(super) struct LedPartition {
     pub prefix: Prefix,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
+    /// Set by the copier while the store lacks the committed manifest, so that the disks keep what they still have.
+    pub is_manifest_lost: AtomicBool,
 }
 
 /// The partition at one moment. The tier is at least as new as the view, so it has all that the log has deleted.
@@ -39,7 +41,14 @@ pub(super) struct Snapshot {
 impl LedPartition {
     pub fn new(context: Arc<TierContext>, topic: &Topic, index: PartitionIndex, epoch: LeaderEpoch) -> Self {
         let prefix = Prefix { cluster: context.cluster.clone(), topic_id: topic.id, partition: index.0 };
-        LedPartition { context, name: format!("{}-{index}", topic.name), prefix, index, epoch }
+        LedPartition {
+            context,
+            name: format!("{}-{index}", topic.name),
+            prefix,
+            index,
+            epoch,
+            is_manifest_lost: AtomicBool::new(false),
+        }
     }
 
     /// `None` unless the replica leads in the epoch.

@@ -10,6 +10,7 @@ mod copier;
 mod deleted;
 mod error;
 mod expiry;
+mod finding;
 mod led;
 mod probe;
 mod reporter;

@@ -76,7 +76,9 @@ impl Supervisor {
             }
         }
 
-        let is_used = !self.topics.is_empty() || self.image.deleted_tiers().next().is_some();
+        let is_used = !self.topics.is_empty()
+            || self.image.deleted_tiers().next().is_some()
+            || self.image.tier_store().is_some_and(|store| store.is_superseded);
         if self.shared.take_if(|(id, _)| !is_used || *id != store).is_some() {
             self.context.verified.send_replace(None);
         }

@@ -6,6 +6,7 @@ use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
 use tracing::info;
 
+use super::tier::renew_snapshot;
 use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
 use crate::DerivedObservation;
 
@@ -88,6 +89,7 @@ pub(in crate::partition) async fn enforce_retention(
         state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
+    renew_snapshot(log, state);
     // Of a tiered partition only the leader decides what expires, in `crate::tier`.
     let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
     let deleted = serve_during(state, log.retain(now, limit)).await;

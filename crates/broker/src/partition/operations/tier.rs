@@ -45,6 +45,15 @@ pub(super) async fn discard(
     Ok(())
 }
 
+/// Makes a snapshot due if none has the producers of the deleted records. A truncation may have removed it, or a full disk prevented it.
+pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
+    let is_needed =
+        state.tiering.is_on() && log.first_stored() > Offset::ZERO && !lacks_producers(log, state);
+    if is_needed && !log.has_snapshot_from(log.first_stored()) && state.context.free_space.admits_clients() {
+        log.make_snapshot_due();
+    }
+}
+
 /// Whether the log has begun anew, and does not know the producers before its start.
 pub(super) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
     state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()

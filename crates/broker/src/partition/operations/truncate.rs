@@ -7,7 +7,7 @@ use norn_log::{LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
-use super::tier::{earlier_producers, keep_producers};
+use super::tier::{earlier_producers, keep_producers, renew_snapshot};
 use crate::partition::{events::serve_during, producer_replay::replay, state::PartitionState};
 
 /// Removes the records from `end` on, of which `lost` were committed.
@@ -63,9 +63,6 @@ pub(super) async fn restart(
     let Some(restarted) = serve_during(state, log.restart(start)).await else { return Ok(()) };
     restarted?;
     log.record_high_watermark(start);
-    if earlier.is_some() {
-        log.make_snapshot_due();
-    }
     state.producers = earlier.unwrap_or_default();
     truncated(log, state, from, start, lost).await?;
     if let Some(epoch) = state.replica.leads_in() {
@@ -107,6 +104,7 @@ async fn truncated(
         (state.producers, hidden) = replay(log).await?;
         keep_producers(log, state, earlier);
     }
+    renew_snapshot(log, state);
     state.log.truncated(end);
     state.appender.continue_at(log.end());
     state.log_changed(log);

@@ -1,0 +1,105 @@
+//! Reconciles a partition's tier with the store, when either has lost something. Nothing here changes an object.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use norn_core::{
+    metadata::Tier,
+    tier::{newest_manifest, Manifest, ObjectName, TierChange},
+};
+use norn_log::LogView;
+use tracing::{info, warn};
+
+use super::{
+    error::TierError,
+    led::{LedPartition, Snapshot},
+    probe::read_marker,
+};
+
+/// The tier's manifest; an empty one before the first commit.
+pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
+    let read = match now.tier.manifest.filter(|_| now.tier.has_records()) {
+        Some(id) => led.context.store.manifest(&led.prefix, id).await,
+        None => led.context.store.obsolete_manifest(&led.prefix, now.tier.manifest).await,
+    };
+    match read {
+        Err(cause) if cause.is_lost_object() => {
+            led.is_manifest_lost.store(true, Relaxed);
+            match now.tier.start >= now.view.log.start {
+                true => begin_anew(led, now).await?,
+                false => find_manifest(led, now).await?,
+            }
+            Err(TierError::LostManifest { cause: Box::new(cause), local_start: now.view.log.start })
+        }
+        read => read.inspect(|_| led.is_manifest_lost.store(false, Relaxed)),
+    }
+}
+
+/// Commits the store's newest manifest, if the metadata does not know it.
+pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
+    let (store, tier) = (&led.context.store, now.tier);
+    let names = store.list(&led.prefix.folder()).await?;
+    let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
+    let newest = match id {
+        Some(id) if tier.is_outdated => Tier::of(&store.manifest(&led.prefix, id).await?),
+        // The log has gone its own way since.
+        Some(id) => Tier::of(&store.manifest(&led.prefix, id).await?.ending_at(tier.end)),
+        None if !tier.is_outdated => return Ok(()),
+        // The lost metadata has deleted the topic, or switched it off.
+        None if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
+            return begin_anew(led, now).await;
+        }
+        None => {
+            led.is_manifest_lost.store(newest_manifest(&names) < tier.manifest, Relaxed);
+            tier
+        }
+    };
+    let is_continued = newest.end <= tier.end || continues(&now.view.log, &newest);
+    if tier.is_outdated {
+        norn_env::sometimes!("tier manifest found after a recovery");
+        info!(log = %led.name, known = %tier.end, found = %newest.end, "read the tiered end from the remote storage");
+    }
+    led.commit(&tier, TierChange::Found { newest, is_continued }).await;
+    Ok(())
+}
+
+/// Commits an empty tier at the local start, so that all records on the disk stay and are copied again.
+async fn begin_anew(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
+    // A directory that was unmounted since the last check lacks the objects too.
+    let store = now.image.tier_store().map(|store| store.id).unwrap_or_default();
+    read_marker(&led.context, store, led.context.store.deadline()).await?;
+    let start = now.tier.start.max(now.view.log.start);
+    warn!(log = %led.name, %start, "the remote storage no longer has this partition: copying begins again at the local start");
+    let newest = Tier { start, end: start, manifest: now.tier.manifest, is_trimmed: true, ..Tier::default() };
+    led.commit(&now.tier, TierChange::Found { newest, is_continued: true }).await;
+    Ok(())
+}
+
+/// Whether recovered metadata may have forgotten that the topic was tiered before. Only the store then has the records below the local
+/// start, and a first manifest without them would make them garbage.
+pub(super) fn may_have_forgotten(led: &LedPartition, now: &Snapshot) -> bool {
+    let is_first = now.tier.manifest.is_none() && now.tier.generation == 0;
+    is_first && now.tier.start < now.view.log.start && led.context.controller.members().recovery() > 0
+}
+
+/// Commits those records, or that there are none.
+pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
+    let (store, log) = (&led.context.store, &now.view.log);
+    let names = store.list(&led.prefix.folder()).await?;
+    let mut newest = now.tier;
+    if let Some(id) = newest_manifest(&names) {
+        let manifest = store.manifest(&led.prefix, id).await?;
+        // The log has all later records, and may have got others at their offsets since.
+        if let Some(last) = manifest.object_at(log.start.plus(-1)) {
+            newest = Tier::of(&manifest.ending_at(last.next));
+        }
+    }
+    if !continues(log, &newest) {
+        return Err(TierError::OtherHistory(log.start));
+    }
+    led.commit(&now.tier, TierChange::Found { newest, is_continued: true }).await;
+    Ok(())
+}
+
+fn continues(log: &LogView, tier: &Tier) -> bool {
+    tier.is_continued_by(log.end, log.epoch_at(tier.end.plus(-1)).filter(|_| log.start < tier.end))
+}
