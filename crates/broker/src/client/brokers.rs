@@ -32,10 +32,10 @@ pub struct Client<S = Connector> {
     connector: Connector,
     bootstrap: Vec<String>,
     /// For requests to any broker.
-    first: Connection,
+    first: Connection<S>,
     /// `host:port` by node id, from the cluster's metadata.
     brokers: BTreeMap<i32, String>,
-    connections: BTreeMap<i32, Connection>,
+    connections: BTreeMap<i32, Connection<S>>,
 }
 
 impl<S: Borrow<Connector>> Client<S> {
@@ -59,7 +59,7 @@ impl<S: Borrow<Connector>> Client<S> {
     }
 
     /// The connection for requests to any broker. After a failure it goes to another one, if there is one.
-    pub async fn any(&mut self) -> Result<&mut Connection, ClientError> {
+    pub async fn any(&mut self) -> Result<&mut Connection<S>, ClientError> {
         if self.first.is_broken() {
             let mut known = self.known();
             known.sort_by_key(|address| address == self.first.address());
@@ -134,7 +134,7 @@ impl<S: Borrow<Connector>> Client<S> {
     }
 
     /// The connection to a known broker.
-    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
+    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection<S>, ClientError> {
         let listing = self.listing(id, self.known().into())?;
         let connection = Connection::reuse_or_open(self.connections.remove(&id), listing).await?;
         Ok(self.connections.entry(id).or_insert(connection))

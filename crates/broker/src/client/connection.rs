@@ -1,6 +1,8 @@
 //! A connection to one broker. If the broker's id is known, a wait for it ends when the other brokers no longer list it.
 
+use std::borrow::Borrow;
 use std::future::Future;
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,10 +17,11 @@ use super::detour::{self, Detour};
 use super::error::ClientError;
 use super::session::Session;
 
-/// An open connection.
-pub struct Connection {
+/// An open connection. `S` is the type of the settings that [`Connection::open`] takes.
+pub struct Connection<S = Connector> {
     session: Session,
     listing: Option<Arc<Listing>>,
+    settings: PhantomData<fn(S)>,
 }
 
 /// A broker as the cluster's metadata has listed it.
@@ -30,25 +33,24 @@ pub(super) struct Listing {
     pub settings: Connector,
 }
 
-impl Connection {
+impl<S: Borrow<Connector>> Connection<S> {
+    fn new(session: Session, listing: Option<Listing>) -> Self {
+        Connection { session, listing: listing.map(Arc::new), settings: PhantomData }
+    }
+
     /// Connects to `host:port`, and logs in if the settings say so.
-    pub async fn open(address: &str, settings: &Connector) -> Result<Connection, ClientError> {
-        Ok(Connection { session: Session::open(address, settings).await?, listing: None })
+    pub async fn open(address: &str, settings: &Arc<S>) -> Result<Self, ClientError> {
+        let connector = <S as Borrow<Connector>>::borrow(settings);
+        Ok(Self::new(Session::open(address, connector).await?, None))
     }
 
     /// The same for the first of the addresses that responds.
-    pub(super) async fn open_any(
-        addresses: &[String],
-        settings: &Connector,
-    ) -> Result<Connection, ClientError> {
-        Ok(Connection { session: detour::open_any(addresses, settings).await?, listing: None })
+    pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Result<Self, ClientError> {
+        Ok(Self::new(detour::open_any(addresses, settings).await?, None))
     }
 
     /// The connection to a listed broker: the `former` one if it still serves.
-    pub(super) async fn reuse_or_open(
-        former: Option<Connection>,
-        listing: Listing,
-    ) -> Result<Connection, ClientError> {
+    pub(super) async fn reuse_or_open(former: Option<Self>, listing: Listing) -> Result<Self, ClientError> {
         let session = match former.filter(|former| !former.is_broken() && former.address() == listing.address)
         {
             Some(former) => former.session,
@@ -57,7 +59,7 @@ impl Connection {
                     .await?
             }
         };
-        Ok(Connection { session, listing: Some(Arc::new(listing)) })
+        Ok(Self::new(session, Some(listing)))
     }
 
     pub fn address(&self) -> &str {
@@ -115,7 +117,7 @@ impl Connection {
             response = Box::pin(self.session.call(request)) => return response,
             responded = Box::pin(detour.response(request)) => responded,
         };
-        *self = Connection { session, listing: None };
+        *self = Self::new(session, None);
         Ok(response)
     }
 

@@ -11,10 +11,13 @@ pub use commits::{committed, Committer};
 pub use leaders::Leaders;
 pub use norn_broker::client::{
     addresses, assignment, by_topic, host_port, scram, str_bytes, ByTopic, ClientError, ClientSettingsError,
-    Connection, Grant, Partition,
+    Grant, Partition,
 };
 pub use retry::{retrying, through_failover, until_ready, while_silent, Retry, PARTING_TIMEOUT};
 pub use settings::ClientSettings;
 
 /// The connections of a command to a cluster.
 pub type Client = norn_broker::client::Client<ClientSettings>;
+
+/// The connection of a command to one broker.
+pub type Connection = norn_broker::client::Connection<ClientSettings>;

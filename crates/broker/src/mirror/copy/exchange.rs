@@ -109,7 +109,7 @@ impl Exchange {
 
 /// Another cluster may have taken over the address since the metadata named it.
 async fn open(address: &str, connector: &Connector, mirror: &Mirror) -> Result<Connection, ClientError> {
-    let mut connection = Connection::open(address, connector).await?;
+    let mut connection = Connection::open(address, &Arc::new(connector.clone())).await?;
     let request = leaders::request([]);
     leaders::require_cluster(&connection.call(&request).await?, mirror)?;
     Ok(connection)
