@@ -63,7 +63,7 @@ fn batch(first: i64, next: i64) -> Bytes {
 
 #[test]
 fn only_names_that_norn_would_print_are_its_own() {
-    let name = "a=2Fb/AAAAAAAAAAAAAAAAAAAAAQ/3/0000000007-2-00000000000000ab.records";
+    let name = "a=2Fb/AAAAAAAAAAAAAAAAAAAAAQ/3/00000000000000000007-2-00000000000000ab.records";
     assert_eq!(
         ObjectName::parse(name),
         Some(ObjectName { prefix: prefix("a/b"), id: ID, kind: ObjectKind::Records })
