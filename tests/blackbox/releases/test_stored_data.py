@@ -8,7 +8,10 @@ import subprocess
 
 import pytest
 from broker import FULL, NORN, ROOT, Broker, norn, wait_until_healthy
-from load import Load, Reader, create_topics
+from confluent_kafka import ElectionType, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
+from load import PARTITIONS, Load, Reader, create_topics
+from peer_links import wait_until
 from stored_data import FIXTURES, Client, Fixture
 from stored_features import Features
 from voters import bootstrap
@@ -34,6 +37,21 @@ def flip(path, at):
     content = bytearray(path.read_bytes())
     content[at] ^= 1
     path.write_bytes(content)
+
+
+def elect_preferred(node, topic):
+    """Returns once each partition is led by its first replica."""
+    admin = AdminClient({"bootstrap.servers": node.bootstrap, "log_level": 0})
+
+    def is_elected():
+        try:
+            admin.elect_leaders(ElectionType.PREFERRED, [TopicPartition(topic, index) for index in range(PARTITIONS)]).result(60)
+            partitions = admin.list_topics(topic, 30).topics[topic].partitions.values()
+        except KafkaException:
+            return False
+        return sum(partition.leader == partition.replicas[0] for partition in partitions) == PARTITIONS
+
+    wait_until(is_elected, node)
 
 
 def test_there_are_directories_of_each_release():
@@ -90,6 +108,8 @@ def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_kee
                 node.binary = binary
                 node.start(60)
                 wait_until_healthy(servers)
+                # The node takes its partitions back, also from leaders of the other build.
+                elect_preferred(node, "orders")
                 load.await_ack(60)
                 features.check()
         features.commands.done("cluster", "upgrade")
