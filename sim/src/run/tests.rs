@@ -41,6 +41,8 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
         tape.world.brokers.len() == 3 && tape.world.latency_max().as_millis() < 500 && !tape.world.buggify
     };
     let mut tape = (1..).map(Tape::draw).find(is_plain).unwrap().without_faults();
+    tape.remove_mirrored(crate::tape::mirror::PREFIX);
+    tape.remove_tiering();
     tape.clients.replication_factor = 3;
     tape.clients.clients.truncate(1);
     tape.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
