@@ -52,6 +52,15 @@ def test_create_names_each_missing_grant_and_then_records_and_acls_follow(tmp_pa
         eventually(mirror.status, lambda status: "user needs READ on topic orders" in str(status["errors"]))
         source.write("orders", numbers(10, 20))
         source.done("acl", "remove", *hiding)
+        fence = ["--deny", "writer", "--operation", "write", "--topic", "orders"]
+        source.done("acl", "add", *fence)
+        assert "User:writer" in mirror.promote("orders")["warnings"][0]
+        # The denial that has stopped the source's producers does not return with a further topic.
+        target.done("acl", "remove", *fence)
+        for operation in ("read", "describe-configs"):
+            source.done("acl", "add", "--allow", "mirror", "--operation", operation, "--topic", "orders2")
+        source.create("orders2")
+        mirror.wait_for("orders2", state="copying")
         mirror.promote()
         assert target.values("orders") == numbers(20)
         target.done("mirror", "delete", "old")

@@ -291,6 +291,13 @@ fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Re
             Record::PartitionChange { topic: id, index, change }
         }));
     }
+    for mirror in image.mirrors() {
+        let mut left = image.topics_of_mirror(&mirror.name);
+        left.retain(|(topic, _)| topic.mirrored().is_some());
+        if !left.is_empty() && left.iter().all(|(topic, _)| seen.contains(&topic.id)) {
+            records.push(defined(Mirror { was_promoted: true, ..Mirror::clone(mirror) }));
+        }
+    }
     draft.write(&records)
 }
 

@@ -196,11 +196,10 @@ impl StepContext<'_> {
             Some(Some(id)) => !is_same(id, topic),
             None => self.offsets.get(group_id, &partition.0, partition.1).is_some_and(|value| {
                 let expired = || group.is_some_and(|group| self.is_expired(group, &partition.0, value));
-                let awaits_promotion = || {
-                    self.topics.is_mirrored(value.topic_id)
-                        && self.offsets.mark(group_id, partition).is_some()
+                let is_of_mirror = || {
+                    self.topics.has_mirror(value.topic_id) && self.offsets.mark(group_id, partition).is_some()
                 };
-                !value.is_of(topic) || (expires && expired() && !awaits_promotion())
+                !value.is_of(topic) || (expires && expired() && !is_of_mirror())
             }),
         }
     }

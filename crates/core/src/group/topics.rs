@@ -29,6 +29,11 @@ pub trait Topics {
         false
     }
 
+    /// The same also after the promotion, until the mirror is deleted.
+    fn has_mirror(&self, id: TopicId) -> bool {
+        self.is_mirrored(id)
+    }
+
     /// The names of all topics.
     fn names(&self) -> Vec<Arc<str>> {
         Vec::new()
@@ -55,6 +60,10 @@ impl Topics for Image {
 
     fn is_mirrored(&self, id: TopicId) -> bool {
         self.topic(id).is_some_and(|topic| topic.mirrored().is_some())
+    }
+
+    fn has_mirror(&self, id: TopicId) -> bool {
+        self.topic(id).is_some_and(|topic| topic.origin().is_some())
     }
 
     fn names(&self) -> Vec<Arc<str>> {

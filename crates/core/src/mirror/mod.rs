@@ -1,5 +1,6 @@
 //! Mirrors, which copy topics from another cluster with the same offsets.
 
+pub mod acls;
 pub mod api;
 pub mod definition;
 pub mod progress;
@@ -11,5 +12,7 @@ mod convert;
 mod convert_tests;
 mod divergence;
 
-pub use convert::{convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER};
+pub use convert::{
+    convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,
+};
 pub use divergence::{Continuity, SourceLog};

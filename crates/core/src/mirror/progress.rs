@@ -10,6 +10,9 @@ use super::topics::TopicChange;
 use crate::metadata::{Mirrored, Topic, TopicConfig};
 use crate::Millis;
 
+/// The most notes of one topic in their usual interval.
+const NOTES_MAX: i64 = 60;
+
 /// What the leader of a mirrored partition reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Copied {
@@ -99,10 +102,14 @@ impl Tracker {
         }
     }
 
-    /// What the metadata should say, for the next supervisor. They learn the time only once in each `interval`.
+    /// What the metadata should say, for the next supervisor. They usually learn the time once in each `interval`.
     pub fn note(&self, topic: &Topic, interval: Duration) -> Option<TopicChange> {
         let (origin, may_lack_tombstones) = (topic.origin()?, self.may_lack_tombstones);
-        let is_due = self.caught_up_at.since(origin.caught_up_at) >= interval.as_millis() as i64;
+        // The next supervisor counts the note's age as lag, so a topic with short-lived tombstones gets more notes.
+        let (age_ms, interval_ms) =
+            (self.caught_up_at.since(origin.caught_up_at), interval.as_millis() as i64);
+        let is_due = age_ms >= interval_ms
+            || age_ms >= interval_ms / NOTES_MAX && outlasts_tombstones(topic, age_ms.saturating_mul(2));
         (is_due || may_lack_tombstones && !origin.may_lack_tombstones).then_some(TopicChange::CaughtUp {
             id: topic.id,
             at_ms: self.caught_up_at.0,

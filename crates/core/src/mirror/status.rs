@@ -58,6 +58,7 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
             ));
         }
     }
+    warnings.extend(super::acls::denials(image, &mirror.name));
     topics.extend(report.new.iter().filter(|new| image.topic_by_name(&new.name).is_none()).cloned());
     MirrorStatus {
         name: mirror.name.clone(),

@@ -20,6 +20,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 const WAITS_PAUSE: Duration = Duration::from_secs(1);
 /// How long a dry run waits by default. It covers the time for which the source must not change.
 const DRY_RUN_SECONDS: u32 = 15;
+const PROMOTED: &str = "the topics are promoted and writable here; only the check for late records is left";
 
 const CREATE_HELP: &str = "\
 For TLS or SASL, leave out --from. Each broker then reads NAME.properties in its mirror.config.dir, with
@@ -197,10 +198,12 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
         if waits.is_empty() {
             return report::promotion(&only(answer), force, dry_run, format);
         }
+        let topics = only(answer).topics;
+        let is_promoted = !topics.is_empty()
+            && topics.iter().all(|it| matches!(it.state, TopicState::Promoted | TopicState::Forced));
+        let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };
         if deadline.is_some_and(|deadline| deadline <= clock::now()) {
-            return Err(Failed::because(format!(
-                "the promotion is not complete; repeat the command to go on\n{waits}"
-            )));
+            return Err(Failed::because(format!("timed out; repeat the command to go on\n{waits}")));
         }
         if waits != shown && show_at <= clock::now() {
             note(&waits);

@@ -117,6 +117,7 @@ impl Mirrors {
             source_cluster: cluster_id,
             options,
             epoch: 0,
+            was_promoted: false,
         };
         let status = MirrorStatus { acls, ..describe(image, &mirror, &report, &Copies::new()) };
         Ok((mirror, status))

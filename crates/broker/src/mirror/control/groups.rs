@@ -6,8 +6,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    list_groups_response::ListedGroup, offset_fetch_request::OffsetFetchRequestGroup,
-    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
+    offset_fetch_request::OffsetFetchRequestGroup, ConsumerGroupDescribeRequest, DescribeGroupsRequest,
+    GroupId, ListGroupsRequest, OffsetFetchRequest,
 };
 use norn_core::{
     acl::Operation,
@@ -39,6 +39,8 @@ pub(super) struct GroupReader<'a> {
     is_strict: bool,
     /// The groups of the present broker that have members.
     active: BTreeSet<GroupId>,
+    /// Those of them that may read any topic: a rebalance hides their subscriptions, and they have no offsets.
+    unknown: BTreeSet<GroupId>,
     bytes: usize,
 }
 
@@ -49,7 +51,15 @@ impl<'a> GroupReader<'a> {
         findings: &'a mut Findings,
         is_strict: bool,
     ) -> GroupReader<'a> {
-        GroupReader { reader, readings, findings, is_strict, active: BTreeSet::new(), bytes: 0 }
+        GroupReader {
+            reader,
+            readings,
+            findings,
+            is_strict,
+            active: BTreeSet::new(),
+            unknown: BTreeSet::new(),
+            bytes: 0,
+        }
     }
 
     /// Returns how many groups the pattern has matched.
@@ -81,64 +91,69 @@ impl<'a> GroupReader<'a> {
         groups
             .retain(|group| group.protocol_type.as_str() != "share" && selection.has_group(&group.group_id));
         self.active.clear();
+        self.unknown.clear();
         // Members come before offsets, since a member commits before it leaves.
-        for group in &groups {
-            if self.is_strict && !matches!(group.group_state.as_str(), "Empty" | "Dead") {
-                self.read_members(broker, group).await?;
+        let mut by_type: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+        for group in
+            groups.iter().filter(|it| self.is_strict && !matches!(it.group_state.as_str(), "Empty" | "Dead"))
+        {
+            by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id.clone());
+        }
+        for (kind, ids) in by_type {
+            for ids in ids.chunks(GROUPS_AT_ONCE) {
+                self.read_members(broker, &kind, ids).await?;
             }
         }
         let ids = Vec::from_iter(groups.into_iter().map(|group| group.group_id));
         self.read_offsets(broker, &ids).await?;
+        if let Some(id) = std::mem::take(&mut self.unknown).first() {
+            self.findings.obstacle(None, &has_members(id));
+        }
         Ok(ids.len())
     }
 
     /// Finds the members that read a topic without having committed yet.
-    async fn read_members(&mut self, broker: NodeId, listed: &ListedGroup) -> Result<(), String> {
-        let id = &listed.group_id;
-        // For each member its topics, unless a rebalance hides them.
-        let (code, members): (i16, Vec<Option<BTreeSet<String>>>) = match listed
-            .group_type
-            .to_lowercase()
-            .as_str()
-        {
-            "consumer" => {
-                let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![id.clone()]);
-                let group = self.reader.call(Some(broker), &request).await?.groups.pop().unwrap_or_default();
-                let topics = group.members.iter().map(|member| {
+    async fn read_members(&mut self, broker: NodeId, kind: &str, ids: &[GroupId]) -> Result<(), String> {
+        self.active.extend(ids.iter().cloned());
+        if kind == "consumer" {
+            let request = ConsumerGroupDescribeRequest::default().with_group_ids(ids.to_vec());
+            for group in self.reader.call(Some(broker), &request).await?.groups {
+                self.described(&group.group_id, group.error_code, group.members.len());
+                for member in &group.members {
                     let assigned = member.assignment.topic_partitions.iter().map(|it| &it.topic_name);
-                    Some(
-                        assigned.chain(&member.subscribed_topic_names).map(|name| name.to_string()).collect(),
-                    )
-                });
-                (group.error_code, topics.collect())
+                    assigned
+                        .chain(&member.subscribed_topic_names)
+                        .for_each(|topic| self.reads(&group.group_id, topic));
+                }
             }
-            "classic" | "" => {
-                let request = DescribeGroupsRequest::default().with_groups(vec![id.clone()]);
-                let group = self.reader.call(Some(broker), &request).await?.groups.pop().unwrap_or_default();
-                let topics = group.members.iter().map(|member| match group.protocol_type.as_str() {
-                    "consumer" => (!member.member_metadata.is_empty())
-                        .then(|| subscribed_topics(&member.member_metadata)),
-                    _ => Some(BTreeSet::new()),
-                });
-                (group.error_code, topics.collect())
-            }
-            _ => (0, vec![Some(BTreeSet::new())]),
-        };
-        // A group that also reads hidden topics is not described. Its offsets show whether it matters.
-        let is_hidden = code == ErrorCode::TopicAuthorizationFailed.code();
-        if is_hidden || self.check(id, code) && !members.is_empty() {
-            self.active.insert(id.clone());
-        }
-        for topics in members {
-            let Some(topics) = topics else {
-                self.findings.obstacle(None, &has_members(id));
-                continue;
-            };
-            for topic in topics.iter().filter(|topic| self.readings.contains_key(*topic)) {
-                self.findings.obstacle(Some(topic), &has_members(id));
+        } else if matches!(kind, "classic" | "") {
+            let request = DescribeGroupsRequest::default().with_groups(ids.to_vec());
+            for group in self.reader.call(Some(broker), &request).await?.groups {
+                self.described(&group.group_id, group.error_code, group.members.len());
+                for member in group.members.iter().filter(|_| group.protocol_type.as_str() == "consumer") {
+                    if member.member_metadata.is_empty() {
+                        self.unknown.extend(self.active.get(&group.group_id).cloned());
+                    }
+                    subscribed_topics(&member.member_metadata)
+                        .iter()
+                        .for_each(|topic| self.reads(&group.group_id, topic));
+                }
             }
         }
         Ok(())
+    }
+
+    fn described(&mut self, id: &GroupId, code: i16, members: usize) {
+        // A group that also reads hidden topics is not described. Its offsets show whether it matters.
+        if code != ErrorCode::TopicAuthorizationFailed.code() && self.check(id, code) && members == 0 {
+            self.active.remove(id);
+        }
+    }
+
+    fn reads(&mut self, id: &GroupId, topic: &str) {
+        if self.readings.contains_key(topic) {
+            self.findings.obstacle(Some(topic), &has_members(id));
+        }
     }
 
     pub async fn read_offsets(&mut self, broker: NodeId, ids: &[GroupId]) -> Result<(), String> {
@@ -179,6 +194,7 @@ impl<'a> GroupReader<'a> {
     }
 
     fn add(&mut self, id: &GroupId, topic: &str, code: i16, commit: Commit) -> Result<(), String> {
+        self.unknown.remove(id);
         let Some(reading) = self.readings.get_mut(topic) else { return Ok(()) };
         if self.active.contains(id) {
             self.findings.obstacle(Some(topic), &has_members(id));

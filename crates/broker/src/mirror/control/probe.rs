@@ -31,6 +31,7 @@ const PROBE_TIMEOUT: Duration = SOURCE_TIMEOUT.saturating_add(Duration::from_sec
 const GROUPS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The name that is asked for if a pattern begins with no plain text.
 const ANY_NAME: &str = "any";
+const ALL_ACLS: &str = "--acls also copies ACLs on the cluster and on other topics, so the source's administrators decide who may use this cluster";
 
 /// What the mirror would copy.
 #[derive(Serialize, Deserialize)]
@@ -88,7 +89,7 @@ async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result
     }
     let acls =
         if options.acls { reader.acls(None, &mut findings).await.map(|acls| acls.len()) } else { Ok(0) };
-    if let Some(denial) = findings.denial {
+    if let Some(denial) = findings.denial.take() {
         return Err(denial);
     }
     let none = readings
@@ -98,7 +99,10 @@ async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result
         last_contact_ms: Some(0),
         new: new_topics(&view, &compared.new),
         groups: count_groups(&readings),
-        warnings: shortened(none.into_iter().chain(taken(&compared.taken))),
+        errors: findings.errors(),
+        warnings: shortened(
+            none.into_iter().chain(options.acls.then(|| ALL_ACLS.to_owned())).chain(taken(&compared.taken)),
+        ),
         ..Report::default()
     };
     Ok(Probed { cluster_id: view.cluster_id, report, acls: acls? })

@@ -11,6 +11,7 @@ use norn_core::{
     group::{CopyMark, CopyRequest},
     metadata::{ConfigMap, Image, Mirror, MirrorStage},
     mirror::{
+        acls,
         api::TopicStatus,
         definition::{one_line, Selection},
         progress::{Reading, Tracker},
@@ -53,6 +54,8 @@ pub(super) struct Memory {
     pub trackers: BTreeMap<TopicId, Tracker>,
     pub contact_at: Option<Instant>,
     pub skipped_groups: usize,
+    /// Since when another cluster has answered in place of the source.
+    replaced_at: Option<Instant>,
     /// The mirror's epoch that this supervisor has begun.
     pub epoch: Option<u64>,
 }
@@ -76,7 +79,7 @@ impl Round<'_> {
         self.memory.contact_at = Some(began);
         let mut warnings = self.follow_topics().await?;
         let image = self.mirrors.controller.image();
-        if self.mirror.options.acls && !is_promoted(&image, &self.mirror.name) {
+        if image.mirror(&self.mirror.name).is_some_and(|mirror| mirror.options.acls && !mirror.was_promoted) {
             if let Err(error) = self.follow_acls(&image).await {
                 self.findings.error(None, &error);
             }
@@ -123,10 +126,21 @@ impl Round<'_> {
     async fn check_cluster(&mut self) -> Result<(), String> {
         let (expected, seen) = (&self.mirror.source_cluster, &self.view.cluster_id);
         if seen == expected {
+            self.memory.replaced_at = None;
             return Ok(());
         }
         let reason =
             one_line(&format!("the source is another cluster now: its id was {expected}, and is {seen}"));
+        // Only one of several addresses may lead elsewhere. The leaders then go on fetching from the true source.
+        let since = *self.memory.replaced_at.get_or_insert_with(clock::now);
+        let lasted = clock::now().saturating_duration_since(since);
+        let copies = self.mirrors.copies(&self.mirrors.controller.image(), &self.mirror.name).await;
+        let has_fetched =
+            copies.values().flatten().flatten().any(|it| it.since_fetch.is_some_and(|time| time < lasted));
+        self.memory.replaced_at.take_if(|_| has_fetched);
+        if has_fetched || lasted < tolerance(self.mirrors.interval) {
+            return Err(reason);
+        }
         let mut halts = vec![];
         for (topic, origin) in self.mirrors.controller.image().topics_of_mirror(&self.mirror.name) {
             let halt =
@@ -214,10 +228,7 @@ impl Round<'_> {
 
     async fn follow_acls(&mut self, image: &Image) -> Result<(), String> {
         let wanted = self.reader.acls(None, self.findings).await?;
-        let removed = Vec::from_iter(
-            image.acls_of_mirror(&self.mirror.name).filter(|acl| !wanted.contains(acl)).cloned(),
-        );
-        let added = Vec::from_iter(wanted.iter().filter(|acl| !image.acls().contains(acl)).cloned());
+        let (added, removed) = acls::changes(image, &self.mirror.name, &wanted);
         let (more, fewer) = (added.len(), removed.len());
         if more + fewer > 0 {
             // One broker with old metadata must not bring back a revoked grant.
@@ -392,6 +403,11 @@ pub(super) async fn request(
         .request(request, clock::now() + CONTROLLER_TIMEOUT)
         .await
         .map_err(|error| error.to_string())
+}
+
+/// How long an error may last without consequences: several rounds, and longer than an election at the source.
+pub(super) fn tolerance(interval: Duration) -> Duration {
+    (6 * interval).max(Duration::from_secs(3))
 }
 
 async fn late() {

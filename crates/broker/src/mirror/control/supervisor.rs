@@ -43,9 +43,6 @@ use crate::status::MirrorHealth;
 const PROMOTION_PAUSE: Duration = Duration::from_millis(500);
 /// Ends a round whose source answers each of many requests just in time.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
-/// Errors become a problem after so many intervals, but not before an election at the source would have ended.
-const FAILING_INTERVALS: u32 = 6;
-const FAILING_MIN: Duration = Duration::from_secs(3);
 
 /// Starts and ends the supervisors of this broker.
 pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
@@ -214,7 +211,7 @@ impl Supervisor {
         let (name, memory, now) = (&self.mirror.name, &self.memory, clock::now());
         let error = memory.report.errors.first().filter(|_| !round::is_promoted(image, name));
         self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
-        let tolerated = FAILING_MIN.max(FAILING_INTERVALS * self.mirrors.interval);
+        let tolerated = round::tolerance(self.mirrors.interval);
         let error = error.filter(|_| self.failing_since.is_some_and(|since| since + tolerated <= now));
         let mut problems =
             Vec::from_iter(error.map(|error| format!("mirror {name} cannot follow its source: {error}")));

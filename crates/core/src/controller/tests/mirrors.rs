@@ -18,7 +18,14 @@ use crate::Millis;
 
 fn mirror() -> Mirror {
     let options = MirrorOptions { topics: "t.*".into(), ..MirrorOptions::default() };
-    Mirror { name: "old".into(), id: Uuid::from_u128(7), source_cluster: "there".into(), options, epoch: 0 }
+    Mirror {
+        name: "old".into(),
+        id: Uuid::from_u128(7),
+        source_cluster: "there".into(),
+        options,
+        epoch: 0,
+        was_promoted: false,
+    }
 }
 
 fn creation(mirror: Mirror) -> Request {
@@ -120,6 +127,7 @@ fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
     let (before, epoch, current) = (cluster.image().clone(), cluster.led(1).1, promotion(&cluster));
     assert_eq!(cluster.ask_for(None, current).batches.len(), 1);
     assert_eq!(cluster.led(1).1, epoch + 1);
+    assert!(cluster.image().mirror("old").unwrap().was_promoted);
     assert!(ImageDelta::between(&before, cluster.image()).changed[0].configs);
     let halt = Request::ChangeMirrors(MirrorRequest::Halt { topic: id(1), reason: "late".into() });
     assert!(cluster.ask_for(None, halt).batches.is_empty());

@@ -56,7 +56,7 @@ fn stored(world: &World) -> Option<(u64, LeaderEpoch)> {
 }
 
 #[test]
-fn a_copy_has_no_epoch_and_expires_only_after_the_promotion() {
+fn a_copy_has_no_epoch_and_expires_only_without_its_mirror() {
     let mut world = world();
     for (is_last, appends) in [(false, 1), (false, 1), (true, 2)] {
         world.step(copy(3, is_last));

@@ -35,6 +35,8 @@ struct DefinitionFields {
     acls: bool,
     #[prost(uint64, optional, tag = "8")]
     rate: Option<u64>,
+    #[prost(bool, tag = "9")]
+    was_promoted: bool,
 }
 
 impl From<&Record> for MirrorFields {
@@ -42,12 +44,23 @@ impl From<&Record> for MirrorFields {
         let Record::Mirror(MirrorRecord::Mirror { name, mirror }) = record else {
             unreachable!("{} has other fields", record.name())
         };
-        let definition =
-            mirror.as_deref().cloned().map(|Mirror { id, source_cluster, options, epoch, .. }| {
+        let definition = mirror.as_deref().cloned().map(
+            |Mirror { id, source_cluster, options, epoch, was_promoted, .. }| {
                 let MirrorOptions { from: addresses, topics, groups, acls, rate } = options;
                 let id = id.as_bytes().to_vec();
-                DefinitionFields { id, source_cluster, epoch, addresses, topics, groups, acls, rate }
-            });
+                DefinitionFields {
+                    id,
+                    source_cluster,
+                    epoch,
+                    was_promoted,
+                    addresses,
+                    topics,
+                    groups,
+                    acls,
+                    rate,
+                }
+            },
+        );
         MirrorFields { name: name.clone(), definition }
     }
 }
@@ -58,9 +71,26 @@ impl TryFrom<MirrorFields> for Record {
     fn try_from(MirrorFields { name, definition }: MirrorFields) -> Result<Record, Invalid> {
         let mirror = match definition {
             None => None,
-            Some(DefinitionFields { id, source_cluster, epoch, addresses, topics, groups, acls, rate }) => {
+            Some(DefinitionFields {
+                id,
+                source_cluster,
+                epoch,
+                was_promoted,
+                addresses,
+                topics,
+                groups,
+                acls,
+                rate,
+            }) => {
                 let options = MirrorOptions { from: addresses, topics, groups, acls, rate };
-                Some(Box::new(Mirror { name: name.clone(), id: uuid(&id)?, source_cluster, options, epoch }))
+                Some(Box::new(Mirror {
+                    name: name.clone(),
+                    id: uuid(&id)?,
+                    source_cluster,
+                    options,
+                    epoch,
+                    was_promoted,
+                }))
             }
         };
         Ok(Record::Mirror(MirrorRecord::Mirror { name, mirror }))
