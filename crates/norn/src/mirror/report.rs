@@ -17,8 +17,9 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     let contact = status
         .last_contact_ms
         .map_or("no contact yet".to_owned(), |ms| format!("last contact {} s ago", ms / 1000));
-    let mut facts =
-        vec![format!("topics {}", options.topics), format!("offsets of {}", count(status.groups, "group"))];
+    let mut facts = vec![format!("topics {}", options.topics)];
+    let is_copying = status.topics.iter().any(|it| matches!(it.state, TopicState::New | TopicState::Copying));
+    facts.extend(is_copying.then(|| format!("offsets of {}", count(status.groups, "group"))));
     facts.extend(options.acls.then(|| count(status.acls, "ACL")));
     facts.extend(options.rate.map(|rate| format!("at most {}/s", size(rate))));
     let head =
