@@ -91,10 +91,10 @@ impl LogView {
         while next < range.next {
             let rest = &batches[len..];
             match validate(rest, rest.len() as u64, next, Check::CrcAndEpoch(&self.epochs)) {
-                Validity::Valid(header) if header.next_offset() <= range.next && !header.is_empty() => {
+                Validity::Valid(header) if header.next_offset() <= range.next => {
                     len += header.total_len();
                     next = header.next_offset();
-                    max_ts = max_ts.max(header.max_timestamp);
+                    max_ts = max_ts.max(header.records_max_timestamp());
                 }
                 _ => break,
             }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use norn_protocol::batch::BatchIter;
 use norn_protocol::types::Offset;
 
 use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
@@ -78,6 +79,8 @@ impl Segment {
         size: Option<u64>,
         (first, max_ts): (Offset, i64),
     ) -> io::Result<()> {
+        // A mirror has empty batches that no cleaner has made.
+        let has_empty = BatchIter::new(&batches).map_while(Result::ok).any(|(header, _)| header.is_empty());
         self.file().write_at(position, vec![batches]).await?;
         if let Some(size) = size.filter(|size| *size < self.size()) {
             self.file().truncate(size).await?;
@@ -85,6 +88,7 @@ impl Segment {
         self.file().sync_data().await?;
         let mut guard = self.state();
         let state = &mut *guard;
+        state.has_empty |= has_empty;
         if let Some(size) = size {
             state.size = size;
             // No entry leads to records at the end, if they were lost when the index was made.

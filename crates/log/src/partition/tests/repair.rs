@@ -310,3 +310,23 @@ fn a_corrupt_batch_is_found_by_its_first_offset_until_all_of_it_is_deleted() {
         }
     });
 }
+
+#[test]
+fn the_empty_batch_of_a_mirror_is_replaced_in_place() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        let empty = norn_protocol::batch::empty_batch(Offset(0), Offset(5), LeaderEpoch(0));
+        log.append(&[(empty, Offset(0))], LeaderEpoch(0), None).await.unwrap();
+        append_synced(&mut log, 2, 60, 0).await;
+        let name = files(&root, ".log").await.remove(0);
+        let whole = read_raw(&root, &name).await;
+        let mut flipped = whole.clone();
+        flipped[30] ^= 1;
+        write_raw(&root, &name, flipped).await;
+
+        let range = log.view().corrupt_range(Offset(0)).await.unwrap().unwrap();
+        let replacement = log.view().replacement(&range, &whole.clone().into()).unwrap();
+        assert!(log.repair(replacement).await.unwrap());
+        assert_eq!(read_raw(&root, &name).await, whole);
+    });
+}
