@@ -192,6 +192,15 @@ def test_the_rate_is_kept_and_a_backlog_does_not_starve_another_partition(it):
     assert_equal(it, "slow")
 
 
+def test_a_batch_above_the_buffer_stops_only_its_partition(it):
+    it.source.create("long", 4, max__message__bytes=4 << 20)
+    write_batch(producer_of(it.source, "long", **{"message.max.bytes": 4 << 20}), "long", ["k"], "v" * (2 << 20))
+    it.mirror("long")
+    wait_for(lambda: "1 of its partitions, such as long-0" in health(it) and "raise mirror.buffer.bytes" in health(it))
+    it.source.write("long", ["short"], partition=1)
+    wait_for(lambda: offset(it.target, "long", partition=1) == 1)
+
+
 def test_a_source_that_has_replaced_records_halts_the_topic(it, tmp_path):
     with Broker(tmp_path / "source") as node:
         source = Commands(node.bootstrap)

@@ -135,7 +135,7 @@ impl Channel {
             return Err(ClientError::Unsupported { address: self.address.clone(), api: ApiKey::Fetch });
         }
         let (frame, permit) = self.exchange(version, request, response_timeout(), Some(budget)).await?;
-        let permit = permit.unwrap_or_else(|| budget.acquire_beyond(frame.len()));
+        let permit = permit.expect("an exchange with a budget takes a permit");
         Ok((self.decode::<FetchRequest>(version, frame)?, permit))
     }
 
@@ -222,6 +222,9 @@ impl Channel {
             match self.frames.next() {
                 Ok(Some(frame)) => {
                     (self.is_broken, self.advice) = (false, None);
+                    if let (None, Some(budget)) = (&permit, budget) {
+                        permit = Some(budget.acquire(frame.len()).await);
+                    }
                     return Ok((frame, permit));
                 }
                 Ok(None) => {}

@@ -17,7 +17,7 @@ use norn_env::{
     clock::{self, Duration, Instant},
     select, task,
 };
-use norn_protocol::ErrorCode;
+use norn_protocol::{frame::FrameError, ErrorCode};
 
 use super::{
     cursor::{Cursor, Need, Ticket},
@@ -36,6 +36,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(250);
 /// The source's leaders are read at least this often, since a replaced one may be silent.
 const LOOKUP_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// The positions that are read at once. Each takes the memory of one batch.
 const READS_MAX: usize = 16;
 
@@ -54,10 +55,12 @@ struct Sent {
     broker: i32,
     ticket: Ticket,
     at: Instant,
+    is_fetch: bool,
     asked: Vec<Asked>,
 }
 
 /// A broker of the source.
+#[derive(Default)]
 struct Broker {
     address: String,
     connector: Connector,
@@ -66,6 +69,8 @@ struct Broker {
     ready_at: Option<Instant>,
     /// Checks and fetches take turns, so that partitions which keep failing do not stop the others.
     has_checked: bool,
+    /// So do the smallest and the largest groups; see [`Cursor::group_max`].
+    has_fetched_few: bool,
 }
 
 /// The reading of the source's leaders.
@@ -129,7 +134,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
 impl Copier {
     fn tick(&mut self, now: Instant) {
         self.follow_image(now);
-        self.begin_reads(now);
+        self.begin_reads(Id::default(), now);
         self.begin_lookup(now);
         self.begin_halt(now);
         for (&id, cursor) in &mut self.cursors {
@@ -182,11 +187,14 @@ impl Copier {
         }));
     }
 
-    fn begin_reads(&mut self, now: Instant) {
+    fn begin_reads(&mut self, from: Id, now: Instant) {
         self.ticket += 1;
         let read = self.ticket;
-        for (&id, cursor) in &mut self.cursors {
-            if self.reads < READS_MAX && cursor.begin_read(read, now) {
+        for (&id, cursor) in self.cursors.range_mut(from..) {
+            if self.reads == READS_MAX {
+                return;
+            }
+            if cursor.begin_read(read, now) {
                 self.reads += 1;
                 let reading = cursor.local.clone().position();
                 self.work.push(reading.map(move |position| Outcome::Located { id, read, position }).boxed());
@@ -197,11 +205,15 @@ impl Copier {
     fn begin_lookup(&mut self, now: Instant) {
         let interval = self.node.sync_interval.min(LOOKUP_INTERVAL_MAX);
         let is_due = self.lookup.began_at.is_none_or(|began| began + interval <= now);
-        if self.lookup.is_running || !self.cursors.values().any(|cursor| is_due || cursor.needs_leader(now)) {
+        let wanted = self.cursors.values().filter(|cursor| is_due || cursor.needs_leader(now));
+        let topics = BTreeSet::from_iter(wanted.map(|cursor| cursor.original.topic.clone()));
+        if self.lookup.is_running || topics.is_empty() {
             return;
         }
-        (self.lookup.is_running, self.lookup.began_at) = (true, Some(now));
-        let topics = BTreeSet::from_iter(self.cursors.values().map(|cursor| cursor.original.topic.clone()));
+        self.lookup.is_running = true;
+        if is_due {
+            self.lookup.began_at = Some(now);
+        }
         let (node, mirror) = (self.node.clone(), self.mirror.clone());
         let (client, turn) = (self.lookup.client.take(), self.lookup.turn);
         self.spawn("leaders", async move {
@@ -246,15 +258,23 @@ impl Copier {
         let Some(turn) = turns.into_iter().find(|turn| led.iter().any(|(need, _)| need == turn)) else {
             return;
         };
-        let is_any_missing = led.iter().any(|(need, _)| *need != turn);
+        let count = led.len();
         led.retain(|(need, _)| *need == turn);
         led.sort_by_key(|(_, cursor)| cursor.served);
+        if turn == Need::Fetch {
+            let limits = led.iter().map(|(_, cursor)| cursor.group_max);
+            let limit = if broker.has_fetched_few { limits.max() } else { limits.min() }.unwrap_or_default();
+            broker.has_fetched_few ^= true;
+            led.retain(|(_, cursor)| cursor.group_max == limit);
+            led.truncate(limit);
+        }
+        let is_any_missing = led.len() < count;
         let behind = led.iter().filter(|(_, cursor)| cursor.is_behind()).count();
 
         self.ticket += 1;
         let ticket = self.ticket;
         let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
-        let sent = Sent { broker: id, ticket, at: now, asked };
+        let sent = Sent { broker: id, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
         (broker.ready_at, broker.has_checked) = (None, turn == Need::Check);
         let exchange = Exchange {
             mirror: self.mirror.clone(),
@@ -278,7 +298,7 @@ impl Copier {
                 }
                 self.reads -= 1;
                 if self.reads == 0 {
-                    self.begin_reads(clock::now());
+                    self.begin_reads(id, clock::now());
                 }
             }
             Outcome::LookedUp { topics, result } => self.looked_up(&topics, *result),
@@ -311,14 +331,11 @@ impl Copier {
         let next = addresses.keys().find(|id| Some(**id) > self.lookup.turn).or(addresses.keys().next());
         (self.lookup.client, self.lookup.turn) = (Some(client), next.copied());
         for (id, address) in addresses {
-            let (connection, ready_at, has_checked) = match self.brokers.remove(&id) {
-                Some(known) => (known.connection, known.ready_at, known.has_checked),
-                None => (None, Some(clock::now()), false),
-            };
-            self.brokers.insert(
-                id,
-                Broker { address, connector: connector.clone(), connection, ready_at, has_checked },
-            );
+            let broker = self
+                .brokers
+                .entry(id)
+                .or_insert_with(|| Broker { ready_at: Some(clock::now()), ..Broker::default() });
+            (broker.address, broker.connector) = (address, connector.clone());
         }
     }
 
@@ -348,14 +365,14 @@ impl Copier {
 
     fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
         let explained = Arc::<str>::from(explain(&self.mirror.name, error));
-        for (place, asked) in sent.asked.iter().enumerate() {
+        let is_too_long = matches!(error, ClientError::Frame { source: FrameError::TooLarge { .. }, .. });
+        let is_split = is_too_long && sent.is_fetch && sent.asked.len() > 1;
+        for asked in &sent.asked {
             let Some(cursor) = self.cursors.get_mut(&asked.id) else { continue };
-            if cursor.end_exchange(sent.ticket) {
-                cursor.source_failed(explained.clone());
-            }
-            // Only the first partition with records can make a response too long. The next fetch begins with others.
-            if place < sent.asked.len() / 2 {
-                cursor.served = sent.ticket;
+            match cursor.end_exchange(sent.ticket) {
+                true if is_split => cursor.group_max = sent.asked.len() / 2,
+                true => cursor.source_failed(explained.clone()),
+                false => {}
             }
         }
         // A new client reads the mirror's file again, which may have a new password or key.
@@ -365,6 +382,8 @@ impl Copier {
         ) {
             self.lookup.client = None;
         }
-        self.brokers.entry(sent.broker).and_modify(|broker| broker.ready_at = Some(clock::now()));
+        self.brokers
+            .entry(sent.broker)
+            .and_modify(|broker| broker.ready_at = Some(clock::now() + RECONNECT_PAUSE));
     }
 }

@@ -56,6 +56,8 @@ pub(super) struct Cursor {
     exchange: Option<Ticket>,
     /// The last exchange that brought records. Partitions with an earlier one come first in a fetch.
     pub served: Ticket,
+    /// The most partitions in a fetch with this one. It is halved to find the one whose batch makes responses too long.
+    pub group_max: usize,
     source_start: Offset,
     pub is_trimming: bool,
     backoff: Backoff,
@@ -80,6 +82,7 @@ impl Cursor {
             stage: Stage::Unchecked,
             exchange: None,
             served: 0,
+            group_max: usize::MAX,
             source_start: Offset::ZERO,
             is_trimming: false,
             backoff: BACKOFF,
@@ -188,7 +191,7 @@ impl Cursor {
             }
             Answer::Log(log) => self.compare(at, log),
             Answer::Records { start, last_stable, high_watermark, converted } => {
-                self.source_start = start;
+                (self.source_start, self.group_max) = (start, usize::MAX);
                 (self.progress.source_stable, self.progress.source_end) =
                     (Some(last_stable), Some(high_watermark));
                 self.progress.contact_at = Some(clock::now());
@@ -224,6 +227,7 @@ impl Cursor {
                 self.local, at.end
             )),
             Continuity::StartsLater => {
+norn_env::sometimes!("mirror skips what its source has deleted");
                 let gap = skip_to(at, log.start)?;
                 // What the source had deleted before the copying began is no loss. That gap is filled in multiples of 2^31 offsets.
                 if at.end.0 % (1 << 31) != 0 || self.progress.contact_at.is_some() {
@@ -281,6 +285,7 @@ impl Cursor {
     }
 
     fn suspect(&mut self, reason: String) {
+        norn_env::sometimes!("mirror suspects that its source has diverged");
         let reason = Arc::<str>::from(reason);
         self.failed(Stage::Suspected(reason.clone()), reason);
     }
