@@ -22,8 +22,6 @@ use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
 use norn_core::metadata::{Allowed, ConfigDef, ConfigTable, ConfigType, FeatureLevel, Synonym, UpdateMode};
 
-pub(super) use group_protocols::tolerates_invalid;
-
 /// The default of `listener.security.protocol.map`: each protocol is also the name of a listener.
 const DEFAULT_PROTOCOL_MAP: &str =
     "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL";
@@ -422,6 +420,11 @@ const AREAS: &[&[ConfigDef]] = &[
     &keys::PROVIDERS,
     &INTERNAL,
 ];
+
+/// Whether an invalid value of this setting is ignored with a warning, since earlier releases started with it.
+pub(super) fn tolerates_invalid(name: &str) -> bool {
+    group_protocols::tolerates_invalid(name) || tier::FORMERLY_IGNORED.contains(&name)
+}
 
 const COUNT: usize = {
     let (mut count, mut area) = (0, 0);

@@ -9,6 +9,17 @@ use super::{dynamic, nullable, with_default};
 /// A budget counts up to 4 GiB.
 const BUFFER_BYTES: Allowed = Allowed::Between(1024, u32::MAX as i64);
 
+/// Kafka's settings, with any value of which releases without tiered storage started.
+pub(super) const FORMERLY_IGNORED: [&str; 7] = [
+    "follower.fetch.last.tiered.offset.enable",
+    "log.local.retention.bytes",
+    "log.local.retention.ms",
+    "remote.log.manager.copy.max.bytes.per.second",
+    "remote.log.manager.fetch.max.bytes.per.second",
+    "remote.log.manager.task.interval.ms",
+    "remote.log.storage.system.enable",
+];
+
 pub(super) const STORE: [ConfigDef; 16] = [
     dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 takes retention.bytes.")),
     dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 takes retention.ms.")),
