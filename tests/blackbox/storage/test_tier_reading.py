@@ -1,11 +1,12 @@
 """Every kind of reader gets the records that only the object store has, within a bounded cache."""
 
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from acl_server import Connection
-from broker import get
+from broker import Broker, get
 from cluster import wait_for
 from commands import numbers
 from confluent_kafka import Producer
@@ -16,7 +17,7 @@ from share_session import Session, acquired
 from share_wire import ACCEPT
 from test_compacted_reads import append
 from test_compaction import CLEANER, alter
-from tiered import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, TIERED, Directory, TieredCluster
+from tiered import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, TIERED, Directory, TieredCluster
 
 OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56
 MAX_TIMESTAMP = -3
@@ -70,12 +71,16 @@ def records_in(data):
     return records
 
 
-def fetch(node, offsets, version=11, max_bytes=1 << 20):
-    """The error and the records of each topic in one response."""
+def request(offsets, max_bytes=1 << 20):
     topics = [{"topic": topic, "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}
               for topic, offset in offsets.items()]
+    return {"replica_id": -1, "max_wait_ms": 60_000, "min_bytes": 1, "max_bytes": max_bytes, "topics": topics}
+
+
+def fetch(node, offsets, version=11, **limits):
+    """The error and the records of each topic in one response."""
     with Connection(node.port) as connection:
-        response = connection.ask("Fetch", version, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=max_bytes, topics=topics)
+        response = connection.ask("Fetch", version, **request(offsets, **limits))
     return [(each["error_code"], records_in(each["records"])) for topic in response["responses"] for each in topic["partitions"]]
 
 
@@ -120,6 +125,73 @@ def test_a_consumer_passes_a_batch_beyond_the_cache_and_goes_on_in_the_local_log
     alter(cluster.bootstrap, "mixed", "local.retention.ms", "-2")
     cluster.cli.write("mixed", values[2:])
     assert cluster.cli.values("mixed") == values
+
+
+@pytest.mark.parametrize("topic", ["unread", "unread-shared"])
+def test_a_consumer_that_stops_reading_its_socket_gives_the_cache_up(cluster, node, topic):
+    # No socket's buffer takes this record, so its chunk stays in the response.
+    long = bytes(range(251)) * 30_000
+    cluster.create(topic, max__message__bytes=2 * len(long))
+    producer = Producer({**cluster.cli.settings, "message.max.bytes": 2 * len(long)})
+    producer.produce(topic, long)
+    assert producer.flush(60) == 0
+    cluster.wait_until_only_tiered(topic)
+    closed = cluster.logs().count("did not read tiered records")
+    with Session(node.port, topic, topic) as stalled:
+        stalled.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        if topic == "unread":
+            stalled.send("Fetch", 11, **request({topic: 0}))
+        else:
+            configure(cluster.cli, topic)
+            stalled.join().begin_fetch(wait_ms=60_000)
+        assert int.from_bytes(stalled.responses.read(4), "big") > len(long)
+        assert_reads(node, "cold", 0, 100)
+        wait_for(lambda: cluster.logs().count("did not read tiered records") > closed)
+    assert fetch(node, {topic: 0}) == [(0, [(0, long)])]
+
+
+def test_short_responses_do_not_load_a_chunk_of_each_partition(tmp_path):
+    with TieredCluster(1, tmp_path, Directory(tmp_path / "store")) as cluster:
+        [node], partitions = cluster.nodes, range(24)
+        cluster.create("wide", len(partitions))
+        for partition in partitions:
+            append(node, "wide", [(None, bytes(1000))], partition=partition)
+        for partition in partitions:
+            cluster.wait_until_only_tiered("wide", partition)
+        asked = [{"partition": partition, "fetch_offset": 0, "partition_max_bytes": 1500} for partition in partitions]
+        fields = {**request({}, max_bytes=1500), "topics": [{"topic": "wide", "partitions": asked}]}
+        # One partition fills the response, and sixteen wait. Each needs a manifest, a footer and a chunk.
+        loads = 17 * 3
+        with Connection(node.port) as connection:
+            wait_for(lambda: connection.ask("Fetch", 11, **fields) and node.metric("norn_tier_read_requests_total") >= loads)
+            for _ in range(10):
+                connection.ask("Fetch", 11, **fields)
+        assert node.metric("norn_tier_read_requests_total") == loads
+
+
+def test_tiered_records_count_towards_a_quota(cluster, node):
+    # The quota covers a response without records.
+    cluster.cli.done("quota", "set", "--client-id", "metered", "consumer_byte_rate=50")
+    with Connection(node.port) as connection:
+        response = connection.ask("Fetch", 11, "metered", **request({"cold": 0}))
+    assert len(records_in(response["responses"][0]["partitions"][0]["records"])) == 10
+    assert response["throttle_time_ms"] > 0
+
+
+def test_the_first_offset_that_awaits_its_upload_follows_the_tiered_end(cluster, node):
+    cluster.cli.create("untiered")
+    fill(cluster, "paused", 1)
+    alter(cluster.bootstrap, "paused", "local.retention.ms", "-2")
+    alter(cluster.bootstrap, "paused", "remote.log.copy.disable", "true")
+    append(node, "paused", [(None, b"local")] * 5)
+    assert [cluster.offset(topic, EARLIEST_PENDING_UPLOAD) for topic in ("untiered", "cold", "paused")] == [-1, 1000, 10]
+    trim(node, "paused", 12)
+    assert cluster.offset("paused", EARLIEST_PENDING_UPLOAD) == 12
+
+
+def test_invalid_values_that_earlier_releases_ignored_do_not_prevent_a_start(tmp_path):
+    with Broker(tmp_path, log__local__retention__ms="1h", remote__log__manager__fetch__max__bytes__per__second=-1) as broker:
+        wait_for(lambda: broker.log().count("so the default is used") == 2)
 
 
 def test_searches_by_time_find_tiered_records_but_no_deleted_ones(cluster, node):

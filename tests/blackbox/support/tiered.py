@@ -9,7 +9,7 @@ from cluster import Cluster, wait_for
 from commands import Commands
 
 # The timestamps of ListOffsets.
-LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -4, -5
+LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -4, -5, -6
 # Brokers copy and delete at once.
 QUICK = {"log.retention.check.interval.ms": 100, "remote.log.copy.interval.ms": 100, "offsets.topic.num.partitions": 1}
 # A topic whose records leave the disks as soon as the store has them.
@@ -109,11 +109,11 @@ class TieredCluster(Cluster):
 
 
 def list_offset(port, topic, timestamp, partition=0):
-    """Asks one broker with ListOffsets 9, the first version with all timestamps above. `None` after an error."""
+    """Asks one broker with ListOffsets 11, the first version with all timestamps above. `None` after an error."""
     name = bytes([len(topic) + 1]) + topic.encode()
-    body = struct.pack(">ibb", -1, 0, 2) + name + struct.pack(">biiq", 2, partition, -1, timestamp) + bytes(3)
+    body = struct.pack(">ibb", -1, 0, 2) + name + struct.pack(">biiq", 2, partition, -1, timestamp) + struct.pack(">2xix", 60_000)
     with contextlib.suppress(OSError, struct.error), Connection(port) as connection:
-        connection.send_frame(struct.pack(">hhihb", 2, 9, 1, -1, 0) + body)
+        connection.send_frame(struct.pack(">hhihb", 2, 11, 1, -1, 0) + body)
         error, _, offset, _ = struct.unpack(">hqqi", connection.receive_frame()[-25:-3])
         return None if error else offset
     return None

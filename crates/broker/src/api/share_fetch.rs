@@ -12,6 +12,7 @@ use norn_env::{
 };
 use norn_protocol::{
     fetch::share::{AcquiredRecords, ShareFetchResponse, SharedPartition},
+    fetch::Part,
     types::TopicId,
 };
 
@@ -104,7 +105,17 @@ pub(super) async fn handle(
         deadline: call.deadline_of_poll(body.max_wait_ms),
         quota: call.quota.clone(),
     };
-    Reply::Pending(Box::pin(async move { encode(responder, fetch.run(acks).await.unwrap_or_else(failed)) }))
+    Reply::Pending(Box::pin(async move {
+        let body = fetch.run(acks).await.unwrap_or_else(failed);
+        let shortage = has_tiered_records(&body).then(|| fetch.request.replicas.remote.shortage());
+        encode(responder, body).yielding_to(shortage)
+    }))
+}
+
+/// All other records of share groups are ranges of files.
+fn has_tiered_records(body: &ShareFetchResponse<File>) -> bool {
+    let partitions = body.topics.iter().flat_map(|(_, partitions)| partitions);
+    partitions.flat_map(|partition| &partition.records).any(|part| matches!(part, Part::Bytes(_)))
 }
 
 fn check_modes(body: &ShareFetchRequest) -> Result<(), Failure> {

@@ -23,7 +23,7 @@ use tracing::warn;
 
 use super::{
     load::{Cached, Load, LoadError, Outcome},
-    memory::Memory,
+    memory::{Memory, Shortage},
     table::{Key, Kind, Table},
 };
 use crate::{config::TierSettings, effective_config::EffectiveConfig, metrics::Metrics};
@@ -89,6 +89,10 @@ impl RemoteCache {
             metrics,
         };
         Arc::new(RemoteCache { shared: Arc::new(shared), task: OnceLock::new() })
+    }
+
+    pub fn shortage(&self) -> Shortage {
+        self.shared.memory.shortage.clone()
     }
 
     /// Runs `f` under the lock.
@@ -196,7 +200,10 @@ impl Shared {
         // Spent chunks serve only a reader that follows another closely, so they do not fill the cache.
         while self.memory.is_half_used() && table.evict_spent() {}
         while !self.memory.admits(bytes) {
-            table.evict(now).then_some(())?;
+            if !table.evict(now) {
+                self.memory.shortage.announce();
+                return None;
+            }
         }
         if has_records {
             debt.bytes += bytes as f64;

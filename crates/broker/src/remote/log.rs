@@ -115,7 +115,7 @@ impl RemoteLog<'_> {
             },
         };
         if let OnMiss::Wake(set, slot) = on_miss {
-            state.table.watch(key, set, slot);
+            state.table.watch(key, set, slot, clock::now());
         }
         Ok(None)
     }

@@ -3,19 +3,41 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use norn_env::clock::{self, Duration};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
+
+/// How long one write of tiered records may take while a load waits for memory.
+const STALL_MAX: Duration = Duration::from_secs(3);
+
+/// Tells connections that a load waits for memory. Consumers that stop reading their sockets would otherwise keep the whole cache.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Shortage(Arc<Notify>);
+
+impl Shortage {
+    /// The cache's task repeats this as long as the load waits.
+    pub(super) fn announce(&self) {
+        self.0.notify_waiters();
+    }
+
+    /// Ends when a write that begins now has taken too long, and a load waits for memory.
+    pub async fn stalled(&self) {
+        clock::sleep(STALL_MAX).await;
+        self.0.notified().await;
+    }
+}
 
 pub(super) struct Memory {
     pub limit: u64,
     used: Gauge,
     /// Wakes the cache's task, since a queued load may be able to start.
     pub changed: Notify,
+    pub shortage: Shortage,
 }
 
 impl Memory {
     pub fn new(limit: u64, used: Gauge) -> Arc<Memory> {
-        Arc::new(Memory { limit, used, changed: Notify::new() })
+        Arc::new(Memory { limit, used, changed: Notify::new(), shortage: Shortage::default() })
     }
 
     /// Whether so many more bytes fit. A batch of more than half the limit needs only that half, or it might never be read.

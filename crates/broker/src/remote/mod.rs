@@ -20,4 +20,5 @@ pub(crate) use self::{
     cache::RemoteCache,
     load::Records,
     log::{is_remote, OnMiss, RemoteLog},
+    memory::Shortage,
 };

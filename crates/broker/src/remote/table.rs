@@ -72,7 +72,7 @@ struct Failures {
 }
 
 enum State<V> {
-    Loading { waiters: Vec<(Weak<ReadySet>, u32)> },
+    Loading { waiters: Vec<(Weak<ReadySet>, u32)>, asked_at: Option<Instant> },
     Loaded(V),
     Failed { error: ErrorCode, retry_at: Instant },
 }
@@ -146,8 +146,9 @@ impl<V: Clone> Table<V> {
     }
 
     /// Adds `slot` to `set` when the load of this entry ends.
-    pub fn watch(&mut self, key: Key, set: &Arc<ReadySet>, slot: u32) {
-        if let Some(Entry { state: State::Loading { waiters }, .. }) = self.entries.get_mut(&key) {
+    pub fn watch(&mut self, key: Key, set: &Arc<ReadySet>, slot: u32, now: Instant) {
+        if let Some(Entry { state: State::Loading { waiters, asked_at }, .. }) = self.entries.get_mut(&key) {
+            *asked_at = Some(now);
             let set = Arc::downgrade(set);
             waiters.retain(|(other, its)| other.strong_count() > 0 && !(other.ptr_eq(&set) && *its == slot));
             waiters.push((set, slot));
@@ -159,14 +160,23 @@ impl<V: Clone> Table<V> {
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
         let replaced = Vec::from_iter(hiding).into_iter().filter_map(|other| self.remove(other));
         let failures = replaced.map(|entry| entry.failures).max_by_key(|it| it.count).unwrap_or_default();
-        self.insert(key, Entry { state: State::Loading { waiters: vec![] }, bytes, failures, rank: None });
+        self.insert(
+            key,
+            Entry { state: State::Loading { waiters: vec![], asked_at: None }, bytes, failures, rank: None },
+        );
     }
 
     /// Ends a load. Returns how many have failed before it.
     pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> u32 {
         let Some(before) = self.remove(key) else { return 0 };
-        let is_awaited = matches!(&before.state, State::Loading { waiters } if !waiters.is_empty());
-        let rank = Some((if is_awaited { Rank::Awaited } else { Rank::Useful }, now));
+        let rank = Some(match &before.state {
+            State::Loading { waiters, .. } if waiters.iter().any(|(set, _)| set.strong_count() > 0) => {
+                (Rank::Awaited, now)
+            }
+            // Its reader may have left for good. If the protection began only now, its queued loads would fill the cache again and again.
+            State::Loading { asked_at: Some(asked_at), .. } => (Rank::Awaited, *asked_at),
+            _ => (Rank::Useful, now),
+        });
         self.insert(key, Entry { state: State::Loaded(value), bytes, failures: Failures::default(), rank });
         before.failures.count
     }
@@ -249,7 +259,7 @@ impl<V: Clone> Table<V> {
         if let Some((rank, used)) = entry.rank {
             self.by_rank[rank as usize].remove(&(used, key));
         }
-        if let State::Loading { waiters } = &entry.state {
+        if let State::Loading { waiters, .. } = &entry.state {
             let present = waiters.iter().filter_map(|(set, slot)| Some((set.upgrade()?, *slot)));
             present.for_each(|(set, slot)| set.add(slot));
         }
@@ -276,7 +286,7 @@ mod tests {
     fn spent_chunks_are_evicted_first_and_an_awaited_one_only_once_it_is_abandoned() {
         let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
         let [awaited, ahead, spent, loading] = [0, 1, 2, 3].map(|first| begin(&mut table, first, first + 1));
-        table.watch(awaited, &ready, 7);
+        table.watch(awaited, &ready, 7, now);
         for key in [awaited, ahead, spent] {
             table.loaded(key, (), 1, now);
         }
@@ -288,6 +298,21 @@ mod tests {
         assert!(!table.evict(now) && table.evict(now + PROTECTED_FOR));
         assert_eq!(table.expire(now + IDLE_MAX), None);
         assert_eq!(Vec::from_iter(table.entries.into_keys()), [loading]);
+    }
+
+    #[test]
+    fn a_chunk_whose_reader_has_left_is_protected_from_its_last_request_on() {
+        let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
+        let [awaited, left] = [0, 1].map(|first| begin(&mut table, first, first + 1));
+        table.watch(awaited, &ready, 0, now);
+        table.watch(left, &Arc::default(), 0, now);
+        let loaded_at = now + PROTECTED_FOR / 2;
+        for key in [awaited, left] {
+            table.loaded(key, (), 1, loaded_at);
+        }
+        assert!(!table.evict(loaded_at));
+        while table.evict(now + PROTECTED_FOR) {}
+        assert_eq!(Vec::from_iter(table.entries.into_keys()), [awaited]);
     }
 
     #[test]

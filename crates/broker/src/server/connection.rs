@@ -107,7 +107,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
         end = &mut sending => {
             match &end {
                 // The client gets no response, so its operator can find the reason only in this log.
-                SendEnd::Closed(_) | SendEnd::HoldsMemory => info!(%peer, "connection closed: {end}"),
+                SendEnd::Closed(_) | SendEnd::HoldsMemory | SendEnd::HoldsCache => info!(%peer, "connection closed: {end}"),
                 other => debug!(%peer, "connection closed: {other}"),
             }
             return;

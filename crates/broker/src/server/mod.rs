@@ -9,6 +9,7 @@ mod login;
 mod probe;
 mod replies;
 mod requests;
+mod response;
 
 pub(crate) use acceptor::{listen, run_all};
 pub(crate) use replies::{Reply, Response};

@@ -16,79 +16,13 @@ use norn_protocol::fetch::Part;
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
-use super::admission::ResponsePermits;
+pub(crate) use super::response::Response;
+use super::{admission::ResponsePermits, response::Unsent};
 use crate::{
     budgets::{charged, Reservation},
     metrics::RequestTimer,
+    remote::Shortage,
 };
-
-/// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
-/// ranges until they are sent.
-#[derive(Debug)]
-pub(crate) struct Response(Result<Vec<Part<File>>, Unsent>, Option<Box<Reservation>>);
-
-/// Why the connection is closed in place of a response.
-#[derive(Debug)]
-enum Unsent {
-    Broken(String),
-    Withheld(&'static str),
-}
-
-impl From<Unsent> for SendEnd {
-    fn from(unsent: Unsent) -> SendEnd {
-        SendEnd::Closed(match unsent {
-            Unsent::Broken(reason) => reason,
-            Unsent::Withheld(reason) => reason.to_owned(),
-        })
-    }
-}
-
-impl Response {
-    pub fn bytes(bytes: Bytes) -> Self {
-        Response::parts(vec![Part::Bytes(bytes)])
-    }
-
-    pub fn parts(parts: Vec<Part<File>>) -> Self {
-        Response(Ok(parts), None)
-    }
-
-    /// Keeps the memory in which it was built until it is sent.
-    pub fn holding(self, reservation: Reservation) -> Self {
-        Response(self.0, reservation.complete().map(Box::new))
-    }
-
-    /// Its size in memory, without file ranges.
-    pub fn memory(&self) -> usize {
-        let bytes = |part: &Part<File>| match part {
-            Part::Bytes(bytes) => bytes.len(),
-            Part::File { .. } => 0,
-        };
-        self.0.as_ref().map_or(0, |parts| parts.iter().map(bytes).sum())
-    }
-
-    /// Its size on the wire.
-    pub fn size(&self) -> u64 {
-        self.0.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
-    }
-
-    /// Changes the bytes with which it begins: all, unless it has records.
-    pub fn with_first_part(mut self, change: impl FnOnce(Bytes) -> Bytes) -> Self {
-        if let Ok([Part::Bytes(first), ..]) = self.0.as_deref_mut() {
-            *first = change(std::mem::take(first));
-        }
-        self
-    }
-
-    /// A response that could not be encoded, because it exceeds its limit or because of a bug in this broker. The connection is closed.
-    pub fn broken(reason: String) -> Self {
-        Response(Err(Unsent::Broken(reason)), None)
-    }
-
-    /// A response that the client may not get any more. The connection is closed after the responses before it.
-    pub fn withheld(reason: &'static str) -> Self {
-        Response(Err(Unsent::Withheld(reason)), None)
-    }
-}
 
 /// A handler's reply to one request, which is already in the queues of its owners.
 pub(crate) enum Reply {
@@ -151,12 +85,25 @@ pub(super) enum SendEnd {
         "the peer did not read a long response, whose memory others wait for (queued.max.request.bytes)"
     )]
     HoldsMemory,
+    #[error("the peer did not read tiered records, whose memory others wait for (remote.log.cache.bytes)")]
+    HoldsCache,
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
+impl From<Unsent> for SendEnd {
+    fn from(unsent: Unsent) -> SendEnd {
+        SendEnd::Closed(match unsent {
+            Unsent::Broken(reason) => reason,
+            Unsent::Withheld(reason) => reason.to_owned(),
+        })
+    }
+}
+
 /// Bytes of a file range that are sent at once. The idle timeout applies to each such step, not to the whole response.
 const SEND_STEP: u64 = 1 << 20;
+/// The same for responses with tiered records, whose peer has only seconds for each step.
+const TIERED_STEP: u64 = 256 << 10;
 
 /// The limits of one write. When its responses reach this number of bytes, no more are added.
 const WRITE_REPLIES_MAX: usize = 256;
@@ -206,15 +153,24 @@ pub(super) async fn send_replies(
             clock::sleep(Duration::from_millis(200)).await;
         }
         let _encrypted = wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));
+        // Tiered records also stay in memory while the peer reads the responses before theirs.
+        let shortage = outgoing.iter().find_map(|one| one.response.shortage.clone());
         for Outgoing { response, timer, memory } in outgoing {
             sent_memory.push(memory);
-            let parts = match response.0 {
+            let parts = match response.parts {
                 Ok(parts) => parts,
                 Err(unsent) => return close(&mut wr, &mut buffer, unsent, idle_timeout).await,
             };
-            let reservation = response.1.as_deref();
-            if let Err(end) = send_parts(&mut wr, &mut buffer, parts, reservation, budget, idle_timeout).await
-            {
+            let written = match (response.reservation.as_deref(), &shortage) {
+                // Boxed, so that the futures of all connections stay small.
+                (None, Some(shortage)) => {
+                    Box::pin(send_tiered(&mut wr, &mut buffer, parts, shortage, budget, idle_timeout)).await
+                }
+                (reservation, _) => {
+                    send_parts(&mut wr, &mut buffer, parts, reservation, budget, idle_timeout).await
+                }
+            };
+            if let Err(end) = written {
                 return end;
             }
             timer.done();
@@ -249,7 +205,7 @@ async fn let_others_complete() {
 
 /// The memory that TLS holds while the peer is slow to read these responses. File ranges need it too, since sendfile cannot encrypt.
 fn encrypted_bytes(outgoing: &[Outgoing]) -> usize {
-    let parts = outgoing.iter().flat_map(|one| one.response.0.iter().flatten());
+    let parts = outgoing.iter().flat_map(|one| one.response.parts.iter().flatten());
     let len = |part: &Part<File>| match part {
         Part::Bytes(bytes) => bytes.len(),
         Part::File { len, .. } => *len as usize,
@@ -261,7 +217,7 @@ fn encrypted_bytes(outgoing: &[Outgoing]) -> usize {
 pub(super) async fn send_one(wr: &mut WriteHalf, reply: Reply, timeout: Duration) -> Result<(), SendEnd> {
     let Some(response) = resolve(reply).await.map_err(SendEnd::Closed)? else { return Ok(()) };
     let mut buffer = WriteBuffer::default();
-    for part in response.0? {
+    for part in response.parts? {
         if let Part::Bytes(bytes) = part {
             buffer.push(bytes);
         }
@@ -318,6 +274,40 @@ async fn send_parts(
             select! {
                 flushed = flush(wr, buffer, idle_timeout) => flushed?,
                 () = reservation.stalled() => return Err(SendEnd::HoldsMemory),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Writes in steps, which tell a slow peer from one that has stopped reading.
+async fn send_tiered(
+    wr: &mut WriteHalf,
+    buffer: &mut WriteBuffer,
+    parts: Vec<Part<File>>,
+    shortage: &Shortage,
+    budget: &Budget,
+    idle_timeout: Duration,
+) -> Result<(), SendEnd> {
+    let mut left: u64 = parts.iter().map(Part::len).sum();
+    for part in parts {
+        for from in (0..part.len()).step_by(TIERED_STEP as usize) {
+            let len = TIERED_STEP.min(part.len() - from);
+            let piece = match &part {
+                Part::Bytes(bytes) => Part::Bytes(bytes.slice(from as usize..(from + len) as usize)),
+                Part::File { file, pos, .. } => Part::File { file: file.clone(), pos: pos + from, len },
+            };
+            left -= len;
+            let step = async {
+                send_part(wr, buffer, piece, budget, idle_timeout).await?;
+                match left == 0 || buffer.bytes as u64 >= TIERED_STEP {
+                    true => flush(wr, buffer, idle_timeout).await,
+                    false => Ok(()),
+                }
+            };
+            select! {
+                written = step => written?,
+                () = shortage.stalled() => return Err(SendEnd::HoldsCache),
             }
         }
     }

@@ -362,6 +362,7 @@ fn respond(
     // KIP-951: an error that names the new leader also contains its address.
     let endpoints = leaders.into_iter().filter_map(|node| endpoint(replicas, listener, node)).collect();
     encode(responder, FetchResponse { session_id: active.id, topics, endpoints, ..FetchResponse::default() })
+        .yielding_to(collector.loads.holds_chunks.then(|| replicas.remote.shortage()))
 }
 
 fn endpoint(replicas: &Replicas, listener: &str, node: NodeId) -> Option<NodeEndpoint> {

@@ -20,7 +20,7 @@ use crate::{
     remote::{is_remote, OnMiss, Records, RemoteLog},
 };
 
-/// The partitions of one Fetch that wait for loads. More would fill the cache with chunks for which its responses have no space.
+/// The partitions of one Fetch that wait for loads or for space. More would fill the cache with chunks that are evicted before their turn.
 const WAITING_MAX: usize = 16;
 /// The chunks, and about the bytes, that one partition adds to a response.
 const CHUNKS_MAX: usize = 64;
@@ -32,8 +32,10 @@ pub(super) struct Loads {
     pub ready: Option<Arc<ReadySet>>,
     /// That of the partition which is being read.
     pub slot: u32,
-    /// The partitions that have missed the cache in this round.
+    /// The partitions that have missed the cache in this round, or for whose chunks the response has no space.
     pub waiting: usize,
+    /// Whether the response has parts of chunks.
+    pub holds_chunks: bool,
 }
 
 impl Loads {
@@ -107,7 +109,9 @@ impl<'a> TierReader<'a> {
                 }
             };
             self.take(&records).await;
+            loads.holds_chunks |= !self.parts.is_empty();
             if self.next < records.chunk.next {
+                loads.waiting += usize::from(self.parts.is_empty() && !self.space.at_least_one_batch);
                 break;
             }
             self.log.passed(&records.chunk);

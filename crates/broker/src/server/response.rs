@@ -1,0 +1,80 @@
+//! An encoded response, with the shared memory that it holds until it is sent.
+
+use bytes::Bytes;
+use norn_env::disk::File;
+use norn_protocol::fetch::Part;
+
+use crate::{budgets::Reservation, remote::Shortage};
+
+/// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
+/// ranges until they are sent.
+#[derive(Debug)]
+pub(crate) struct Response {
+    pub(super) parts: Result<Vec<Part<File>>, Unsent>,
+    pub(super) reservation: Option<Box<Reservation>>,
+    /// That of the cache in which its tiered records are.
+    pub(super) shortage: Option<Shortage>,
+}
+
+/// Why the connection is closed in place of a response.
+#[derive(Debug)]
+pub(super) enum Unsent {
+    Broken(String),
+    Withheld(&'static str),
+}
+
+impl Response {
+    fn new(parts: Result<Vec<Part<File>>, Unsent>) -> Self {
+        Response { parts, reservation: None, shortage: None }
+    }
+
+    pub fn bytes(bytes: Bytes) -> Self {
+        Response::parts(vec![Part::Bytes(bytes)])
+    }
+
+    pub fn parts(parts: Vec<Part<File>>) -> Self {
+        Response::new(Ok(parts))
+    }
+
+    /// Keeps the memory in which it was built until it is sent.
+    pub fn holding(self, reservation: Reservation) -> Self {
+        Response { reservation: reservation.complete().map(Box::new), ..self }
+    }
+
+    /// For a response with tiered records. During this shortage, its peer must read it or is disconnected.
+    pub fn yielding_to(self, shortage: Option<Shortage>) -> Self {
+        Response { shortage, ..self }
+    }
+
+    /// Its size in memory, without file ranges.
+    pub fn memory(&self) -> usize {
+        let bytes = |part: &Part<File>| match part {
+            Part::Bytes(bytes) => bytes.len(),
+            Part::File { .. } => 0,
+        };
+        self.parts.as_ref().map_or(0, |parts| parts.iter().map(bytes).sum())
+    }
+
+    /// Its size on the wire.
+    pub fn size(&self) -> u64 {
+        self.parts.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
+    }
+
+    /// Changes the bytes with which it begins: all, unless it has records.
+    pub fn with_first_part(mut self, change: impl FnOnce(Bytes) -> Bytes) -> Self {
+        if let Ok([Part::Bytes(first), ..]) = self.parts.as_deref_mut() {
+            *first = change(std::mem::take(first));
+        }
+        self
+    }
+
+    /// A response that could not be encoded, because it exceeds its limit or because of a bug in this broker. The connection is closed.
+    pub fn broken(reason: String) -> Self {
+        Response::new(Err(Unsent::Broken(reason)))
+    }
+
+    /// A response that the client may not get any more. The connection is closed after the responses before it.
+    pub fn withheld(reason: &'static str) -> Self {
+        Response::new(Err(Unsent::Withheld(reason)))
+    }
+}
