@@ -59,6 +59,8 @@ impl Builder {
                 let new = if of_instance { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
                 // TLS protects a payload already, and its SHA-256 would cost more than all other work of a put.
                 let new = new.with_client_options(client).with_unsigned_payload(!is_plaintext(location));
+                // The crate panics if the answer to a bulk delete names another object than those of the request.
+                let new = new.with_config(S3Key::DisableBulkDelete, "true");
                 let builder = stated.into_iter().fold(new, |it, (key, value)| it.with_config(key, value));
                 Builder::S3(Box::new(builder.with_bucket_name(bucket).with_retry(retry)))
             }
