@@ -21,6 +21,8 @@ pub(super) enum TierError {
     AwaitsRepair(Offset),
     #[error("{name} is corrupt: {cause}")]
     Corrupt { name: String, cause: FormatError },
+    #[error("each read of {0} brings other invalid bytes: check the network to the remote storage")]
+    Garbled(String),
     #[error("the manifest is lost ({cause}): put it back, or give up the tiered records with `norn topic trim --before {local_start}`")]
     LostManifest { cause: Box<TierError>, local_start: Offset },
     #[error(

@@ -18,7 +18,7 @@ use crate::config::TierSettings;
 /// The names in one request, which must fit its deadline.
 const LISTED_AT_ONCE: usize = 10_000;
 const DELETED_AT_ONCE: usize = 1000;
-/// So many reads in a row must give wrong bytes before an object counts as corrupt.
+/// So many reads in a row must give the same wrong bytes before an object counts as corrupt.
 const READS_MAX: usize = 3;
 
 /// A manifest or a listing with more objects takes longer than other tasks should wait.
@@ -72,6 +72,7 @@ impl Store {
 
     pub async fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, TierError> {
         let (name, mut cause) = (prefix.manifest(id), FormatError::Invalid("name"));
+        let (mut first, mut is_garbled) = (None, false);
         for _ in 0..READS_MAX {
             let bytes = self.objects.get_whole(&name, MANIFEST_BYTES_MAX, self.deadline()).await?;
             match Manifest::decode(&bytes) {
@@ -79,8 +80,9 @@ impl Store {
                 Ok(_) => break,
                 Err(error) => cause = error,
             }
+            is_garbled |= *first.get_or_insert_with(|| bytes.clone()) != bytes;
         }
-        Err(TierError::Corrupt { name, cause })
+        Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
     }
 
     /// For a manifest whose records do not count any more. It is empty if the store has lost it.
