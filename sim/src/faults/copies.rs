@@ -12,8 +12,10 @@ use super::Fault;
 use crate::tape::{set_listeners, BrokerNode};
 use crate::world::{addresses, on_host, BrokerHost};
 
-/// The index of the first copy's host, and the number of its producer's.
+/// The index of the first copy's host.
 const FIRST_HOST: usize = 40;
+/// The number of its producer's host is so much higher, and above those of all other clients.
+const PRODUCER_OFFSET: u8 = 100;
 const COPIES_MAX: usize = 60;
 /// How long the originals are down for a copy, and how long the drill's producer pauses.
 const STOPPED_FOR_MS: u64 = 300;
@@ -83,7 +85,10 @@ impl FaultInjector {
                 clock::sleep(PAUSE).await;
             }
         };
-        on_host("drill", first as u8, async move { _ = clock::timeout_at(until, produce).await }).await;
+        on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
+            _ = clock::timeout_at(until, produce).await
+        })
+        .await;
         hosts.iter().for_each(BrokerHost::kill);
     }
 }
