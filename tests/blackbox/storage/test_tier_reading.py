@@ -169,6 +169,27 @@ def test_short_responses_do_not_load_a_chunk_of_each_partition(tmp_path):
         assert node.metric("norn_tier_read_requests_total") == loads
 
 
+def test_a_share_fetch_waits_for_sixteen_loads_and_reaches_each_partition(tmp_path):
+    rate = "remote.log.manager.fetch.max.bytes.per.second"
+    with TieredCluster(1, tmp_path, Directory(tmp_path / "store"), **SMALL, **{rate: 1}) as cluster:
+        [node], left = cluster.nodes, set(range(24))
+        cluster.create("wide", len(left))
+        configure(cluster.cli, "workers")
+        for partition in left:
+            append(node, "wide", [(None, b"job")], partition=partition)
+        with Session(node.port, "workers", "wide").join() as member:
+            for partition in left:
+                cluster.wait_until_only_tiered("wide", partition)
+                member.fetch(index=partition, max_records=0)
+            member.begin_fetch(wait_ms=60_000)
+            wait_for(lambda: node.metric("norn_tier_read_queue") >= 10)
+            time.sleep(0.5)
+            assert node.metric("norn_tier_read_queue") <= 16
+            cluster.cli.done("cluster", "config", f"{rate}={1 << 30}")
+            while left := left - {each["index"] for each in member.end_fetch()["partitions"] if each["acquired"]}:
+                member.begin_fetch(wait_ms=60_000)
+
+
 def test_tiered_records_count_towards_a_quota(cluster, node):
     # The quota covers a response without records.
     cluster.cli.done("quota", "set", "--client-id", "metered", "consumer_byte_rate=50")

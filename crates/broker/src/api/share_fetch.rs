@@ -93,6 +93,7 @@ pub(super) async fn handle(
         bytes_max,
         bytes_min: (body.min_bytes.max(0) as u64).min(bytes_max),
         at_least_one_batch: true,
+        may_load: true,
         settings: request.settings,
         received: call.received,
     };

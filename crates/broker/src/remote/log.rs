@@ -15,6 +15,8 @@ use super::{
 };
 use crate::partition::{Partition, ReadySet, View};
 
+/// The partitions of one request that wait for loads or for space. More would fill the cache with chunks that are evicted before their turn.
+pub(crate) const WAITING_MAX: usize = 16;
 /// The chunks of one request that reads ahead. A request for each would cost a store far more.
 const RUN_CHUNKS: usize = 8;
 /// Another run begins while a reader has fewer chunks ahead of it, so that it never waits for the store's latency.

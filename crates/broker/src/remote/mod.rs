@@ -19,6 +19,6 @@ mod table;
 pub(crate) use self::{
     cache::RemoteCache,
     load::Records,
-    log::{is_remote, OnMiss, RemoteLog},
+    log::{is_remote, OnMiss, RemoteLog, WAITING_MAX},
     memory::Shortage,
 };

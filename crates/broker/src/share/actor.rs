@@ -263,7 +263,7 @@ impl Actor {
                 true => self.members.set_waiting(*holder),
                 false => self.members.wake(*holder),
             }
-            return Offer::Short(found.bytes);
+            return if found.is_uncached { Offer::Uncached } else { Offer::Short(found.bytes) };
         }
         let claim = Claim { holder: *holder, is_first: want.at_least_one_batch, batch_size: want.batch_size };
         let limit = if want.is_record_limit { want.records_max } else { usize::MAX };

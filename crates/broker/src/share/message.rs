@@ -65,6 +65,8 @@ pub(crate) struct Want {
     pub bytes_min: u64,
     /// Whether the response has no records yet. Its first batch may exceed `bytes_max` (KIP-74).
     pub at_least_one_batch: bool,
+    /// Whether tiered records that the cache lacks are loaded.
+    pub may_load: bool,
     pub settings: GroupSettings,
     /// When the request has arrived.
     pub received: Instant,
@@ -78,6 +80,8 @@ pub(crate) enum Offer {
     Postponed,
     /// The partition has only so many bytes, or with 0, none that the member can get now.
     Short(u64),
+    /// The next records are tiered, and not in the cache. The session is woken for them only if it has permitted their load.
+    Uncached,
     /// The next records are near the delivery limit, and need a response of their own.
     Apart,
 }

@@ -52,6 +52,8 @@ pub(super) struct Found {
     pub bytes: u64,
     /// Whether a limit has ended the search, and not the plan's end.
     pub is_full: bool,
+    /// Whether it has ended at tiered records that the cache lacks.
+    pub is_uncached: bool,
 }
 
 impl Found {
@@ -158,9 +160,12 @@ impl Reader {
         scanned: &mut u64,
     ) -> Result<Option<Offset>, ErrorCode> {
         let log = self.led.remote(&self.view);
-        let on_miss = self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot));
+        let on_miss = match self.want.may_load {
+            true => self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot)),
+            false => OnMiss::Nothing,
+        };
         let Some(records) = log.records(offset, on_miss)? else {
-            found.is_full = true;
+            (found.is_full, found.is_uncached) = (true, true);
             return Ok(None);
         };
         let batches = BatchIter::new(&records.batches).map_while(Result::ok);

@@ -17,11 +17,9 @@ use norn_protocol::{
 use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};
 use crate::{
     partition::ReadySet,
-    remote::{is_remote, OnMiss, Records, RemoteLog},
+    remote::{is_remote, OnMiss, Records, RemoteLog, WAITING_MAX},
 };
 
-/// The partitions of one Fetch that wait for loads or for space. More would fill the cache with chunks that are evicted before their turn.
-const WAITING_MAX: usize = 16;
 /// The chunks, and about the bytes, that one partition adds to a response.
 const CHUNKS_MAX: usize = 64;
 const BYTES_MAX: u64 = 4 << 20;

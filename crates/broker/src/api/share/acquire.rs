@@ -1,6 +1,6 @@
 //! The long poll of a ShareFetch: asks the session's partitions in turn, until one has records or the time is over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::{
     acl::{Operation, Resource},
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     api::{sessions::Lease, Yielder},
+    remote::WAITING_MAX,
     security::quotas::Account,
     share::{LinkError, Offer, Waker, Want},
 };
@@ -43,6 +44,7 @@ enum Asked {
     Failed,
     Postponed,
     Short(u64),
+    Uncached,
     Apart,
 }
 
@@ -53,6 +55,9 @@ pub(in crate::api) struct LongPoll<'a> {
     want: Want,
     deadline: Instant,
     asked: BTreeMap<u32, Asked>,
+    /// The slots whose tiered records are being loaded, and those whose loads wait until all of these have ended.
+    loading: BTreeSet<u32>,
+    deferred: BTreeSet<u32>,
     /// The response has records, or an error that is news to the client.
     is_due: bool,
     /// Once the connection reads no more requests, records would probably reach nobody, and lose a delivery.
@@ -76,6 +81,8 @@ impl<'a> LongPoll<'a> {
             want,
             deadline,
             asked: BTreeMap::new(),
+            loading: BTreeSet::new(),
+            deferred: BTreeSet::new(),
             is_due: false,
             closing,
             recalled,
@@ -102,6 +109,11 @@ impl<'a> LongPoll<'a> {
             if !short.is_empty() {
                 self.want.bytes_min = 0;
                 session.add_pending(short);
+                continue;
+            }
+            // The loads have brought this member nothing, as when another one has taken their records.
+            if self.loading.is_empty() && !self.deferred.is_empty() {
+                session.add_pending(std::mem::take(&mut self.deferred));
                 continue;
             }
             let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
@@ -180,8 +192,15 @@ impl<'a> LongPoll<'a> {
         while self.has_space() {
             let Some((waker, slot)) = session.next_pending() else { break };
             yielder.tick().await;
+            self.loading.remove(&waker.slot);
+            self.deferred.remove(&waker.slot);
+            self.want.may_load = self.loading.len() < WAITING_MAX;
             let offer = self.ask(slot, &waker).await;
             let asked = self.take(slot, offer);
+            if asked == Some(Asked::Uncached) {
+                let slots = if self.want.may_load { &mut self.loading } else { &mut self.deferred };
+                slots.insert(waker.slot);
+            }
             if asked == Some(Asked::Apart) {
                 // Otherwise a busy partition could come first in each response.
                 session.begin_with(waker.slot);
@@ -228,6 +247,7 @@ impl<'a> LongPoll<'a> {
             Ok(Offer::Nothing) => None,
             Ok(Offer::Postponed) => Some(Asked::Postponed),
             Ok(Offer::Short(bytes)) => Some(Asked::Short(bytes)),
+            Ok(Offer::Uncached) => Some(Asked::Uncached),
             Ok(Offer::Apart) => Some(Asked::Apart),
             Ok(Offer::Records(delivery)) => {
                 let records: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
