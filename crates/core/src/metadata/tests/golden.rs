@@ -4,6 +4,7 @@
 //! had: nodes of two builds would disagree, and a restart would change the cluster. Do not write the files anew. Give the
 //! record a new version, kind or field instead, and add files of that format beside these.
 
+use super::golden_level_6::tiers_and_mirrors;
 use super::*;
 
 /// A log, the snapshot of its state, and the digest of that state.
@@ -27,7 +28,8 @@ macro_rules! golden {
     };
 }
 
-const GOLDEN: [Golden; 2] = [golden!("v1", story), golden!("v1-failover", failover_story)];
+const GOLDEN: [Golden; 3] =
+    [golden!("v1", story), golden!("v1-failover", failover_story), golden!("v1-level-6", level_6_story)];
 
 /// The length of a snapshot's chunk, so that there are several.
 const CHUNK_BYTES: usize = 200;
@@ -62,6 +64,10 @@ fn story() -> Vec<Batch> {
         vec![broker(2, 4), change(2, 0, Some(2), (2, 2), &[2]), outcome(2, 4, 0, 0)],
     ];
     batches.map(|records| Batch { records }).into()
+}
+
+fn level_6_story() -> Vec<Batch> {
+    story().into_iter().chain([tiers_and_mirrors()]).collect()
 }
 
 /// The partition or change with these eligible leader replicas and this last unclean epoch.
@@ -207,5 +213,6 @@ fn the_golden_logs_have_each_kind_of_record() {
     let mut names: BTreeSet<_> =
         batches.flat_map(|batch| batch.records).map(|record| record.name()).collect();
     names.extend(["SnapshotHeaderRecord", "SnapshotFooterRecord"]);
-    assert_eq!(names, one_of_each_kind().iter().map(Record::name).collect());
+    let kinds = [one_of_each_kind(), tiers_and_mirrors().records].concat();
+    assert_eq!(names, kinds.iter().map(Record::name).collect());
 }

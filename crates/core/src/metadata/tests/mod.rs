@@ -3,6 +3,7 @@
 mod deltas;
 mod encoding;
 mod golden;
+mod golden_level_6;
 mod histories;
 mod stories;
 
