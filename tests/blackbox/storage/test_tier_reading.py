@@ -289,6 +289,16 @@ def test_a_corrupt_or_missing_object_is_reported_and_keeps_no_other_records_back
     assert path.name not in get(node.http, "/healthz")[1]
 
 
+def test_the_store_serves_records_that_became_corrupt_on_the_only_replica(cluster, node):
+    cluster.create("flipped", **{"local.retention.ms": -2})
+    append(node, "flipped", [(None, b"intact")])
+    cluster.wait_until_copied("flipped")
+    with open(node.log_dirs[0] / "flipped-0" / f"{0:020}.log", "r+b") as segment:
+        segment.seek(segment.read().index(b"intact"))
+        segment.write(b"I")
+    wait_for(lambda: fetch(node, {"flipped": 0}) == [(0, [(0, b"intact")])])
+
+
 def test_the_byte_rate_holds_reads_back_until_it_is_raised(cluster, node):
     def set_rate(rate):
         entry = ConfigEntry("remote.log.manager.fetch.max.bytes.per.second", str(rate), incremental_operation=AlterConfigOpType.SET)

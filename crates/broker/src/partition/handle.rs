@@ -1,6 +1,12 @@
 //! The handle with which the rest of the broker reads a partition and sends messages to its task.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        atomic::{AtomicI64, Ordering::Relaxed},
+        Arc,
+    },
+};
 
 use norn_core::{
     metadata::is_internal,
@@ -46,6 +52,7 @@ pub(crate) struct Partition {
     queue: mpsc::Sender<Message>,
     published: Arc<PublishedView>,
     read_errors: ReadErrors,
+    last_corrupt: AtomicI64,
     refetches: Refetches,
 }
 
@@ -75,6 +82,7 @@ impl Partition {
             queue,
             published,
             read_errors: ReadErrors::default(),
+            last_corrupt: AtomicI64::new(Offset::NONE.0),
             refetches: Refetches::new(clock::now()),
         }
     }
@@ -114,7 +122,7 @@ impl Partition {
     pub fn log_read_error(&self, cause: &ReadError) {
         let (topic, index) = (&self.topic, self.index);
         if let ReadError::Corrupt { first, .. } = cause {
-            self.control.report_corrupt(*first);
+            self.report_corrupt(*first);
         }
         match self.read_errors.add(cause) {
             LogLine::Write => error!(%topic, partition = index, "{cause}"),
@@ -140,7 +148,13 @@ impl Partition {
 
     /// Has the task search the other replicas for the corrupt records at `first`.
     pub fn report_corrupt(&self, first: Offset) {
+        self.last_corrupt.store(first.0, Relaxed);
         self.control.report_corrupt(first);
+    }
+
+    /// The offset that a reader has last found corrupt, or [`Offset::NONE`].
+    pub fn last_corrupt(&self) -> Offset {
+        Offset(self.last_corrupt.load(Relaxed))
     }
 
     /// Must be called before records are sent. If a consumer fetches the same ones again, it may have found them corrupt, so they

@@ -53,11 +53,12 @@ fn discard_local(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>)
     }
     let limit = now.tier.end.min(now.view.last_stable);
     // The store serves corrupt records that no replica could repair.
-    let is_corrupt = now
-        .view
-        .missing
-        .as_ref()
-        .is_some_and(|missing| missing.iter().any(|at| (now.view.log.start..limit).contains(at)));
+    let copied = now.view.log.start..limit;
+    let is_corrupt = match &now.view.missing {
+        Some(missing) => missing.iter().any(|at| copied.contains(at)),
+        // The only replica searches for no repair.
+        None => copied.contains(&now.partition.last_corrupt()),
+    };
     let wanted =
         now.locally_expired(clock::wall_ms(), limit).max(move_start).max(is_corrupt.then_some(limit));
     if let Some(start) = wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start) {
