@@ -207,6 +207,19 @@ def test_a_forced_promotion_says_what_it_loses_and_another_cluster_halts_the_res
         eventually(lambda: "standby" not in target.run("cluster", "health").stderr)
 
 
+def test_another_cluster_at_one_of_the_addresses_is_passed_over(brokers, source, target, tmp_path):
+    source.create("reused")
+    stranger = Broker(tmp_path)
+    target.done("mirror", "create", "reused", "--from", f"{stranger.bootstrap},{brokers[0].bootstrap}", "--topics", "reused", "--wait")
+    with stranger:
+        # No connection to the true source is left.
+        brokers[1].kill()
+        brokers[1].start()
+        source.write("reused", numbers(3))
+        Mirror("reused", source, target).promote()
+    assert target.values("reused") == numbers(3)
+
+
 def test_create_names_what_is_wrong_and_changes_nothing(brokers, target):
     there, closed = brokers[0].bootstrap, f"127.0.0.1:{free_port()}"
     for name, flags, reason in [

@@ -9,11 +9,12 @@ use std::{
     sync::Arc,
 };
 
+use kafka_protocol::messages::MetadataRequest;
 use norn_env::{files, text};
 use norn_protocol::frame::FrameError;
 
 use crate::{
-    client::{printable, Client, ClientError, ClientSettingsError, Connector},
+    client::{addresses, printable, Client, ClientError, ClientSettingsError, Connector},
     config::{
         file::{self, providers, SettingsError},
         Config, Layer,
@@ -37,7 +38,13 @@ impl Sources {
     }
 
     /// Connects as the mirror's file says now. Without a file it connects to `address`, with plaintext and no login.
-    pub async fn connect(&self, name: &str, address: Option<&str>) -> Result<Client, ClientError> {
+    /// `cluster` is the id of the source, if that is known.
+    pub async fn connect(
+        &self,
+        name: &str,
+        address: Option<&str>,
+        cluster: Option<&str>,
+    ) -> Result<Client, ClientError> {
         let (file, plain) =
             (format!("{name}.properties"), Connector::checking(&format!("norn-mirror-{name}")));
         let path = self.dir.as_ref().filter(|_| !name.contains('/')).map(|dir| dir.join(&file));
@@ -58,7 +65,7 @@ impl Sources {
         };
         let (address, connector) =
             configured.map_err(|error| ClientError::Settings { path: shown, source: Box::new(error) })?;
-        Box::pin(Client::connect(&address, Arc::new(connector))).await
+        Box::pin(find_cluster(addresses(&address), Arc::new(connector), cluster)).await
     }
 
     async fn configure(
@@ -78,6 +85,29 @@ impl Sources {
             allowed: "set to the address of the source".to_owned(),
         };
         Ok((configured.bootstrap.ok_or_else(missing)?, configured.connector))
+    }
+}
+
+/// Passes over the addresses at which another cluster answers, since that of a retired broker may be reused. The last one is not checked.
+async fn find_cluster(
+    mut left: Vec<String>,
+    connector: Arc<Connector>,
+    cluster: Option<&str>,
+) -> Result<Client, ClientError> {
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    loop {
+        let bootstrap = left.join(",");
+        let mut client: Client = Client::connect(&bootstrap, connector.clone()).await?;
+        if left.len() == 1 || cluster.is_none() {
+            return Ok(client);
+        }
+        let response = client.metadata(&request).await?;
+        let answering = client.any().await?.address().to_owned();
+        let index = left.iter().position(|address| *address == answering);
+        match index {
+            Some(index) if response.cluster_id.as_deref() != cluster => _ = left.remove(index),
+            _ => return Ok(client),
+        }
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) async fn run(mirrors: &Mirrors, name: &str, options: &MirrorOptions) 
 async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result<Probed, String> {
     let selection = Selection::of(name, options).map_err(|error| error.to_string())?;
     let _permit = mirrors.mailboxes.probing.acquire(1).await;
-    let mut reader = Reader::connect(&mirrors.sources, name, options.from.as_deref()).await?;
+    let mut reader = Reader::connect(&mirrors.sources, name, options.from.as_deref(), None).await?;
     let (view, mut findings) = (reader.view().await?, Findings::default());
     for broker in &view.brokers {
         let reached = reader.offset_fetch_version(*broker).await;

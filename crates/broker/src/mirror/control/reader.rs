@@ -70,8 +70,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub async fn connect(sources: &Sources, mirror: &str, from: Option<&str>) -> Result<Reader, String> {
-        let client = answered(mirror, sources.connect(mirror, from)).await?;
+    pub async fn connect(
+        sources: &Sources,
+        mirror: &str,
+        from: Option<&str>,
+        cluster: Option<&str>,
+    ) -> Result<Reader, String> {
+        let client = answered(mirror, sources.connect(mirror, from, cluster)).await?;
         Ok(Reader { mirror: mirror.to_owned(), client, failed: BTreeMap::new() })
     }
 

@@ -131,7 +131,7 @@ impl Round<'_> {
         }
         let reason =
             one_line(&format!("the source is another cluster now: its id was {expected}, and is {seen}"));
-        // Only one of several addresses may lead elsewhere. The leaders then go on fetching from the true source.
+        // The mirror's addresses may lead elsewhere while the leaders still fetch from the true source.
         let since = *self.memory.replaced_at.get_or_insert_with(clock::now);
         let lasted = clock::now().saturating_duration_since(since);
         let copies = self.mirrors.copies(&self.mirrors.controller.image(), &self.mirror.name).await;

@@ -134,8 +134,8 @@ impl Supervisor {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let mut reader =
-                    Reader::connect(&mirrors.sources, &mirror.name, mirror.options.from.as_deref()).await?;
+                let (from, cluster) = (mirror.options.from.as_deref(), Some(mirror.source_cluster.as_str()));
+                let mut reader = Reader::connect(&mirrors.sources, &mirror.name, from, cluster).await?;
                 let view = reader.view().await?;
                 (self.brokers, cluster_id) = (view.brokers, view.cluster_id);
                 reader

@@ -121,6 +121,11 @@ pub(super) fn require_cluster(response: &MetadataResponse, mirror: &Mirror) -> R
     }
 }
 
+async fn connect(node: &Node, mirror: &Mirror) -> Result<Client, ClientError> {
+    let (from, cluster) = (mirror.options.from.as_deref(), Some(mirror.source_cluster.as_str()));
+    node.sources.connect(&mirror.name, from, cluster).await
+}
+
 /// Reads the leaders of some topics. The brokers take turns, since an isolated one goes on naming itself, and causes no error.
 pub(super) async fn read(
     node: &Node,
@@ -130,7 +135,7 @@ pub(super) async fn read(
 ) -> Result<(Client, Leaders), ClientError> {
     let mut client = match client {
         Some(client) => client,
-        None => node.sources.connect(&mirror.name, mirror.options.from.as_deref()).await?,
+        None => connect(node, mirror).await?,
     };
     if let Some(broker) = turn {
         until(clock::now() + TURN_TIMEOUT, client.prefer(broker)).await;
@@ -162,7 +167,7 @@ pub(super) async fn halt_if_confirmed(node: &Node, mirror: &Mirror, suspicion: S
 }
 
 async fn is_confirmed(node: &Node, mirror: &Mirror, suspicion: &Suspicion) -> Result<bool, ClientError> {
-    let mut client = node.sources.connect(&mirror.name, mirror.options.from.as_deref()).await?;
+    let mut client = connect(node, mirror).await?;
     let (brokers, request) = (client.brokers().await?, request([&suspicion.original.topic]));
     for broker in &brokers {
         let response = client.broker(*broker).await?.call(&request).await?;
