@@ -196,12 +196,17 @@ impl StepContext<'_> {
             Some(Some(id)) => !is_same(id, topic),
             None => self.offsets.get(group_id, &partition.0, partition.1).is_some_and(|value| {
                 let expired = || group.is_some_and(|group| self.is_expired(group, &partition.0, value));
-                let is_of_mirror = || {
-                    self.topics.has_mirror(value.topic_id) && self.offsets.mark(group_id, partition).is_some()
-                };
+                let is_of_mirror =
+                    || self.may_be_at_source(value) && self.offsets.mark(group_id, partition).is_some();
                 !value.is_of(topic) || (expires && expired() && !is_of_mirror())
             }),
         }
+    }
+
+    /// A mirror renews the copies that its source still has. So they age only while it works, and outlast any outage or halt.
+    fn may_be_at_source(&self, value: &OffsetValue) -> bool {
+        let retention_ms = i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+        self.topics.mirrored_at(value.topic_id).is_some_and(|at| at.since(value.committed_at) < retention_ms)
     }
 
     fn is_expired(&self, group: &Group, topic: &Arc<str>, value: &OffsetValue) -> bool {

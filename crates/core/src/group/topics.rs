@@ -6,6 +6,7 @@ use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
 use crate::metadata::{ConfigMap, Image};
+use crate::Millis;
 
 /// A partition, by the name of its topic.
 pub(super) type Partition = (Arc<str>, PartitionIndex);
@@ -29,9 +30,9 @@ pub trait Topics {
         false
     }
 
-    /// The same also after the promotion, until the mirror is deleted.
-    fn has_mirror(&self, id: TopicId) -> bool {
-        self.is_mirrored(id)
+    /// A time as of which the topic's mirror has copied all offsets. It stays after the promotion, until the mirror is deleted.
+    fn mirrored_at(&self, _id: TopicId) -> Option<Millis> {
+        None
     }
 
     /// The names of all topics.
@@ -62,8 +63,8 @@ impl Topics for Image {
         self.topic(id).is_some_and(|topic| topic.mirrored().is_some())
     }
 
-    fn has_mirror(&self, id: TopicId) -> bool {
-        self.topic(id).is_some_and(|topic| topic.origin().is_some())
+    fn mirrored_at(&self, id: TopicId) -> Option<Millis> {
+        Some(self.topic(id)?.origin()?.caught_up_at)
     }
 
     fn names(&self) -> Vec<Arc<str>> {

@@ -49,6 +49,11 @@ impl Findings {
         false
     }
 
+    /// Whether an error concerns this topic.
+    pub fn has_error(&self, topic: &str) -> bool {
+        self.errors.contains_key(&None::<String>) || self.errors.contains_key(&Some(topic.to_owned()))
+    }
+
     pub fn errors(&self) -> Vec<String> {
         lines(self.errors.iter())
     }

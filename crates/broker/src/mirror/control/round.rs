@@ -85,10 +85,11 @@ impl Round<'_> {
             }
         }
         let readings = self.read(&image).await?;
-        let (ready, offsets) = self.measure(&image, readings, began).await?;
+        let (ready, offsets) = self.measure(&image, readings, began).await;
         late().await;
         warnings.extend(self.store(&offsets, false).await);
         self.memory.report.warnings = shortened(warnings);
+        self.note(&image).await?;
         match self.order {
             Some(order) => self.promote(order, ready, offsets).await,
             None => Ok(()),
@@ -297,10 +298,10 @@ impl Round<'_> {
         image: &Image,
         mut readings: BTreeMap<String, Reading>,
         began: Instant,
-    ) -> Result<(BTreeMap<String, Promotion>, Vec<GroupOffsets>), String> {
+    ) -> (BTreeMap<String, Promotion>, Vec<GroupOffsets>) {
         let (now, wall, interval) = (clock::now(), Millis(clock::wall_ms()), self.mirrors.interval);
         let copies = self.mirrors.copies(image, &self.mirror.name).await;
-        let (mut ready, mut offsets, mut notes) = (BTreeMap::new(), vec![], vec![]);
+        let (mut ready, mut offsets) = (BTreeMap::new(), vec![]);
         for (topic, origin) in
             image.topics_of_mirror(&self.mirror.name).into_iter().filter(|(it, _)| it.mirrored().is_some())
         {
@@ -312,14 +313,23 @@ impl Round<'_> {
             offsets.extend(GroupOffsets::of(topic, &reading.commits, copied));
             let tracker = self.memory.trackers.entry(topic.id).or_insert_with(|| Tracker::new(origin));
             tracker.observe(topic, reading, copied, now, wall);
-            notes.extend(tracker.note(topic, interval * ROUNDS_PER_NOTE).map(|note| (name.clone(), note)));
             match tracker.ready(copied, began, (2 * interval).clamp(QUIET_MIN, QUIET_MAX)) {
                 Ok(ends) => _ = ready.insert(name, Promotion::of(topic, ends)),
                 Err(wait) => self.findings.obstacle(Some(&name), &wait),
             }
         }
-        self.change(notes).await?;
-        Ok((ready, offsets))
+        (ready, offsets)
+    }
+
+    /// Tells the metadata when the topics were caught up, where that is due.
+    async fn note(&mut self, image: &Image) -> Result<(), String> {
+        let (interval, mut notes) = (self.mirrors.interval * ROUNDS_PER_NOTE, vec![]);
+        for (topic, origin) in image.topics_of_mirror(&self.mirror.name) {
+            let tracker = self.memory.trackers.get(&topic.id).filter(|_| origin.is_copying());
+            let note = tracker.and_then(|it| it.note(topic, interval, !self.findings.has_error(&topic.name)));
+            notes.extend(note.map(|note| (topic.name.to_string(), note)));
+        }
+        self.change(notes).await
     }
 
     /// Returns a warning for each group that is skipped.

@@ -56,8 +56,20 @@ fn stored(world: &World) -> Option<(u64, LeaderEpoch)> {
 }
 
 #[test]
-fn a_copy_has_no_epoch_and_expires_only_without_its_mirror() {
+fn a_copy_expires_if_a_working_mirror_does_not_renew_it() {
     let mut world = world();
+    world.step(copy(3, false));
+    world.drain();
+    assert!(stored(&world).is_some());
+    world.advance(Duration::from_secs(24 * 3600));
+    world.drain();
+    assert_eq!(stored(&world), None);
+}
+
+#[test]
+fn a_copy_has_no_epoch_and_outlasts_an_outage_until_its_mirror_is_deleted() {
+    let mut world = world();
+    world.advance(Duration::from_secs(24 * 3600));
     for (is_last, appends) in [(false, 1), (false, 1), (true, 2)] {
         world.step(copy(3, is_last));
         world.drain();

@@ -57,6 +57,11 @@ impl Topics for TopicIds {
         self.0.get("mirrored") == Some(&Some(id))
     }
 
+    /// Mirrors work for the first day of a test.
+    fn mirrored_at(&self, id: TopicId) -> Option<Millis> {
+        self.is_mirrored(id).then_some(Millis(WALL_START_MS + 24 * 3_600_000))
+    }
+
     fn names(&self) -> Vec<Arc<str>> {
         self.1.keys().cloned().collect()
     }
