@@ -227,7 +227,12 @@ proptest! {
             prop_assert!(ends[tracker.caught_up_at().0 as usize / 1000] <= here);
             prop_assert_eq!(tracker.caught_up_at() == wall, has_all);
             if has_all && wall.since(before) > 5000 {
-                prop_assert!(tracker.note(topic, Duration::from_secs(3600)).is_some(), "a tombstone may be gone");
+                prop_assert!(tracker.note(topic, Duration::from_secs(3600), true).is_some(), "a tombstone may be gone");
+                let is_held = matches!(
+                    tracker.note(topic, Duration::from_secs(3600), false),
+                    Some(TopicChange::CaughtUp { at_ms, .. }) if at_ms == topic.origin().unwrap().caught_up_at.0
+                );
+                prop_assert!(is_held, "a round with errors warns too, but keeps the time");
             }
         }
     }
