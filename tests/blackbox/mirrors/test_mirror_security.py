@@ -1,5 +1,7 @@
 """A mirror of a source with TLS, logins and ACLs."""
 
+import re
+
 from broker import Broker
 from commands import Commands, numbers
 from mirrored import QUICK, Mirror, eventually
@@ -66,3 +68,35 @@ def test_create_names_each_missing_grant_and_then_records_and_acls_follow(tmp_pa
         target.done("mirror", "delete", "old")
         assert len(target.json("acl", "list")) == 6
         assert PASSWORD not in here.log()
+
+
+def test_the_acls_of_a_promoted_topic_stop_following_and_all_others_with_the_last_topic(tmp_path):
+    settings = {**QUICK, "mirror.config.dir": tmp_path, "authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    with Broker(tmp_path / "source", **settings) as there, Broker(tmp_path / "target", **settings) as here:
+        source, target = Commands(there.bootstrap), Commands(here.bootstrap)
+        mirror = Mirror("old", source, target)
+
+        def writes(permission, user, topic):
+            return [f"--{permission}", user, "--operation", "write", "--topic", topic]
+
+        def users():
+            return set(re.findall(r"User:(\w+)", target.done("acl", "list")))
+
+        for topic in ("first", "second"):
+            source.create(topic)
+        source.done("acl", "add", *writes("allow", "moved", "first"))
+        source.done("acl", "add", *writes("deny", "fenced", "first"))
+        # As an editor on Windows saves it.
+        (tmp_path / "old.properties").write_bytes(f"\ufeffbootstrap.servers={there.bootstrap}\r\nsecurity.protocol=PLAINTEXT\r\n".encode())
+        target.done("mirror", "create", "old", "--topics", ".*", "--acls", "--wait")
+        mirror.promote("first")
+        target.done("acl", "remove", *writes("deny", "fenced", "first"))
+        source.done("acl", "remove", *writes("allow", "moved", "first"))
+        source.done("acl", "add", *writes("allow", "staying", "second"))
+        assert eventually(users, lambda now: "staying" in now) == {"moved", "staying"}
+
+        mirror.promote()
+        source.done("acl", "add", *writes("deny", "moved", "*"))
+        source.create("stray")
+        mirror.wait_for("stray", state="copying")
+        assert mirror.promote()["warnings"] == [] and len(target.json("acl", "list")) == 2
