@@ -39,7 +39,8 @@ def write_codecs(commands, topic):
 
 def write_transactions(commands, topic):
     """Two producers commit and abort in turns, with their transactions interleaved. Returns one of them."""
-    producers = [producer_of(commands, topic, **{"transactional.id": f"{topic}-{number}"}) for number in range(2)]
+    patient = {"transaction.timeout.ms": 600_000}
+    producers = [producer_of(commands, topic, **patient, **{"transactional.id": f"{topic}-{number}"}) for number in range(2)]
     for producer in producers:
         producer.init_transactions(60)
     for outcomes in (["abort", "commit"], ["commit", "abort"]):

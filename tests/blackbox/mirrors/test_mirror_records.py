@@ -218,6 +218,7 @@ def test_a_source_that_has_replaced_records_halts_the_topic(it, tmp_path):
         for _ in range(2):
             node.stop()
             node.start()
+            wait_for(lambda: offset(source, "forked") == 1)
         source.write("forked", ["other", "more"])
         it.node.start()
         wait_for(lambda: '"halted"' in it.target.run("mirror", "status", "forked", "--json").stdout)

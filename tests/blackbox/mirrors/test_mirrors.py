@@ -130,7 +130,8 @@ def test_offsets_end_at_the_log_and_never_replace_those_of_a_consumer_here(sourc
             set_offset(source, group, "read", offset)
         eventually(mirror.waits, lambda text: "g-joined has members here" in text)
         assert target.committed("g-joined", "read") == [4]
-    assert "g-moved has committed offsets here" in mirror.status()["warnings"][-1]
+        # Once the member has left, the promotion that has not lapsed yet may end the warning.
+        eventually(mirror.status, lambda status: "g-moved has committed offsets here" in str(status["warnings"]))
     mirror.promote()
     assert [target.committed(group, "read")[0] for group in ("g-moved", "g-joined", "g-two\nlines", "unselected")] == [8, 2, 10, -1]
 
@@ -139,7 +140,7 @@ def test_a_promotion_waits_for_a_transaction_and_a_member_and_names_late_records
     for topic in ("p-one", "p-other"):
         source.create(topic)
     source.write("p-one", numbers(5))
-    producer = Producer({**source.settings, "transactional.id": "open"})
+    producer = Producer({**source.settings, "transactional.id": "open", "transaction.timeout.ms": 600_000})
     producer.init_transactions(60)
     producer.begin_transaction()
     producer.produce("p-one", "5")
@@ -173,8 +174,8 @@ def test_a_topic_that_is_deleted_at_the_source_halts_and_stays_readable(brokers,
     source.write("gone", numbers(10, 20))
     assert "deleted" in mirror.wait_for("gone", state="halted")["halt"]
     assert target.values("gone") == numbers(3)
-    assert "mirror halts has halted gone" in target.failed("cluster", "health")
-    assert total(brokers[1], "norn_mirror_halted_topics", '"halts"') == 1
+    eventually(lambda: target.run("cluster", "health"), lambda it: it.returncode == 1 and "mirror halts has halted gone" in it.stderr)
+    eventually(lambda: total(brokers[1], "norn_mirror_halted_topics", '"halts"') == 1)
     assert "--force" in target.failed("mirror", "promote", "halts")
     brokers[1].wait_for_log("mirror halts has halted topic gone")
     target.admin.delete_topics(["gone"])["gone"].result(60)

@@ -73,8 +73,9 @@ def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothin
         place = str(cluster.store.path)
         wait_for(lambda: place in get(cluster.leader("outage").http, "/healthz")[1] and place in cluster.cli.run("cluster", "health").stderr)
         assert offsets(cluster, "outage") == [(0, 10, 10, 20, 10)]
-        assert place in cluster.cli.json("tier", "status", "outage")[0]["error"] and place in cluster.cli.failed("tier", "list")
-        assert cluster.leader("outage").metric("norn_tier_failing") > 0
+        wait_for(lambda: place in str(cluster.cli.json("tier", "status", "outage")[0]["error"]))
+        assert place in cluster.cli.failed("tier", "list")
+        wait_for(lambda: cluster.leader("outage").metric("norn_tier_failing") > 0)
     wait_for(lambda: cluster.offset("outage", EARLIEST_LOCAL) == 20)
     assert cluster.cli.values("outage") == numbers(20)
     wait_until_healthy(cluster.bootstrap)

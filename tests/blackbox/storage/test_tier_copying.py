@@ -71,9 +71,9 @@ def write_tiered(cluster, topic, values, **fields):
         ("__share_group_state", {}, "the topic is internal"),
     ],
 )
-def test_settings_that_contradict_tiering_are_refused(nodes, topic, config, named):
+def test_settings_that_contradict_tiering_are_refused(cluster, topic, config, named):
     with pytest.raises(KafkaException, match=f"INVALID_CONFIG.*{named}"):
-        nodes.create(topic, **config)
+        cluster.create(topic, **config)
 
 
 def test_retention_and_trims_raise_the_start_and_remove_objects(cluster, store):
@@ -147,7 +147,7 @@ def test_a_moved_replica_copies_no_tiered_record_and_still_knows_a_duplicate_aft
     target.kill()
     with Connection(cluster.nodes[0].port) as connection:
         moves = [{"name": "moved", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
-        assert not codes(connection.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=moves))
+        wait_for(lambda: not codes(connection.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=moves)))
     wait_for(lambda: cluster.offset("moved", EARLIEST_LOCAL) == 3)
     target.start()
     target.wait_until_served()

@@ -17,7 +17,7 @@ from share_session import Session, acquired
 from share_wire import ACCEPT
 from test_compacted_reads import append
 from test_compaction import CLEANER, alter
-from tiered import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST_TIERED, TIERED, Directory, TieredCluster
+from tiered import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, TIERED, Directory, TieredCluster
 
 OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56
 MAX_TIMESTAMP = -3
@@ -255,6 +255,8 @@ def test_aborted_records_stay_hidden_although_their_marker_is_in_a_later_object(
             producer.produce("ledger", each)
         assert producer.flush(60) == 0
         (producer.commit_transaction if commits else producer.abort_transaction)(60)
+    # The last marker may follow the answer to its commit.
+    wait_for(lambda: cluster.offset("ledger", LATEST) == 19 + 5)
     cluster.wait_until_only_tiered("ledger")
     assert cluster.cli.values("ledger") == ["a", "b", "c"]
     assert len(cluster.cli.values("ledger", isolation="read_uncommitted")) == 19
@@ -286,7 +288,7 @@ def test_a_corrupt_or_missing_object_is_reported_and_keeps_no_other_records_back
     wait_for(lambda: fetch(node, {"broken": 0, "plain": 0}) == [(STORAGE_ERROR, []), (0, [(0, b"0")])])
     path.write_bytes(intact)
     assert_reads(node, "broken", 0, 10)
-    assert path.name not in get(node.http, "/healthz")[1]
+    wait_for(lambda: path.name not in get(node.http, "/healthz")[1])
 
 
 def test_the_store_serves_records_that_became_corrupt_on_the_only_replica(cluster, node):

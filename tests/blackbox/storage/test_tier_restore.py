@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from broker import norn
+from broker import norn, wait_until_healthy
 from cluster import wait_for
 from commands import numbers
 from confluent_kafka import Producer
@@ -108,7 +108,7 @@ def test_a_drill_changes_nothing_of_the_running_cluster_and_cannot_take_it_over(
         assert records_in(store, live.id) == objects
         assert live.cli.values("t") == numbers(60)
         live.cli.done("tier", "verify")
-        live.cli.done("cluster", "health")
+        wait_until_healthy(live.bootstrap)
 
 
 def test_namesakes_need_an_id_and_a_corrupt_manifest_stops_only_its_own_topic(tmp_path, store):

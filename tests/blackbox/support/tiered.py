@@ -1,6 +1,7 @@
 """Clusters with tiered topics, whose store is a directory."""
 
 import contextlib
+import ctypes
 import struct
 
 from acl_server import Connection
@@ -33,13 +34,20 @@ class Directory:
     @contextlib.contextmanager
     def down(self):
         """Puts a file in the directory's place, so that each operation fails."""
-        away = self.path.rename(self.path.with_suffix(".away"))
-        self.path.touch()
+        away = self.path.with_suffix(".away")
+        away.touch()
+        exchange(self.path, away)
         try:
             yield
         finally:
-            self.path.unlink()
-            away.rename(self.path)
+            exchange(self.path, away)
+
+
+def exchange(one, other):
+    """Swaps two paths in one step. Between two steps a broker's put could create the directory again."""
+    at_fdcwd, rename_exchange = -100, 2
+    libc = ctypes.CDLL(None, use_errno=True)
+    assert libc.renameat2(at_fdcwd, bytes(one), at_fdcwd, bytes(other), rename_exchange) == 0, ctypes.get_errno()
 
 
 class TieredCluster(Cluster):
