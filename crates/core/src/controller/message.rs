@@ -28,6 +28,10 @@ pub const ITEMS_MAX: usize = 10_000;
 
 /// What happened.
 #[derive(Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "an event is handled at once, and a box would change a public type"
+)]
 pub enum Event {
     /// This node leads the quorum in `term`, and `state` holds all that was committed before.
     Elected { term: u64, state: State },

@@ -136,7 +136,11 @@ fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), Co
     let steps = 1 + (mirror.id.as_u128() % PRODUCER_ID_STEPS_MAX) as i64;
     let mut records = vec![match image.mirror(&mirror.name) {
         Some(former) if former.options == mirror.options => return Ok(()),
-        Some(former) => defined(Mirror { id: former.id, epoch: former.epoch + 1, ..mirror }),
+        Some(former) => {
+            // Only other topics begin another move, in which the ACLs follow again.
+            let was_promoted = former.was_promoted && former.options.topics == mirror.options.topics;
+            defined(Mirror { id: former.id, epoch: former.epoch + 1, was_promoted, ..mirror })
+        }
         None => defined(mirror),
     }];
     // A producer that moves without a restart keeps its id of the source, which no producer here may get.

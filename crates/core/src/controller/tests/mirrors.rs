@@ -135,6 +135,13 @@ fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
     for request in local {
         assert_eq!(cluster.item(request), Ok(()));
     }
+    for (topics, was_promoted) in [("t.*", true), ("u.*", false)] {
+        let options =
+            MirrorOptions { topics: topics.into(), rate: Some(1 << 20), ..MirrorOptions::default() };
+        let mirror = Box::new(Mirror { options, ..mirror() });
+        cluster.ask(Request::ChangeMirrors(MirrorRequest::Create { mirror, replace: true }));
+        assert_eq!(cluster.image().mirror("old").unwrap().was_promoted, was_promoted);
+    }
     assert_eq!(cluster.ask(deletion), Response::Done);
     assert!(cluster.image().topic(id(1)).unwrap().origin().is_none());
     assert_restores(&cluster);
