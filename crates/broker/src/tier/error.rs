@@ -23,11 +23,14 @@ pub(super) enum TierError {
     Corrupt { name: String, cause: FormatError },
     #[error("each read of {0} brings other invalid bytes: check the network to the remote storage")]
     Garbled(String),
-    #[error("the manifest is lost ({cause}): put it back, or give up the tiered records with `norn topic trim --before {local_start}`")]
+    #[error(
+        "the manifest is lost ({cause}): put it back, or give up the tiered records with \
+         `norn topic trim TOPIC -p PARTITION --before {local_start}`"
+    )]
     LostManifest { cause: Box<TierError>, local_start: Offset },
     #[error(
         "the remote storage has records from before a recovery, which the log does not continue: restore them into another cluster, \
-         and then give them up here with `norn topic trim --before {0}`"
+         and then give them up here with `norn topic trim TOPIC -p PARTITION --before {0}`"
     )]
     OtherHistory(Offset),
     #[error("the controller has not accepted the partition's manifest")]
