@@ -46,10 +46,24 @@ pub const OF_TRANSACTIONS: [FailPoint; 2] = [
     FailPoint { name: "verification is late", percents: &[90], count: 50, delay_ms: 400 },
 ];
 
+/// The same for worlds with a mirror. They delay no client.
+pub const OF_MIRRORS: [FailPoint; 2] = [
+    FailPoint { name: "mirror append is late", percents: SOME, count: 50, delay_ms: 2_500 },
+    FailPoint { name: "mirror round is late", percents: &[50, 90], count: 10, delay_ms: 4_000 },
+];
+
+/// A leader has put a manifest, and may be replaced before it asks for the commit.
+pub const LATE_COMMIT: FailPoint =
+    FailPoint { name: "tier commit is late", percents: SOME, count: 100, delay_ms: 3_000 };
+
 /// A fault at the fail point with this name; `None` if there is no such point.
 pub fn draw(name: &str, rng: &Stream, broker: usize, for_ms: u64) -> Option<Fault> {
-    let FailPoint { percents, count, delay_ms, .. } =
-        *FAIL_POINTS.iter().chain(&OF_TRANSACTIONS).find(|point| point.name == name)?;
+    let FailPoint { percents, count, delay_ms, .. } = *FAIL_POINTS
+        .iter()
+        .chain(&OF_TRANSACTIONS)
+        .chain([&LATE_COMMIT])
+        .chain(&OF_MIRRORS)
+        .find(|point| point.name == name)?;
     let percent = *rng.pick(percents);
     Some(Fault::FailPoint { broker, point: name.to_owned(), percent, count, delay_ms, for_ms })
 }

@@ -65,6 +65,10 @@ impl FaultInjector {
         disks.sync_all(host.key);
         let mut files = disks.files(host.key);
         files.retain(|file| kind.is_redundant(&file.path) && protected_len(host.key, file) > 0);
+        // Only a snapshot has the producers of records that were left to the store.
+        let has_all_batches =
+            fault_log.newest.image().topic_by_name("t0").is_none_or(|topic| !topic.is_tiered());
+        files.retain(|_| kind != FileKind::ProducerSnapshot || has_all_batches);
         if let Some(file) = pick(&files, choice).filter(|_| is_whole) {
             // Half of the flips are near the beginning, where headers and checkpoints are.
             let len =

@@ -11,7 +11,7 @@ use norn_env::{clock, sim};
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
-use super::{operator, tls, Fault, Unclean};
+use super::{operator, store, tls, Fault, Unclean};
 use crate::tape::Timed;
 use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};
@@ -32,6 +32,8 @@ pub struct FaultLog {
     pub cleaned: BTreeMap<(String, i32), i64>,
     /// The topics in which such a loss may take the marker of a transaction.
     pub async_txn_topics: Vec<String>,
+    /// Whether topics without a setting of their own have `flush.mode=async`.
+    pub is_async_by_default: bool,
     /// When each fault was active; for a current fault, its planned end.
     pub periods: Vec<FaultPeriod>,
     /// Batches with flipped bits, and lost segments.
@@ -50,10 +52,16 @@ pub struct FaultLog {
     pub aftermath: crate::world::Aftermath,
     /// What they have touched.
     pub troubles: crate::world::TroubleLog,
+    /// Which records the replicas have left to the store.
+    pub tiers: crate::world::tier::TierLog,
     /// The cluster as it is now, also in a copy of this record.
     pub newest: Newest,
     /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.
     pub needs_all_voters: bool,
+    /// The same record for the source of a mirror.
+    pub source: Option<Arc<Mutex<FaultLog>>>,
+    /// The log start of each mirrored partition at its last read.
+    pub mirrored_starts: BTreeMap<(String, i32), i64>,
     /// When all faults ended.
     pub healed: Duration,
     /// Findings of the faults themselves, such as a broker that does not stop.
@@ -124,6 +132,8 @@ impl FaultPeriod {
 pub struct FaultInjector {
     pub(super) brokers: Arc<Vec<BrokerHost>>,
     pub(super) clients: Clients,
+    /// The nodes that mirror this cluster. They take the place of clients in the faults of links.
+    pub(super) mirroring: Vec<u64>,
     /// When all faults end.
     pub(super) end: Instant,
     pub(super) fault_log: Arc<Mutex<FaultLog>>,
@@ -139,7 +149,23 @@ impl FaultInjector {
         end: Instant,
         fault_log: Arc<Mutex<FaultLog>>,
     ) -> Self {
-        Self { brokers, clients, end, fault_log, security: Secured::current(), active: Arc::default() }
+        Self {
+            brokers,
+            clients,
+            mirroring: vec![],
+            end,
+            fault_log,
+            security: Secured::current(),
+            active: Arc::default(),
+        }
+    }
+
+    /// Makes it the injector of a source.
+    pub fn mirrored_by(self, hosts: &[BrokerHost]) -> Self {
+        Self {
+            mirroring: hosts.iter().filter(|host| host.spec.is_broker()).map(|host| host.key).collect(),
+            ..self
+        }
     }
 
     /// Applies `faults`, whose times count from now, without the changes. Returns when the last one has ended.
@@ -173,6 +199,7 @@ impl FaultInjector {
             broker.heal();
         }
         self.clients.heal();
+        crate::world::tier::store().heal();
         self.log(|log| log.healed = sim::world().elapsed());
     }
 
@@ -204,7 +231,10 @@ impl FaultInjector {
 
     /// Logs the start of `fault`.
     pub(super) fn announce(&self, fault: &Fault) {
-        tracing::info!(target: "norn_sim::fault", "{fault}");
+        match self.mirroring.is_empty() {
+            true => tracing::info!(target: "norn_sim::fault", "{fault}"),
+            false => tracing::info!(target: "norn_sim::fault", "{}", fault.at_source()),
+        }
     }
 
     /// Records that `fault` had an effect.
@@ -306,6 +336,7 @@ impl FaultInjector {
             Fault::AcceptError { broker, .. }
             | Fault::SlowResolver { broker, .. }
             | Fault::DeadAddress { broker, .. } => self.hinder_connections(fault, broker).await,
+            _ if fault.kind().starts_with(store::PREFIX) => self.store_fault(fault).await,
             _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(fault).await,
             _ => self.link_fault(fault).await,
         }

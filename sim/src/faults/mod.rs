@@ -22,6 +22,7 @@ pub mod operator;
 mod process;
 mod role;
 pub mod slow_network;
+pub mod store;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -39,7 +40,7 @@ pub use self::files::FileKind;
 pub use self::links::Direction;
 use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
-use self::operator::Blunder;
+use self::operator::{Blunder, TierMode};
 pub use self::role::Role;
 use self::tls::{KeyHarm, Stranger};
 
@@ -221,6 +222,18 @@ pub enum Fault {
     TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
     /// The world has begun without its security, and gets it in two rolling restarts.
     SecureCluster,
+    /// Each request of the broker to the object store takes up to so much longer.
+    StoreSlow { broker: usize, delay_ms: u64, for_ms: u64 },
+    /// Its requests hang.
+    StoreStall { broker: usize, for_ms: u64 },
+    /// Some of its requests fail, before or after they take effect.
+    StoreError { broker: usize, percent: u32, takes_effect: bool, for_ms: u64 },
+    /// Some of its reads bring a flipped bit. The objects stay valid.
+    StoreCorruption { broker: usize, percent: u32, for_ms: u64 },
+    /// Some of its puts get no answer, and take effect up to `delay_ms` after their timeout.
+    StoreLatePut { broker: usize, percent: u32, delay_ms: u64, for_ms: u64 },
+    /// The topic's tiering has this mode for some time, and is on afterwards.
+    SwitchTier { topic: String, mode: TierMode, for_ms: u64 },
 }
 
 /// How a replica that lacks committed records may be elected.
@@ -239,6 +252,15 @@ impl Fault {
 
     pub fn kind(&self) -> &'static str {
         self.into()
+    }
+
+    /// Whether the fault concerns only tiered storage. It then delays no producer, and costs no leader its place.
+    pub fn needs_store(&self) -> bool {
+        match self {
+            Self::FailPoint { point, .. } => point == fail_points::LATE_COMMIT.name,
+            Self::SwitchTier { .. } => true,
+            _ => self.kind().starts_with(store::PREFIX),
+        }
     }
 
     /// Whether the fault ends at once, and so has no effect.
@@ -310,11 +332,15 @@ impl Fault {
             | Self::Copies { .. }
             | Self::ClientCrash { .. } => None,
             Self::FailPoint { point, .. } if point == fail_points::LATE_SWAP => None,
+            _ if self.needs_store() => None,
             Self::LinkSlow { client, .. }
             | Self::LinkLoss { client, .. }
             | Self::LinkCut { client, .. }
             | Self::LinkReset { client, .. } => Some(*client),
             Self::ClientPause { client, .. } => Some(Some(*client)),
+            Self::FailPoint { point, .. } if fail_points::OF_MIRRORS.iter().any(|it| it.name == point) => {
+                None
+            }
             Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),
             Self::TlsExpiry { .. } | Self::Recreate { .. } | Self::LostMajority { .. } => Some(None),
             _ if operator::is_change(self.kind()) || tls::KINDS.contains(&self.kind()) => None,

@@ -165,6 +165,7 @@ fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
         Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {
             *broker as i32 + 1 != leader.0
         }
+        _ if fault.needs_store() => false,
         _ if operator::is_change(fault.kind()) || fault.kind().starts_with("tls-") => {
             fault.affected_client().is_some()
         }

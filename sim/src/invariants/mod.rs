@@ -16,6 +16,7 @@ mod removals;
 mod restarts;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,10 +39,12 @@ use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
 use self::restarts::{RestartCheck, DISK_FAULTS};
+use self::tier::TierCheck;
 use crate::faults::injector::FaultLog;
 use crate::faults::operator::Refounded;
 use crate::faults::{Fault, Unclean};
 use crate::report::{Finding, Terms};
+use crate::tape::STORE_URL;
 use crate::world::{BrokerHost, Exit};
 
 /// How long after its isolation a broker may still lead.
@@ -90,6 +93,8 @@ struct Cluster {
     restarts: RestartCheck,
     level: LevelCheck,
     removals: RemovalCheck,
+    /// `None` in a world without a store.
+    tiers: Option<TierCheck>,
     /// The incarnations that have begun to listen for clients.
     listening: BTreeSet<BrokerEpoch>,
     /// The first finding of each check.
@@ -102,12 +107,19 @@ impl Invariants {
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
-        let cluster =
-            Arc::new(Mutex::new(Cluster { quorum, broker_count: brokers.len(), ..Cluster::default() }));
+        let tiers = brokers[0].setting(STORE_URL.0).map(|_| TierCheck::default());
+        let cluster = Arc::new(Mutex::new(Cluster {
+            quorum,
+            tiers,
+            broker_count: brokers.len(),
+            ..Cluster::default()
+        }));
         let shared = cluster.clone();
         crate::world::observe(&brokers.clone(), move |value| {
             let (key, mut cluster) = (node::current(), shared.lock().expect("no holder panics"));
             let checked = cluster.of_any_world(key, value, &fault_log);
+            cluster.note(checked);
+            let checked = cluster.tiers.as_mut().map_or(Ok(()), |tiers| tiers.observe(value, &fault_log));
             cluster.note(checked);
             if let Some(index) = brokers.iter().position(|host| host.key == key).filter(|_| brokers.len() > 1)
             {
@@ -217,6 +229,9 @@ impl Cluster {
             if is_certain {
                 norn_env::sometimes!("a leader begins without committed records");
             }
+            // The store keeps its records, whatever the leader lacks.
+            let tier = self.image.topic(log.topic_id).and_then(|it| it.tier(PartitionIndex(log.partition)));
+            let first = tier.map_or(first, |tier| first.max(tier.end));
             // Even a leader with all records may abort a transaction that it has inherited.
             let may_lose = is_certain || !log.topic.starts_with("__") || unclean == Unclean::BySetting;
             if unclean >= Unclean::OnRequest && (may_lose || &*log.topic == "__consumer_offsets") {

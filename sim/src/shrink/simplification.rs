@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use crate::tape::Tape;
+use crate::tape::{Tape, STORE_URL};
 
 /// Settings that say who a broker is, or on which the plan or the end of a world relies.
 const NEEDED: [&str; 27] = [
@@ -58,9 +58,17 @@ impl Simplification {
             step("no experiments", |tape| tape.experiments = Some(vec![])),
             step("no scenarios", |tape| tape.clients.scenarios.clear()),
             step("no idle partitions", |tape| tape.clients.idle_partitions = 0),
+            step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
+            step("no tiering", Tape::remove_tiering),
+            step("no experiments with the store", |tape| {
+                tape.world.store.iter_mut().for_each(|it| (it.has_drill, it.ends_dead) = (false, false))
+            }),
             step("no TLS", |tape| tape.world.security.tls = None),
             step("no logins", |tape| tape.world.security.auth = None),
         ];
+        let without =
+            |name: String| step(format!("no topic {name}"), move |tape| tape.remove_mirrored(&name));
+        all.extend(tape.mirrored_topics().map(|topic| without(topic.name.clone())));
         let with_brokers = |count| step(format!("{count} brokers"), move |tape| keep_brokers(tape, count));
         all.extend((fewest..brokers.len()).map(with_brokers));
         all
@@ -92,8 +100,14 @@ impl Simplification {
             })
         }));
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
-        // The timeouts of share groups are valid only together with their bounds.
-        let is_needed = |name: &str| NEEDED.contains(&name) || name.starts_with("group.share.");
+        // The timeouts of share groups are valid only together with their bounds. With the default times of a store, no run would see it tidy.
+        let is_needed = |name: &str| {
+            NEEDED.contains(&name)
+                || name.starts_with("group.share.")
+                || name == STORE_URL.0
+                || name.contains("remote.log.") && name.ends_with(".ms")
+                || name.starts_with("mirror.")
+        };
         all.extend(settings.filter(|name| !is_needed(name)).cloned().map(|name| {
             step(format!("default {name}"), move |Tape { world, clients, .. }| {
                 world.brokers.iter_mut().for_each(|broker| _ = broker.config.remove(&name));

@@ -85,6 +85,9 @@ pub struct SweepArgs {
     /// Leave out the seeds whose world has a single broker.
     #[arg(long)]
     pub clusters: bool,
+    /// Leave out the seeds whose world has no tiered storage.
+    #[arg(long)]
+    pub tiered: bool,
     /// Stop after the first failure.
     #[arg(long)]
     pub fail_fast: bool,
@@ -102,12 +105,14 @@ impl SweepArgs {
 
     /// Whether this sweep runs a seed of its range.
     fn selects(&self, seed: u64) -> bool {
-        self.shard.contains(seed) && (!self.clusters || crate::tape::broker_count(seed) > 1)
+        self.shard.contains(seed)
+            && (!self.clusters || crate::tape::broker_count(seed) > 1)
+            && (!self.tiered || crate::tape::is_tiered(seed))
     }
 
     /// How many of these seeds the sweep runs.
     fn count_in(&self, seeds: &Range<u64>) -> u64 {
-        match self.clusters {
+        match self.clusters || self.tiered {
             true => seeds.clone().filter(|seed| self.selects(*seed)).count() as u64,
             false => self.shard.count_in(seeds),
         }

@@ -26,7 +26,8 @@ impl Tape {
 
     pub(super) fn of_class(seed: u64, class: &Class) -> Self {
         let (stream, count) = (|name: &str| Stream::detached(seed, name), class.broker_count(seed));
-        let features = features::draw(&stream("tape/features"), class, count);
+        let mut features = features::draw(&stream("tape/features"), class, count);
+        features.extend(features::is_tiered(seed).then_some(Feature::Tiering));
         let changes = Shape::draw(&stream("tape/changing"), count, &features);
         // Nothing then excuses what a change of the cluster costs the clients.
         let has_faults = !stream("tape/quiet").chance(if features.contains(&Feature::Changes) {
@@ -44,12 +45,21 @@ impl Tape {
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
             security: Default::default(),
+            store: None,
             phases: phases(&stream("tape/phases"), class),
         };
         let mut clients = clients(seed, &world, count);
         class.reduce(&stream("tape/roles"), &mut clients);
-        let mut tape =
-            Self { seed, focus: None, world, faults: vec![], clients, experiments: None, reseeds: vec![] };
+        let mut tape = Self {
+            seed,
+            focus: None,
+            world,
+            faults: vec![],
+            clients,
+            mirror: None,
+            experiments: None,
+            reseeds: vec![],
+        };
         let add = |tape: &mut Tape, feature, draw: &dyn Fn(&Stream, &mut Tape)| {
             if features.contains(&feature) {
                 draw(&stream(&format!("tape/{feature:?}")), tape);
@@ -66,9 +76,13 @@ impl Tape {
         add(&mut tape, Feature::Transactions, &super::transactions::draw);
         add(&mut tape, Feature::ShareGroups, &super::shares::draw);
         add(&mut tape, Feature::ConsumerGroups, &super::groups::draw);
+        add(&mut tape, Feature::Tiering, &|rng, tape| super::tiering::draw(rng, tape, !only_delays));
         add(&mut tape, Feature::Tls, &|rng, tape| super::tls::draw(rng, tape, has_faults && !only_delays));
         add(&mut tape, Feature::Logins, &super::auth::draw);
         tape.hasten_turnover();
+        if features::has_mirror(&stream("tape/has-mirror"), &features) {
+            super::mirror::draw(&stream("tape/Mirror"), &mut tape, has_faults);
+        }
         if has_faults {
             // A world that is too slow to be judged has nothing to gain from calm.
             let is_stormy = stream("tape/storm").chance(STORMY)
@@ -113,7 +127,7 @@ impl Tape {
     }
 
     /// A timeout below the world's latency would strike at any time, and so excuse everything.
-    fn fit_timeouts(&mut self, only_delays: bool) {
+    pub(super) fn fit_timeouts(&mut self, only_delays: bool) {
         let least_ms = self.world.latency_max().as_millis() as u64 + if only_delays { 2_000 } else { 100 };
         for settings in self.settings_mut() {
             let names = ["log.dir.stall.timeout.ms", "replica.lag.time.max.ms"];

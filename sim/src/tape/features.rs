@@ -21,6 +21,7 @@ pub(super) enum Feature {
     Logins,
     Tls,
     IdlePartitions,
+    Tiering,
 }
 
 /// The probability of each feature, before the class of the world limits their number.
@@ -35,6 +36,7 @@ const SHARES: [(Feature, f64); 9] = [
     (Tls, 0.12),
     (IdlePartitions, 0.02),
 ];
+const TIERED: f64 = 0.2;
 /// The pairs that never meet. The first feature displaces the second.
 const EXCLUDED: [(Feature, Feature); 4] = [
     // Moving thousands of logs outlasts the time limit of a removal.
@@ -46,6 +48,11 @@ const EXCLUDED: [(Feature, Feature); 4] = [
 ];
 /// The most brokers with which a world begins that changes or is upgraded. More are not restarted in time.
 const FOUNDERS_MAX: usize = 5;
+
+/// Whether the world of a seed has tiered storage. That comes on top of its other features, since it changes where their records are.
+pub fn is_tiered(seed: u64) -> bool {
+    Stream::detached(seed, "tape/tier").chance(TIERED)
+}
 
 /// At least two features for a world that begins with so many brokers.
 pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> {
@@ -68,6 +75,11 @@ pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> 
         features.remove(rng.below(features.len() as u64) as usize);
     }
     features
+}
+
+/// A mirror comes on top of the other features, whatever their number. Opening thousands of logs would outlast its time limits.
+pub(super) fn has_mirror(rng: &Stream, others: &[Feature]) -> bool {
+    rng.chance(0.125) && !others.contains(&IdlePartitions)
 }
 
 impl World {
@@ -97,6 +109,7 @@ mod tests {
             Upgrade => world.may_lack_level(),
             Logins => world.security.auth.is_some(),
             Tls => world.security.tls.is_some(),
+            Tiering => world.store.is_some(),
             IdlePartitions => clients.idle_partitions > 0,
         }
     }
@@ -109,6 +122,13 @@ mod tests {
             let meets = tapes.iter().any(|tape| has(tape, one) && has(tape, other));
             let is_excluded = EXCLUDED.contains(&(one, other)) || EXCLUDED.contains(&(other, one));
             assert_ne!(meets, is_excluded, "{one:?} and {other:?}");
+        }
+        for feature in features {
+            let meets_mirror = tapes.iter().any(|tape| has(tape, feature) && tape.mirror.is_some());
+            assert_eq!(meets_mirror, feature != IdlePartitions, "{feature:?} and a mirror");
+        }
+        for feature in features {
+            assert!(tapes.iter().any(|tape| has(tape, Tiering) && has(tape, feature)), "{feature:?}");
         }
         let is_calm = |feature| tapes.iter().any(|tape| has(tape, feature) && tape.faults.is_empty());
         assert!([Cleaner, Transactions, ShareGroups, ConsumerGroups, Logins, Tls].into_iter().all(is_calm));

@@ -54,6 +54,7 @@ impl Tape {
             focus: None,
             world: calm_world(broker, phases),
             faults: vec![],
+            mirror: None,
             experiments: None,
             reseeds: vec![],
             clients: Plan {
@@ -83,6 +84,7 @@ fn calm_world(broker: BrokerNode, phases: Phases) -> World {
         buggify: false,
         small_limits: false,
         security: Default::default(),
+        store: None,
         phases,
     }
 }

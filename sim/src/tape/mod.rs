@@ -16,12 +16,14 @@ mod idle;
 pub mod layout;
 mod levels;
 mod limits;
+pub mod mirror;
 mod racks;
 mod schedule;
 mod security;
 mod sequence;
 mod shares;
 mod subject;
+mod tiering;
 mod tls;
 mod transactions;
 mod validation;
@@ -35,6 +37,7 @@ pub use changes::{set_listeners, BOOTSTRAP_SERVERS};
 pub use class::Class;
 pub use config::broker_ip;
 pub use draw::broker_count;
+pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
 use norn_clients::workload::Plan;
@@ -43,6 +46,7 @@ use norn_env::sim::net::NetConfig;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+pub use tiering::{Store, STORE_URL};
 pub use tls::{ClientAuth, Tls};
 
 use crate::faults::{Fault, Role};
@@ -59,6 +63,8 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror: Option<mirror::Mirror>,
     /// The final experiments, beside the scenarios of the clients. Without a list, the seed selects among all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub experiments: Option<Vec<Experiment>>,
@@ -116,6 +122,8 @@ pub struct World {
     pub small_limits: bool,
     #[serde(default, skip_serializing_if = "Security::is_off")]
     pub security: Security,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<Store>,
     pub phases: Phases,
 }
 
@@ -322,11 +330,12 @@ impl Tape {
         Some(self.experiments.as_ref()?.contains(&experiment))
     }
 
-    /// The world that a seed would have if it were large, with clients that are never idle.
+    /// The world that a seed would have if it were large, without a mirror and with clients that are never idle.
     #[cfg(test)]
     pub fn large(seed: u64) -> Self {
         let mut tape = Self::of_class(seed, &class::LARGE);
         tape.clients.clients.iter_mut().for_each(|client| client.idle_ms.clear());
+        tape.remove_mirrored(mirror::PREFIX);
         tape
     }
 
@@ -347,6 +356,7 @@ impl Tape {
     /// The same world and clients without faults, also without losses in the network.
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
+        self.mirror.iter_mut().for_each(|mirror| mirror.faults.clear());
         self.world.net.heal();
         self
     }

@@ -4,8 +4,8 @@ use norn_env::sim::Stream;
 
 use super::{config, BrokerNode, World};
 use crate::faults::{
-    fail_points, log_damage, operator, slow_network, tls, Direction, DiskVerb, Fault, FileKind, MetadataHarm,
-    Mistake, Strike,
+    fail_points, log_damage, operator, slow_network, store, tls, Direction, DiskVerb, Fault, FileKind,
+    MetadataHarm, Mistake, Strike,
 };
 
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
@@ -30,6 +30,7 @@ impl World {
             "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.may_lack_level(),
             // The copies would need certificates of their own.
             "copies" => is_cluster && self.security.tls.is_none(),
+            kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => self.store.is_some(),
             kind if operator::is_change(kind) => self.is_changing(),
             kind if tls::KINDS.contains(&kind) => super::tls::permits(self, kind),
             kind => is_cluster || !kind.starts_with("peer-") && !slow_network::KINDS.contains(&kind),
@@ -187,6 +188,7 @@ pub(super) fn fault(
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
         "at-unsynced" => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
+        kind if kind.starts_with(store::PREFIX) => store::draw(kind, rng, broker, for_ms),
         kind if operator::is_change(kind) => super::changes::change(kind, rng, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
             .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),

@@ -6,7 +6,7 @@ use norn_env::sim::Stream;
 use super::schedule::{lasts_ms, CALM_MS};
 use super::subject::Subject;
 use super::{Tape, Timed};
-use crate::faults::{operator, Direction, Fault, Role};
+use crate::faults::{operator, store, Direction, Fault, Role};
 
 /// The classes of steps with their weights, which are high for those that few subjects or worlds permit. A kind that stands twice is twice as likely.
 const CLASSES: [(u64, &str); 11] = [
@@ -22,11 +22,19 @@ const CLASSES: [(u64, &str); 11] = [
     (8, "unclean-election unclean-election unclean-election lost-majority lost-majority copies copies"),
     (45, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
 ];
+/// What a world with a store has beside those. The faults of the first class delay nothing local, so they also stand among the delays.
+/// The second is for subjects that are tiered.
+const OF_TIERS: [(u64, &str); 2] = [
+    (45, "store-slow store-stall store-error store-error store-corruption store-late-put"),
+    (45, "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority"),
+];
 /// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
 const DELAYS: [(u64, &str); 1] =
     [(1, "disk-slow disk-stall log-stall write-stall peer-slow link-slow fail-point fail-point fail-point")];
 /// The kinds that leave work half done. A crash in their midst finds it.
-const INTERRUPTED: [&str; 9] = [
+const INTERRUPTED: [&str; 11] = [
+    "store-slow",
+    "store-late-put",
     "peer-cut",
     "peer-slow",
     "disk-slow",
@@ -90,7 +98,15 @@ struct Step {
 
 fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
     let classes: &[_] = if subject.only_delays { &DELAYS } else { &CLASSES };
-    let lots = Vec::from_iter(classes.iter().flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds)));
+    let of_tiers: &[_] = match tape.world.store {
+        None => &[],
+        Some(_) if subject.only_delays => &[(1, OF_TIERS[0].1)],
+        Some(_) if subject.is_tiered(tape) => &OF_TIERS,
+        Some(_) => &OF_TIERS[..1],
+    };
+    let lots = Vec::from_iter(
+        classes.iter().chain(of_tiers).flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds)),
+    );
     loop {
         let kinds = Vec::from_iter(
             rng.pick(&lots).split(' ').filter(|kind| tape.world.permits(kind) && subject.permits(kind, tape)),
@@ -103,8 +119,11 @@ fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
 
 impl Step {
     fn draw(rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
+        Self::of_kind(draw_kind(rng, tape, subject), rng, tape, subject)
+    }
+
+    fn of_kind(kind: &'static str, rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
         use {Next::*, Target::*};
-        let kind = draw_kind(rng, tape, subject);
         let is_single = operator::is_change(kind)
             || ["at-probe", "at-unsynced", "copies", "tls-rotation"].contains(&kind);
         let target = match kind {
@@ -112,6 +131,7 @@ impl Step {
             _ if is_single || tape.world.brokers.len() == 1 => Node,
             // Any node may be the one that reaches it.
             "fail-point" => All,
+            _ if kind.starts_with(store::PREFIX) => *rng.pick(&[All, All, Leader]),
             _ => *rng.pick(&[
                 Node, Node, Node, Leader, Leader, Leader, Follower, Follower, Controller, Others, All, InTurn,
             ]),
@@ -165,6 +185,8 @@ impl Step {
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
             "fail-point" => rng.range(1_000..5_000),
+            // These excuse so little that they need not be brief.
+            kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => rng.range(200..4_000),
             _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
             // That of a session in a group, a transaction or a lock.
             kind if kind.starts_with("client-") || kind.starts_with("link-") => rng.range(2_000..8_000),
@@ -236,6 +258,17 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
         };
     }
     last_ms
+}
+
+/// Adds one step of this kind at a random time, if the world permits it.
+pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
+    let (end_ms, subject) = (tape.world.phases.chaos_ms - CALM_MS, Subject::draw(rng, tape, false));
+    if tape.world.permits(kind) && subject.permits(kind, tape) {
+        let step = Step::of_kind(kind, rng, tape, &subject);
+        play(rng, tape, &subject, &[step], rng.below(end_ms));
+        tape.faults.retain(|timed| timed.at_ms < end_ms);
+        tape.faults.sort_by_key(|timed| timed.at_ms);
+    }
 }
 
 /// Adds the faults of a seed.

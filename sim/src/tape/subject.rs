@@ -8,8 +8,8 @@ use strum::VariantArray;
 
 use super::{changes, schedule, Tape};
 use crate::faults::effect::LATE_POINTS;
-use crate::faults::fail_points::{FAIL_POINTS, LATE_SWAP, OF_TRANSACTIONS};
-use crate::faults::operator::Blunder;
+use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, LATE_SWAP, OF_MIRRORS, OF_TRANSACTIONS};
+use crate::faults::operator::{Blunder, TierMode};
 use crate::faults::{tls, Fault};
 use crate::probes::KNOWN;
 
@@ -27,6 +27,10 @@ enum Feature {
     Cleaner,
     Transactions,
     Shares,
+    Tiers,
+    /// A mirrored topic, in the mirror and at its source.
+    Mirror,
+    Source,
 }
 
 pub(super) struct Subject {
@@ -38,7 +42,7 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    pub fn draw(rng: &Stream, Tape { world, clients, .. }: &Tape, only_delays: bool) -> Self {
+    pub fn draw(rng: &Stream, tape @ Tape { world, clients, .. }: &Tape, only_delays: bool) -> Self {
         let any = &rng.pick(&clients.topics).name;
         let (has_cleaner, has_shares) =
             (clients.is_compacted(COMPACTED_TOPIC), !clients.share_groups().is_empty());
@@ -55,11 +59,30 @@ impl Subject {
             ),
             (Feature::Shares, &[share_plan::TOPIC, share_plan::TOPIC, SHARE_STATE_TOPIC], has_shares),
         ];
-        let present = candidates.iter().filter(|(.., is_present)| *is_present);
+        let mut tiered =
+            Vec::from_iter(clients.topics.iter().map(|it| it.name.as_str()).chain(txn_plan::TOPICS));
+        tiered.retain(|topic| tape.tiers(topic));
+        let of_tiers = [(Feature::Tiers, &tiered[..], true); 3];
+        let present = candidates.iter().chain(&of_tiers).filter(|(.., is_present)| *is_present);
         let (feature, topic) = *rng.pick(&Vec::from_iter(
             present.flat_map(|(feature, topics, _)| topics.iter().map(|it| (*feature, *it))),
         ));
-        let planned = clients.topics.iter().cloned().chain(clients.txn_topics()).find(|it| it.name == topic);
+        let mirrored = Vec::from_iter(tape.mirrored_topics());
+        let (feature, topic) = match feature {
+            Feature::Groups if world.is_source() => (Feature::Source, topic),
+            _ if world.is_source() => (Feature::Source, any.as_str()),
+            _ if !mirrored.is_empty() && rng.chance(0.5) => {
+                (Feature::Mirror, rng.pick(&mirrored).name.as_str())
+            }
+            _ => (feature, topic),
+        };
+        let planned = clients
+            .topics
+            .iter()
+            .chain(tape.mirrored_topics())
+            .cloned()
+            .chain(clients.txn_topics())
+            .find(|it| it.name == topic);
         let partition = rng.below(planned.map_or(1, |it| it.partitions) as u64) as i32;
         let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
         let node = rng.below(if rng.chance(0.8) { founders } else { world.brokers.len() } as u64) as usize;
@@ -82,10 +105,20 @@ impl Subject {
         format!("{}-{}", self.topic, self.partition)
     }
 
+    pub fn is_tiered(&self, tape: &Tape) -> bool {
+        tape.tiers(&self.topic)
+    }
+
     /// Whether the checkers can follow a step of this kind.
     pub fn permits(&self, kind: &str, tape: &Tape) -> bool {
         let of_transactions = txn_plan::TOPICS.contains(&self.topic.as_str());
         match kind {
+            _ if self.feature == Feature::Source && !super::mirror::strikes_source(kind) => false,
+            "configure" if self.feature == Feature::Source => tape.clients.is_compacted(&self.topic),
+            "recreate" if self.feature == Feature::Source => self.topic != OFFSETS_TOPIC,
+            "switch-tier" => self.is_tiered(tape),
+            // A tiered topic cannot be compacted.
+            "configure" if self.is_tiered(tape) => false,
             // Only these topics have keys.
             "configure" => self.feature == Feature::Transactions || self.feature == Feature::Cleaner,
             "trim" => {
@@ -109,6 +142,8 @@ impl Subject {
                 rng.pick::<&str>(&LATE_POINTS[..if self.feature == Feature::Transactions { 5 } else { 3 }])
             }
             Feature::Cleaner if rng.chance(OWN) => LATE_SWAP,
+            Feature::Tiers if rng.chance(OWN) => LATE_COMMIT.name,
+            Feature::Mirror if rng.chance(OWN) => rng.pick(&OF_MIRRORS).name,
             Feature::Transactions if rng.chance(OWN) => rng.pick(&OF_TRANSACTIONS).name,
             Feature::Groups | Feature::Shares if rng.chance(OWN / 2.0) => "coordinator has a short timeout",
             _ => rng.pick(&FAIL_POINTS).name,
@@ -116,20 +151,27 @@ impl Subject {
     }
 
     /// Half of the other probes stand before or between the steps of an operation on files, which their names tell.
-    fn probe(&self, rng: &Stream) -> String {
+    fn probe(&self, rng: &Stream, tape: &Tape) -> String {
         let parts: &[&str] = match self.feature {
             Feature::Cleaner if rng.chance(OWN) => &["cleaned", "cleaner", "cleaning"],
             Feature::Transactions if rng.chance(OWN) => &["transaction", "marker", "verifi"],
             Feature::Shares if rng.chance(OWN) => &["share ", "share-"],
             Feature::Groups if rng.chance(OWN) => &["group"],
+            Feature::Tiers if rng.chance(OWN) => &["tier"],
+            Feature::Mirror if rng.chance(OWN) => &["mirror"],
             _ if rng.chance(0.5) => &[", before", "begins"],
             _ => &[""],
         };
-        rng.pick(&Vec::from_iter(KNOWN.iter().filter(|name| parts.iter().any(|part| name.contains(part)))))
+        let reachable = KNOWN.iter().filter(|name| tape.world.store.is_some() || !name.contains("tier"));
+        let reachable = reachable.filter(|name| tape.mirror.is_some() || !name.contains("mirror"));
+        rng.pick(&Vec::from_iter(reachable.filter(|name| parts.iter().any(|part| name.contains(part)))))
             .to_string()
     }
 
     fn client(&self, rng: &Stream, tape: &Tape) -> usize {
+        if self.feature == Feature::Source {
+            return rng.below(3) as usize;
+        }
         let is_own = |role: &Role| match self.feature {
             Feature::Transactions => matches!(role, Role::Transactional(_)),
             Feature::Shares => matches!(role, Role::Share(_)),
@@ -171,9 +213,13 @@ impl Subject {
                 down_ms: for_ms.min(1_000),
                 log: own_log(),
             },
-            "at-probe" => {
-                schedule::at_probe(self.probe(rng), 6_000, rng, &world.brokers[broker], for_ms.min(4_000))
-            }
+            "at-probe" => schedule::at_probe(
+                self.probe(rng, tape),
+                6_000,
+                rng,
+                &world.brokers[broker],
+                for_ms.min(4_000),
+            ),
             "reassign" => changes::reassign(rng, &topic),
             "configure" if topic == TRANSACTION_STATE_TOPIC => Fault::Configure {
                 topic,
@@ -187,6 +233,14 @@ impl Subject {
             }
             "trim" => Fault::Trim { topic, partition, kept: rng.below(12) as i64 },
             "recreate" => Fault::Recreate { topic },
+            "switch-tier" => {
+                let may_delete = self.permits("trim", tape) && rng.chance(0.8);
+                Fault::SwitchTier {
+                    topic,
+                    mode: if may_delete { TierMode::Off } else { TierMode::Paused },
+                    for_ms,
+                }
+            }
             "unclean-election" => Fault::UncleanElection {
                 topic,
                 partition,

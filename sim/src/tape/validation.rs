@@ -6,7 +6,7 @@ use norn_clients::workload::Role;
 use norn_log::LogId;
 use serde_json::Value;
 
-use super::{Tape, Timed};
+use super::{BrokerNode, Tape, Timed, STORE_URL};
 use crate::faults::{self, Fault};
 
 /// The paths of all fields in `json` that are missing in `tape`, which was parsed from it.
@@ -44,6 +44,7 @@ impl Tape {
     /// duplicate names, or unordered faults.
     pub fn contradictions(&self) -> Vec<String> {
         let mut found = self.of_faults();
+        found.extend(self.mirror.iter().flat_map(|mirror| mirror.contradictions(self)));
         let mut numbers = BTreeSet::new();
         let topics = &self.clients.topics;
         for (i, client) in self.clients.clients.iter().enumerate() {
@@ -65,6 +66,13 @@ impl Tape {
         let mut names = BTreeSet::new();
         let doubled = topics.iter().filter(|topic| !names.insert(&topic.name));
         found.extend(doubled.map(|topic| format!("clients.topics: {} is there twice", topic.name)));
+        let has_url = |host: &BrokerNode| host.config.get(STORE_URL.0).is_some_and(|url| url == STORE_URL.1);
+        if self.world.brokers.iter().any(|host| has_url(host) != self.world.store.is_some()) {
+            found.push(format!(
+                "world.store goes together with {}={} on all brokers",
+                STORE_URL.0, STORE_URL.1
+            ));
+        }
         if self.world.brokers.is_empty() {
             found.push("world.brokers: there is none".to_owned());
         }
@@ -78,10 +86,19 @@ impl Tape {
             (_, Fault::Trim { topic, partition, .. } | Fault::UncleanElection { topic, partition, .. }) => {
                 format!("{topic}-{partition}")
             }
-            (_, Fault::Configure { topic, .. } | Fault::Recreate { topic }) => format!("{topic}-0"),
+            (
+                _,
+                Fault::Configure { topic, .. } | Fault::SwitchTier { topic, .. } | Fault::Recreate { topic },
+            ) => format!("{topic}-0"),
             _ => return None,
         };
-        let mut topics = self.clients.topics.iter().cloned().chain(self.clients.txn_topics());
+        let mut topics = self
+            .clients
+            .topics
+            .iter()
+            .chain(self.mirrored_topics())
+            .cloned()
+            .chain(self.clients.txn_topics());
         let is_known = |(name, index): (&str, i32)| {
             name.starts_with("__") || topics.any(|it| it.name == name && index < it.partitions)
         };
@@ -106,13 +123,18 @@ impl Tape {
                 }
                 None => {}
             }
-            let missing = timed.fault.client().filter(|client| !clients.contains(client));
+            // The clients of a source are the brokers that mirror it.
+            let missing =
+                timed.fault.client().filter(|client| !clients.contains(client) && !self.world.is_source());
             found.extend(missing.map(|client| format!("{at}: there is no client {client}")));
             found.extend(
                 self.missing_partition(timed).map(|log| format!("{at}: there is no partition {log}")),
             );
             if matches!(timed.fault, Fault::Copies { count: 0, .. } | Fault::Trim { kept: ..0, .. }) {
                 found.push(format!("{at}: its number is too small"));
+            }
+            if timed.fault.needs_store() && self.world.store.is_none() {
+                found.push(format!("{at}: world.store is missing"));
             }
             if timed.at_ms < before {
                 found.push(format!("{at}: it is earlier than the previous fault"));

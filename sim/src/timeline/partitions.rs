@@ -11,13 +11,16 @@ const QUORUM: &str = "__cluster_metadata";
 pub type Step = (u64, usize, &'static str, String);
 
 /// The message of a log line, a field of it to show, and the name of that field on the page.
-const SHOWN: [(&str, &str, &str); 8] = [
+const SHOWN: [(&str, &str, &str); 11] = [
     ("log flushed", "flushed", "flushed"),
     ("high watermark advanced", "high_watermark", "high watermark"),
     ("leader epoch started", "epoch", "epoch led"),
     ("partition state changed", "leader", "leader"),
     ("partition state changed", "epoch", "leader epoch"),
     ("partition state changed", "isr", "ISR"),
+    ("manifest committed", "start", "tier start"),
+    ("manifest committed", "end", "tiered end"),
+    ("local start moved", "start", "local start"),
     ("quorum status changed", "term", "term"),
     ("quorum status changed", "commit", "commit index"),
 ];

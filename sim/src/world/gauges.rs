@@ -7,7 +7,7 @@ use norn_clients::workload::Plan;
 use norn_env::sim::{probes, DiskCtl, NetCtl};
 use norn_env::wait_report;
 
-use super::{BrokerHost, Presence};
+use super::{stability, BrokerHost, Presence};
 use crate::tape::OPEN_FILES_MAX;
 
 /// The limit on connections per client, including those whose end the broker has not noticed yet.
@@ -42,6 +42,7 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
         history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() })
     };
     let count = brokers.iter().filter(|host| host.presence() != Presence::Spare).count();
+    let count = count + norn_env::testing::provided::<super::mirror::SourceHosts>().map_or(0, |it| it.0);
     let (count, clients) = (count as u64, plan.clients.len() as u64);
     let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
     gauge("connections", NetCtl::current().connections() as u64, connections_max);
@@ -55,7 +56,7 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).chain(grown).max().unwrap_or_default();
     for broker in brokers {
         of_disks(broker, journal_bytes, former, gauge);
-        of_memory(broker, gauge);
+        of_memory(broker, history, gauge);
     }
 }
 
@@ -86,9 +87,18 @@ fn of_disks(
     gauge("snapshots of the metadata", with("/__cluster_metadata/snapshot-").count() as u64, SNAPSHOTS_MAX);
 }
 
-fn of_memory(broker: &BrokerHost, gauge: impl Fn(&str, u64, u64)) {
+fn of_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u64)) {
     let Some(monitor) = broker.monitor() else { return };
     let metrics = monitor.metrics();
+    if let Some(limit) = broker.setting("remote.log.cache.bytes").and_then(|bytes| bytes.parse::<u64>().ok())
+    {
+        let bytes = stability::value(&metrics, "norn_tier_cache_used_bytes");
+        // The length of a manifest is known only once it is loaded.
+        if bytes > limit + limit / 2 {
+            let what = format!("the tier cache of {}", broker.name());
+            history.record(Event::TooLarge { what, bytes, limit, at: history.now() });
+        }
+    }
     let used = used_budgets(&metrics);
     // `buggify!` gives some brokers far smaller budgets than the tape does. Only small requests and responses may exceed theirs.
     for ((labels, bytes), (_, limit)) in used.iter().zip(budget_limits(&metrics)) {

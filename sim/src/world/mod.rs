@@ -13,6 +13,7 @@ mod failover;
 mod gauges;
 mod idle;
 pub mod metadata_logs;
+mod mirror;
 mod newest;
 mod orphans;
 mod permits;
@@ -25,6 +26,7 @@ mod slow_disks;
 mod slow_network;
 mod stability;
 mod stored;
+pub mod tier;
 mod troubles;
 
 use std::any::Any;
@@ -94,21 +96,10 @@ pub async fn execute(
         sim::probes::use_small_limits();
     }
     Secured::install(&tape);
-    let mut brokers = vec![];
-    for (index, spec) in tape.world.brokers.iter().enumerate() {
-        brokers.push(BrokerHost::build(index, spec.clone())?);
-    }
-    let brokers = Arc::new(brokers);
+    let (brokers, invariants) = start_cluster(&tape, &fault_log)?;
     let log = || fault_log.lock().expect("no holder panics");
-    log().async_txn_topics = tape.clients.async_txn_topics();
-    log().host_keys = brokers.iter().map(|host| host.key).collect();
-    let newest = log().newest.clone();
-    observe(&brokers, move |value| newest.observe(value));
-    if brokers.iter().any(|host| host.setting("unclean.leader.election.enable").as_deref() == Some("true")) {
-        log().unclean = Unclean::BySetting;
-    }
-    let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     shares::watch(&tape.clients, brokers.clone(), history.clone(), log().newest.clone());
+    tier::watch(&tape, brokers.clone(), history.clone(), log().tiers.clone());
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
     let watcher = recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone());
@@ -126,11 +117,38 @@ pub async fn execute(
     Ok(outcome)
 }
 
-/// Adds an observer of these hosts and of the simulator. Copies of nodes show a cluster of their own.
+/// Builds the hosts of one cluster, and watches them from their start.
+fn start_cluster(
+    tape: &Tape,
+    fault_log: &Arc<Mutex<FaultLog>>,
+) -> Result<(Arc<Vec<BrokerHost>>, Invariants), ConfigRejected> {
+    let mut brokers = vec![];
+    for (index, spec) in tape.world.brokers.iter().enumerate() {
+        brokers.push(BrokerHost::build(index, spec.clone())?);
+    }
+    let brokers = Arc::new(brokers);
+    let log = || fault_log.lock().expect("no holder panics");
+    log().async_txn_topics = tape.clients.async_txn_topics();
+    log().is_async_by_default = !tape.clients.default_sync;
+    log().host_keys = brokers.iter().map(|host| host.key).collect();
+    let newest = log().newest.clone();
+    observe(&brokers, move |value| newest.observe(value));
+    if brokers.iter().any(|host| host.setting("unclean.leader.election.enable").as_deref() == Some("true")) {
+        log().unclean = Unclean::BySetting;
+    }
+    let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
+    Ok((brokers, invariants))
+}
+
+/// Adds an observer of these hosts, and unless they are the source of a mirror, of the simulator. Copies of nodes show a cluster of their own.
 pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
+    let first = hosts.first().filter(|host| host.spec.is_source()).map_or(0, |host| host.key);
     let last = hosts.iter().map(|host| host.key).max().unwrap_or_default();
     sim::probes::add_observer(move |value| {
-        if sim::node::current() <= last || value.is::<operator::Refounded>() {
+        if (first..=last).contains(&sim::node::current())
+            || first == 0 && value.is::<operator::Refounded>()
+            || value.is::<sim::objects::Change>()
+        {
             observer(value);
         }
     });
@@ -151,6 +169,7 @@ async fn run_phases(
         tracing::info!(target: PHASES, "{next:?}");
         phase.send_replace(next);
     };
+    let mirror = mirror::start(tape, &brokers, &fault_log, &phases_seen);
     let (plan, bootstrap) = (Arc::new(plan(tape)), addresses(brokers.iter()));
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
     let mut drive = task::spawn("workload", client_hosts::drive(workload.clone(), brokers.clone()));
@@ -177,6 +196,7 @@ async fn run_phases(
         findings.push(Finding::new("liveness", detail));
     }
     findings.extend(changes.await);
+    findings.extend(mirror.await);
     let goes_on = |findings: &[Finding]| {
         !ending.at_first_finding
             || findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began)
@@ -291,6 +311,7 @@ async fn inspect(
     findings: &mut Vec<Finding>,
 ) -> Vec<String> {
     let (nodes, brokers) = (&members(hosts), &brokers(hosts));
+    findings.extend(tier::check(tape, brokers, fault_log).await);
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
@@ -319,6 +340,7 @@ async fn inspect(
         findings.extend(security::check::after_faults(tape.seed, nodes, hosts.len() > 1).await);
     }
     if findings.is_empty() {
+        findings.extend(tier::end_dead(tape, brokers, fault_log).await);
         findings.extend(slow_network::check(tape, brokers, addresses(brokers)).await);
     }
     let mut waits = vec![];
@@ -412,6 +434,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         losses: losses.collect(),
         declared_losses: fault_log.declared_losses.clone(),
         troubles: fault_log.troubles.for_checks(&fault_log.newest.image()),
+        store: tier::facts(tape, brokers, fault_log, began),
         flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
         restarts,
         fault_spans,

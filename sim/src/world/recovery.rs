@@ -20,7 +20,7 @@ use norn_env::sim::{node, probes, world, NetCtl};
 use norn_protocol::types::NodeId;
 
 use super::idle::Busy;
-use super::{stability, BrokerHost};
+use super::{stability, tier, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::operator;
 use crate::tape::Tape;
@@ -190,8 +190,9 @@ impl Watcher {
                 continue;
             };
             for index in changed.partitions {
-                if let (Some(former), Some(next)) = (former.partition(index), changed.topic.partition(index))
-                {
+                // A commit of its tier leaves a partition as it is.
+                let states = former.partition(index).zip(changed.topic.partition(index));
+                if let Some((former, next)) = states.filter(|(former, next)| former != next) {
                     let is_preferred = next.leader == next.replicas.first().copied();
                     self.note_upset(is_preferred && next.isr.is_superset(&former.isr));
                 }
@@ -242,7 +243,10 @@ impl Watcher {
         }
         let busy = attempt.busy.get_or_insert_with(|| {
             Busy::now(|table| {
-                !OF_CONNECTIONS.contains(&&*table.owner) && self.brokers.iter().any(|it| it.key == table.node)
+                // Work on the store holds up no client of the disks.
+                !table.owner.starts_with("tier")
+                    && !OF_CONNECTIONS.contains(&&*table.owner)
+                    && self.brokers.iter().any(|it| it.key == table.node)
             })
         });
         busy.look_again();
@@ -266,7 +270,10 @@ impl Watcher {
         let is_whole = |partition: &Partition| {
             partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };
-        monitors.iter().all(|monitor| monitor.failures().is_empty())
+        monitors.iter().all(|monitor| monitor.failures().iter().all(|it| tier::is_of_store(it)))
+            && image
+                .topics()
+                .all(|topic| !topic.is_tiered() || topic.tiers().all(|(_, tier)| !tier.is_outdated))
             && monitors.iter().filter(|monitor| monitor.is_controller()).count() == 1
             && members().all(|host| {
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping)

@@ -21,7 +21,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions that one finding names.
 const NAMED_MAX: usize = 3;
 
-/// The topic that keeps all its records.
+/// The topic that keeps all its records. If it is tiered, `tier-tidy` compares where its replicas begin.
 const KEPT_TOPIC: &str = "t0";
 
 /// The batches of one log, and the offset after the last one that it ever had.
@@ -69,9 +69,10 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
         }));
         for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
             let how = match fault_log.has_flipped(topic, partition) {
-                false => {
-                    difference(one, other).or_else(|| other_start(one, other).filter(|_| topic == KEPT_TOPIC))
-                }
+                false => difference(one, other).or_else(|| {
+                    other_start(one, other)
+                        .filter(|_| topic == KEPT_TOPIC && !fault_log.tiers.has_offloaded(topic))
+                }),
                 true => difference_beside(one, other, was_corrupted),
             };
             let how =

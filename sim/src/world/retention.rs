@@ -1,5 +1,7 @@
 //! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has so many bytes, and segments beyond
 //! `retention.bytes` or `retention.ms` go. What clients see does not tell it: they take whatever is gone for expired.
+//!
+//! The leader of a tiered partition applies the local limits in the same way. `tier-tidy` judges its followers and its store.
 
 use norn_clients::workload::{TopicPlan, TrimPlan};
 use norn_env::clock;
@@ -7,6 +9,7 @@ use norn_env::sim::disk::DiskFile;
 use norn_env::sim::{ClockCtl, DiskCtl};
 use norn_log::LogId;
 use norn_protocol::batch::BatchIter;
+use norn_protocol::types::PartitionIndex;
 
 use super::replicas::{lasting, AGREED_WITHIN};
 use super::{disks, segment_name, BrokerHost};
@@ -17,6 +20,7 @@ use crate::report::Finding;
 struct RetainedLog<'a> {
     broker: &'a BrokerHost,
     plan: &'a TopicPlan,
+    is_tiered: bool,
     /// Oldest first; never empty.
     segments: Vec<DiskFile>,
 }
@@ -36,27 +40,42 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
 
 fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLog) -> Vec<RetainedLog<'a>> {
     let files = DiskCtl::current().files(broker.key);
+    let image = fault_log.newest.image();
     let of_dir = |(dir, _): (String, String)| {
         let (topic, partition) = LogId::parse_dir_name(dir.rsplit_once('/')?.1)?;
-        let plan = topics.iter().find(|plan| plan.name == topic && plan.trim == TrimPlan::Retention)?;
+        let plan = topics.iter().find(|plan| plan.name == topic)?;
+        let tiered = image.topic_by_name(topic).filter(|it| it.is_tiered());
+        let has_limits = tiered.map_or(plan.trim == TrimPlan::Retention, |it| {
+            let leader = it.partition(PartitionIndex(partition)).and_then(|it| it.leader);
+            leader == Some(broker.node()) && !it.configs.contains_key("remote.log.copy.disable")
+        });
+        if !has_limits {
+            return None;
+        }
         let prefix = format!("{dir}/");
         let is_segment = |file: &&DiskFile| file.path.starts_with(&prefix) && file.path.ends_with(".log");
         let segments: Vec<DiskFile> = files.iter().filter(is_segment).cloned().collect();
         let is_judged = !segments.is_empty() && !fault_log.has_flipped(topic, partition);
-        is_judged.then_some(RetainedLog { broker, plan, segments })
+        is_judged.then_some(RetainedLog { broker, plan, is_tiered: tiered.is_some(), segments })
     };
     disks::logs(broker).into_iter().filter_map(of_dir).collect()
 }
 
 impl RetainedLog<'_> {
     fn setting(&self, name: &str) -> Option<u64> {
-        self.plan.configs.get(name)?.parse().ok()
+        let own = |name: &str| self.plan.configs.get(name).cloned();
+        let local =
+            own(&format!("local.{name}")).or_else(|| self.broker.setting(&format!("log.local.{name}")));
+        local.filter(|_| self.is_tiered).or_else(|| own(name))?.parse().ok()
     }
 
     fn keeps_too_little(&self) -> Option<String> {
         let (kept, oldest) = (self.setting("retention.bytes")?, &self.segments[0].path);
         let left: u64 = self.segments.iter().map(|segment| segment.len).sum();
-        let has_removed = segment_name(oldest)?.base.0 > 0 && !self.plan.is_compacted();
+        let has_other_cause = self.plan.is_compacted()
+            || self.plan.trim == TrimPlan::Records
+            || self.setting("retention.ms").is_some();
+        let has_removed = segment_name(oldest)?.base.0 > 0 && !has_other_cause;
         (has_removed && left < kept)
             .then(|| format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"))
     }
@@ -65,7 +84,7 @@ impl RetainedLog<'_> {
     fn keeps_too_much(&self, true_ms: i64) -> Option<String> {
         let (DiskFile { path, len, .. }, later) = self.segments.split_first()?;
         let after: u64 = later.iter().map(|segment| segment.len).sum();
-        if let Some(kept) = self.setting("retention.bytes").filter(|kept| after >= *kept) {
+        if let Some(kept) = self.setting("retention.bytes").filter(|kept| after >= *kept && *len > 0) {
             return Some(format!(
                 "{path} stays, although {after} bytes follow it, with retention.bytes={kept}"
             ));

@@ -73,7 +73,7 @@ fn values(monitor: &Monitor) -> [u64; 2] {
     METRICS.map(|(name, _)| value(&metrics, name))
 }
 
-fn value(metrics: &str, name: &str) -> u64 {
+pub(super) fn value(metrics: &str, name: &str) -> u64 {
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.unwrap_or_else(|| panic!("the broker has no metric {name}"))
 }

@@ -15,7 +15,7 @@ use norn_env::sim::{probes, world, NetCtl};
 use norn_protocol::types::NodeId;
 
 use super::recovery::COORDINATOR_GIVES_UP;
-use super::{stability, BrokerHost};
+use super::{stability, tier, BrokerHost};
 use crate::faults::effect::{self, DELAYED_STEPS};
 use crate::faults::fail_points::NO_HIGH_WATERMARK;
 use crate::faults::injector::FaultLog;
@@ -224,8 +224,9 @@ impl Sampler {
         for host in
             self.hosts.iter().filter(|it| log.troubles.is_rough || it.incarnation() == 1 && !it.served())
         {
-            let serves = host.monitor().is_some_and(|it| it.failures().iter().all(is_of_dead_node))
-                && !host.is_stopping();
+            let serves = host.monitor().is_some_and(|it| {
+                it.failures().iter().all(|it| is_of_dead_node(it) || tier::is_of_store(it))
+            }) && !host.is_stopping();
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
             if host.is_member() && !(serves && stays) || host.restarts().last() >= Some(&before) {
@@ -316,6 +317,8 @@ impl Sampler {
                 let is_planned =
                     former.is_none() || !has_epoch && next.leader == next.replicas.first().copied();
                 let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
+                // After a recovery, only the store knows which offsets are taken.
+                let is_stuck = is_stuck || topic.tier(index).is_some_and(|tier| tier.is_outdated);
                 if is_planned || troubles.is_rough && (is_stuck || !former.is_some_and(has_only_grown)) {
                     sample.add(Subject::Partition(topic.name.to_string(), index.0), OUTAGE);
                 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
+use super::store::StoreFacts;
 use super::troubles::{Route, Troubles, OUTAGE};
 
 /// The limit on how long a broker takes after a fault to learn of a change of the metadata.
@@ -39,6 +40,9 @@ pub struct CheckContext {
     /// What these causes have touched. Without it, each excuses all requests.
     #[serde(default)]
     pub troubles: Option<Troubles>,
+    /// `None` without tiered storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreFacts>,
     /// How long a response may take without faults, beyond what its request allows: before and after the end of all faults.
     pub latencies_max: [Duration; 2],
     /// How long the network may need in addition for each MiB of a response.
@@ -153,6 +157,11 @@ impl CheckContext {
     pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
         self.causes.as_ref().is_none_or(|causes| causes.explain(client, span))
             && self.delay(client, route, span) == OUTAGE
+    }
+
+    /// Whether the request needed the object store while that failed.
+    pub(super) fn store_may_fail(&self, route: &Route, span: Span) -> bool {
+        self.store.as_ref().is_some_and(|store| store.may_fail(route, span))
     }
 
     /// Whether unsynced bytes may have been lost between the two times.

@@ -332,6 +332,8 @@ pub enum Event {
     Malformed { client: u32, detail: String, at: Duration },
     /// The memory still reserved in a broker's budgets when it is idle.
     Permits { broker: usize, used: Vec<(String, i64)>, at: Duration },
+    /// Reads of tiered records have exceeded a limit on their size.
+    TooLarge { what: String, bytes: u64, limit: u64, at: Duration },
     /// A value that must stay below a limit.
     Gauge { name: String, value: u64, limit: u64, at: Duration },
 }

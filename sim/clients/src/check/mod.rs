@@ -37,6 +37,7 @@ mod retention;
 mod settings;
 mod share;
 mod stats;
+mod store;
 #[cfg(test)]
 mod testing;
 mod timeouts;
@@ -63,6 +64,7 @@ pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
 pub use stats::{AckTimes, Stats};
+pub use store::{LocalStart, StoreFacts};
 pub use troubles::{Course, Route, Subject, Troubles, OUTAGE};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
@@ -107,6 +109,7 @@ const CHECKERS: &[Checker] = &[
     ("quota", access::quota::check),
     ("well-formed", well_formed::check),
     ("liveness", liveness::check),
+    ("tier-isolated", store::check),
     ("quiet-timeouts", timeouts::check),
     ("latency", latency::check),
     ("undisturbed", undisturbed::check),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::timeouts::is_excused;
-use super::{CheckContext, Event, Log, TopicPartition};
+use super::{CheckContext, Event, Log, Route, Subject, TopicPartition};
 
 /// The acknowledged end of each partition over time: both numbers rise. Partitions that may have lost records are missing.
 struct AckedEnds<'a>(BTreeMap<&'a TopicPartition, Vec<(Duration, i64)>>);
@@ -56,6 +56,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let lag = if ctx.single_broker { Duration::ZERO } else { ctx.latency_max(span.sent) };
                 found.extend(positions.iter().find_map(|(tp, position)| {
                     let acked = ends.beyond(tp, *position, span.sent.saturating_sub(lag))?;
+                    let record = Subject::Record(tp.topic.to_string(), tp.partition, *position);
+                    if ctx.store_may_fail(&Route::new(None, record), *span) {
+                        return None;
+                    }
                     let sent = span.sent.as_secs_f64();
                     Some(format!("{tp}: client {client} fetched from {position} at {sent:.3} s and got nothing, but {acked} (stale-read)"))
                 }));

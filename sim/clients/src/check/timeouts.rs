@@ -29,13 +29,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 /// What faults and `buggify!` may have added to the time of a request.
 pub(super) fn excused_delay(ctx: &CheckContext, client: u32, route: &Route, span: Span) -> Duration {
-    match ctx.delay(Some(client), route, span) {
+    let of_cluster = match ctx.delay(Some(client), route, span) {
         // A planned election or a move may cost errors, but no time.
         OUTAGE if !is_excused(ctx, client, span) => {
             ctx.troubles.as_ref().map_or(Duration::ZERO, |it| it.longest(Some(client), route, span, false))
         }
         delay => delay,
-    }
+    };
+    of_cluster.saturating_add(ctx.store.as_ref().map_or(Duration::ZERO, |store| store.delay(route, span)))
 }
 
 /// Whether a fault may have delayed the response.

@@ -25,6 +25,10 @@ pub enum Subject {
     Metadata,
     /// The metadata, and each partition.
     Cluster,
+    /// The record at this offset of a partition, which only the object store may have.
+    Record(String, i32, i64),
+    /// Any record of a partition, for a search by timestamp or epoch.
+    Search(String, i32),
 }
 
 /// The broker that got a request, and what else the answer depends on.

@@ -133,6 +133,7 @@ fn is_error_unexplained(
         Some(E::FetchSessionIdNotFound) => return false,
         // A client keeps the id of a deleted topic until it next uses it.
         Some(E::UnknownTopicId) => was_struck(),
+        Some(E::KafkaStorageError) if ctx.store_may_fail(route, span) => return false,
         // What a fault has done to a file shows when the file is read.
         Some(E::KafkaStorageError | E::CorruptMessage) => was_struck(),
         _ => false,

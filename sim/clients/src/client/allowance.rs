@@ -33,6 +33,15 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
     if let Some(create) = request.downcast_ref::<CreateTopicsRequest>() {
         let partitions: u64 = create.topics.iter().map(|topic| topic.num_partitions.max(1) as u64).sum();
         let timeout = Duration::from_millis(create.timeout_ms.max(0) as u64);
+        // Each broker must first prove that it reaches the store.
+        if create
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.configs)
+            .any(|it| &*it.name == "remote.storage.enable")
+        {
+            return Some(timeout);
+        }
         return Some(
             LOG_CREATED_WITHIN.saturating_mul(partitions.try_into().unwrap_or(u32::MAX)).min(timeout),
         );

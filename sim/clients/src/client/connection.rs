@@ -186,11 +186,8 @@ impl Connection {
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
         let mut needs = needs::of_request(request);
-        // A later request of a session does not name its partitions.
         if R::KEY == ApiKey::Fetch as i16 {
-            let fetched = &mut self.waiting().fetched;
-            fetched.extend(needs);
-            needs = fetched.iter().cloned().collect();
+            needs = needs::of_session(&mut self.waiting().fetched, needs);
         }
         self.waiting().note_queued(&needs, self.outgoing.capacity() == QUEUE);
         let route = Arc::new(Route { broker: Some(self.broker), needs });
@@ -345,9 +342,8 @@ fn note_errors(
     errors.retain(|error| *error != 0);
     errors.dedup();
     for error in errors {
-        let mut routes = Vec::from_iter(
-            needs::of_error(response, error).into_iter().map(|it| Route::new(route.broker, it)),
-        );
+        let mut routes =
+            Vec::from_iter(needs::of_error(response, error).into_iter().map(|it| needs::narrowed(route, it)));
         routes.extend(routes.is_empty().then(|| route.clone()));
         for route in routes {
             let what = name(key, version);

@@ -1,15 +1,27 @@
 //! What the answer to a request depends on, beside its broker.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::*;
 use uuid::Uuid;
 
-use crate::check::{printed_id, Subject};
+use crate::check::{printed_id, Route, Subject};
+
+/// The special timestamp of ListOffsets that needs a search, as the ordinary ones do.
+const MAX_TIMESTAMP: i64 = -3;
 
 /// Newer versions name a topic by its id.
+fn name_or_id(name: &TopicName, id: Uuid) -> String {
+    if name.is_empty() {
+        printed_id(id)
+    } else {
+        name.to_string()
+    }
+}
+
 fn partition(name: &TopicName, id: Uuid, index: i32) -> Subject {
-    Subject::Partition(if name.is_empty() { printed_id(id) } else { name.to_string() }, index)
+    Subject::Partition(name_or_id(name, id), index)
 }
 
 pub fn of_request(request: &dyn Any) -> Vec<Subject> {
@@ -32,12 +44,21 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
         }
     } else if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
         for topic in &fetch.topics {
+            let name = name_or_id(&topic.topic, topic.topic_id);
+            needs.extend(
+                topic
+                    .partitions
+                    .iter()
+                    .map(|it| Subject::Record(name.clone(), it.partition, it.fetch_offset)),
+            );
             needs.extend(
                 topic.partitions.iter().map(|it| partition(&topic.topic, topic.topic_id, it.partition)),
             );
         }
     } else if let Some(list) = request.downcast_ref::<ListOffsetsRequest>() {
         for topic in &list.topics {
+            let searches = topic.partitions.iter().filter(|it| matches!(it.timestamp, 0.. | MAX_TIMESTAMP));
+            needs.extend(searches.map(|it| Subject::Search(topic.name.to_string(), it.partition_index)));
             needs.extend(
                 topic.partitions.iter().map(|it| partition(&topic.name, Uuid::nil(), it.partition_index)),
             );
@@ -45,7 +66,30 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     } else {
         needs.push(Subject::Cluster);
     }
+    for topic in request.downcast_ref::<OffsetForLeaderEpochRequest>().iter().flat_map(|it| &it.topics) {
+        needs
+            .extend(topic.partitions.iter().map(|it| Subject::Search(topic.topic.to_string(), it.partition)));
+    }
     needs
+}
+
+/// Whether `need` is a record of this partition.
+fn is_in(need: &Subject, partition: &Subject) -> bool {
+    matches!((need, partition), (Subject::Record(topic, index, _), Subject::Partition(its, at)) if (index, topic) == (at, its))
+}
+
+/// The needs of a Fetch, after its connection has `fetched` those. A later request of a session names only the positions that have changed.
+pub fn of_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<Subject> {
+    fetched.retain(|need| !named.iter().any(|partition| is_in(need, partition)));
+    fetched.extend(named);
+    fetched.iter().cloned().collect()
+}
+
+/// The part of a route that concerns one of its partitions.
+pub fn narrowed(route: &Route, partition: Subject) -> Route {
+    let mut needs = Vec::from_iter(route.needs.iter().filter(|need| is_in(need, &partition)).cloned());
+    needs.push(partition);
+    Route { broker: route.broker, needs }
 }
 
 /// The partitions that got this error, each of which must explain it. Empty for the responses of other APIs.

@@ -86,11 +86,13 @@ async fn read(
         if polled?.stale {
             return Ok(false);
         }
-        if rng.chance(0.05) {
+        // A reader that keeps up never needs the object store.
+        let (asks, goes_back) = if actor.plan.is_tiered(&tp.topic) { (0.15, 0.25) } else { (0.05, 0.03) };
+        if rng.chance(asks) {
             let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
             ask(actor, &connection, tp).await?;
         }
-        if seeks && rng.chance(0.03) {
+        if seeks && rng.chance(goes_back) {
             let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
             let start = list_offset(actor, &connection, tp, EARLIEST).await?;
             let end = list_offset(actor, &connection, tp, LATEST).await?;

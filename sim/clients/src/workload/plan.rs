@@ -225,6 +225,14 @@ impl Plan {
             .any(|topic| topic.name == name && topic.facts(self.default_append_time).append_time)
     }
 
+    /// Whether this topic of the plan is created as a tiered one.
+    pub fn is_tiered(&self, name: &str) -> bool {
+        let of_transactions =
+            self.transactions.iter().filter(|_| txn_plan::TOPICS.contains(&name)).map(|it| &it.configs);
+        let own = self.topics.iter().filter(|topic| topic.name == name).map(|topic| &topic.configs);
+        own.chain(of_transactions).any(|configs| configs.contains_key("remote.storage.enable"))
+    }
+
     /// The topics with the idle partitions.
     pub fn idle_topics(&self) -> Vec<TopicPlan> {
         let topic = |first: i32| {

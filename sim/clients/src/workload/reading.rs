@@ -159,6 +159,7 @@ impl Reading {
         let mut polled = Polled::default();
         match fetcher.take(response) {
             Ok(fetched) => {
+                note_size(actor, &fetched, limits);
                 for part in fetched {
                     self.take(actor, connection, part, span, &want, &mut polled).await?;
                 }
@@ -283,6 +284,23 @@ fn decode(actor: &Actor, bytes: &Bytes, position: i64, partition_bytes_min: &mut
         *partition_bytes_min = (*partition_bytes_min).max(32).saturating_mul(2);
     }
     decoded
+}
+
+/// Records a response with records of a tiered topic that exceeds its limit by more than one batch (KIP-74).
+fn note_size(actor: &Actor, fetched: &[Fetched], limits: FetchLimits) {
+    // A batch begins with its offset and the length of the rest.
+    let first_len =
+        |part: &Fetched| Some(12 + u64::from(u32::from_be_bytes(*part.records.get(8..)?.first_chunk()?)));
+    let (bytes, limit) =
+        (fetched.iter().map(|part| part.records.len() as u64).sum::<u64>(), limits.max_bytes as u64);
+    let is_over = bytes > limit + fetched.iter().filter_map(first_len).max().unwrap_or_default();
+    if is_over
+        && actor.cluster.release().is_none()
+        && fetched.iter().any(|part| actor.plan.is_tiered(&part.topic))
+    {
+        let what = format!("the response to a Fetch of client {}", actor.cluster.client());
+        actor.record(Event::TooLarge { what, bytes, limit, at: actor.history().now() });
+    }
 }
 
 /// Records that a fetch found nothing, and did not wait for as long as it was to.

@@ -63,8 +63,12 @@ async fn create(
             error => {
                 // The broker may not be ready at the first attempts, and not all brokers may have registered.
                 let lacks_brokers = replication_factor > 1 && error == INVALID_REPLICATION_FACTOR;
+                let lacks_store = result
+                    .error_message
+                    .as_deref()
+                    .is_some_and(|it| it.contains("cannot use the remote storage"));
                 tracing::debug!(topic = ?result.name, error, message = ?result.error_message, "not created");
-                if matches!(error, 17 | 37 | 38 | 40 | 42) && !lacks_brokers {
+                if matches!(error, 17 | 37 | 38 | 40 | 42) && !lacks_brokers && !lacks_store {
                     let (client, at) = (cluster.client(), cluster.history().now());
                     let detail =
                         format!("creating {:?}: error {error}: {:?}", result.name, result.error_message);

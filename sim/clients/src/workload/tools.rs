@@ -3,7 +3,9 @@
 //! Each is sent once, to a random broker. Its result is Kafka's error code, or `None` if the outcome is unknown.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 
+use bytes::Bytes;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -21,7 +23,10 @@ use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::scenarios::common;
 use super::TopicPlan;
 use crate::check::{Content, TopicPartition};
-use crate::client::{call_private, encode_batch, produce_request, topic_name, BatchSpec, Cluster};
+use crate::client::{
+    call_private, encode_batch, produce_request, topic_name, BatchSpec, Cluster, FetchFrom, FetchLimits,
+    Fetcher,
+};
 
 /// The settings with which Kafka's rates apply to all replicas of a topic that are not in sync.
 pub const ALL_THROTTLED: [(&str, &str); 2] =
@@ -34,6 +39,8 @@ pub const MOVE_RATE: &str = "reassignment.rate";
 
 /// Longer than the controller takes to refuse a change of the voters.
 const REQUEST_TIMEOUT_MS: u64 = 6_000;
+/// The last version of Fetch that names its topics.
+const FETCH_BY_NAME: i16 = 12;
 /// The type of an update of a feature that raises its level.
 const UPGRADE: i8 = 1;
 /// The type of an election that may lose records.
@@ -173,6 +180,13 @@ impl Tools {
         self.call(requests::set((TOPIC, topic), name, value)).await;
     }
 
+    /// Sets or removes several at once.
+    pub async fn configure_all(&mut self, topic: &str, settings: &[(&str, Option<&str>)]) {
+        let operation = |value: Option<&str>| if value.is_some() { requests::SET } else { requests::DELETE };
+        let edits = Vec::from_iter(settings.iter().map(|&(name, value)| (operation(value), name, value)));
+        self.call(requests::alter((TOPIC, topic), &edits)).await;
+    }
+
     /// By its id, so that a late request spares a successor.
     pub async fn delete(&mut self, topic: Uuid) {
         let topic = DeleteTopicState::default().with_name(None).with_topic_id(topic);
@@ -189,11 +203,31 @@ impl Tools {
         requests::listed_offset(&self.call_at(leader, request).await?)
     }
 
+    /// The offsets that the partition has, and its batches from `offset` on. `None` after any error.
+    pub async fn fetch(
+        &mut self,
+        leader: SocketAddr,
+        tp: &TopicPartition,
+        offset: i64,
+    ) -> Option<(Range<i64>, Bytes)> {
+        let (connection, mut fetcher) =
+            (self.cluster.connect(leader).await.ok()?, Fetcher::new(FETCH_BY_NAME, false));
+        let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
+        let limits =
+            FetchLimits { max_wait_ms: 100, min_bytes: 1, max_bytes: 1 << 16, partition_max_bytes: 1 << 16 };
+        let request = fetcher.request(&[((tp.topic.to_string(), tp.partition), from)].into(), limits);
+        let pending = connection.send_at(FETCH_BY_NAME, &request).await.ok()?;
+        let (response, _) = pending.answer(self.cluster.deadline()).await.ok()?;
+        let part = fetcher.take(response).ok()?.pop().filter(|part| part.error == 0)?;
+        Some((part.log_start..part.high_watermark, part.records))
+    }
+
     pub async fn delete_records(&mut self, leader: SocketAddr, tp: &TopicPartition, before: i64) {
         self.call_at(leader, requests::delete_records(tp, before)).await;
     }
 
-    async fn ask(&mut self, command: &Value) -> Option<Value> {
+    /// Sends any command of the private API, and returns its answer.
+    pub async fn ask(&mut self, command: &Value) -> Option<Value> {
         let answer = call_private(self.choose()?, command, self.cluster.deadline()).await;
         tracing::debug!(target: "norn_sim::operator", "{command}: {answer:?}");
         answer.ok()

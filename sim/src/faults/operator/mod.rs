@@ -8,6 +8,7 @@ mod blunders;
 mod losses;
 mod nodes;
 mod replicas;
+mod tiers;
 mod topics;
 
 use std::time::Duration;
@@ -22,6 +23,7 @@ use norn_env::task::Tasks;
 
 pub use self::blunders::Blunder;
 pub use self::losses::Refounded;
+pub use self::tiers::TierMode;
 use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use super::Fault;
 use crate::report::Finding;
@@ -33,7 +35,7 @@ pub const KINDS: [&[&str]; 6] = [
     &["join", "promote", "demote", "remove", "upgrade", "blunder", "lost-majority"],
     &["reassign", "balance"],
     &["throttle"],
-    &["configure", "recreate"],
+    &["configure", "recreate", "switch-tier"],
     &["trim"],
     &["unclean-election"],
 ];
@@ -84,10 +86,9 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
         );
     }
     // These would start work that the final checks do not expect.
-    let may_be_late = tape
-        .faults
-        .iter()
-        .any(|it| ["reassign", "balance", "throttle", "configure", "remove"].contains(&it.fault.kind()));
+    let may_be_late = tape.faults.iter().any(|it| {
+        ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"].contains(&it.fault.kind())
+    });
     clock::sleep_until(injector.end + LATE_BY * u32::from(may_be_late)).await;
     let mut findings = vec![];
     while let Some((_, finding)) = rows.join_next().await {
@@ -142,6 +143,7 @@ impl Operator {
             _ if !self.has_faults() => {}
             Fault::Reassign { .. } => self.reassign(change).await,
             Fault::Configure { .. } => self.configure(change).await,
+            Fault::SwitchTier { .. } => self.switch_tier(change).await,
             Fault::Trim { .. } => self.trim(change).await,
             Fault::Recreate { .. } => self.recreate(change).await,
             Fault::Blunder { broker, blunder } => self.blunder(change, &hosts[broker], blunder).await,

@@ -11,7 +11,7 @@ use super::{pause, Operator};
 use crate::faults::Fault;
 
 impl Operator {
-    fn plan_of(&self, name: &str) -> Option<TopicPlan> {
+    pub(super) fn plan_of(&self, name: &str) -> Option<TopicPlan> {
         self.plan.topics.iter().cloned().chain(self.plan.txn_topics()).find(|topic| topic.name == name)
     }
 

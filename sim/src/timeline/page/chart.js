@@ -140,7 +140,7 @@ function steps() {
     points.push({ value: [at / 1e6, Number.isNaN(number) ? null : number], text: value });
   }
   return [...found].map(([name, points], index) => {
-    const grid = /^(high watermark|flushed|commit index)/.test(name) ? 1 : 2;
+    const grid = /^(high watermark|flushed|commit index|tier start|tiered end|local start)/.test(name) ? 1 : 2;
     const last = points.at(-1);
     return {
       id: 'steps ' + index, name, type: 'line', step: 'end', xAxisIndex: grid, yAxisIndex: grid, showSymbol: points.length < 200, symbolSize: 4,

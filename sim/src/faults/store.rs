@@ -1,0 +1,63 @@
+//! Faults of the object store, as one broker meets them. They excuse only that broker's reads of records which its disks lack.
+
+use std::time::Duration;
+
+use norn_env::sim::objects::ObjectFaults;
+use norn_env::sim::{world, Stream};
+
+use super::injector::FaultInjector;
+use super::Fault;
+use crate::world::tier::store;
+
+/// The names of all these kinds begin with it.
+pub const PREFIX: &str = "store-";
+
+/// A random fault of this kind.
+pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
+    let percent = *rng.pick(&[20, 50, 100]);
+    match kind {
+        "store-slow" => Fault::StoreSlow { broker, delay_ms: rng.range(100..2_500), for_ms },
+        "store-stall" => Fault::StoreStall { broker, for_ms },
+        "store-error" => Fault::StoreError { broker, percent, takes_effect: rng.chance(0.5), for_ms },
+        "store-corruption" => Fault::StoreCorruption { broker, percent, for_ms },
+        "store-late-put" => Fault::StoreLatePut { broker, percent, delay_ms: rng.range(1..3_000), for_ms },
+        other => unreachable!("{other} is no fault of the store"),
+    }
+}
+
+impl FaultInjector {
+    pub(super) async fn store_fault(&self, fault: &Fault) {
+        let Some(broker) = fault.broker() else { return };
+        self.note(fault);
+        self.update_store(broker);
+        self.wait_ms(fault.lasts_ms()).await;
+        self.update_store(broker);
+    }
+
+    /// Gives the broker all faults that have not ended yet.
+    fn update_store(&self, broker: usize) {
+        let (now, mut all) = (world().elapsed(), ObjectFaults::default());
+        self.log(|log| {
+            let active =
+                log.periods.iter().filter(|it| now < *it.span.end() && it.fault.broker() == Some(broker));
+            active.for_each(|period| add(&mut all, &period.fault));
+        });
+        store().set_faults(Some(self.brokers[broker].key), all);
+    }
+}
+
+fn add(all: &mut ObjectFaults, fault: &Fault) {
+    let raise = |share: &mut f64, percent: u32| *share = share.max(f64::from(percent) / 100.0);
+    match *fault {
+        Fault::StoreSlow { delay_ms, .. } => all.delay = all.delay.max(Duration::from_millis(delay_ms)),
+        Fault::StoreStall { .. } => all.hangs = true,
+        Fault::StoreError { percent, takes_effect: true, .. } => raise(&mut all.loses_answers, percent),
+        Fault::StoreError { percent, .. } => raise(&mut all.fails, percent),
+        Fault::StoreCorruption { percent, .. } => raise(&mut all.corrupts_reads, percent),
+        Fault::StoreLatePut { percent, delay_ms, .. } => {
+            raise(&mut all.late_puts, percent);
+            all.late_by = all.late_by.max(Duration::from_millis(delay_ms));
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,275 @@
+//! The invariants of tiered storage, checked at each commit and at each change of the store, also on a single broker.
+//!
+//! - `tier-complete`: the objects of each committed manifest exist, and have what the leaders wrote. No replica deletes records that
+//!   they lack, or forgets their producers, and each later leader continues them. No name gets other bytes.
+//! - `tier-restore`: the newest manifest in the store, committed or not, yields all these records without the metadata.
+//! - `retention`: `retention.bytes` leaves so many bytes, with each offset counted once.
+//! - `feature-level`: the metadata has no store below the level of tiered storage.
+
+mod objects;
+mod written;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
+use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, Topic};
+use norn_core::producer::ProducerTable;
+use norn_core::replica::EpochEnd;
+use norn_core::tier::{Manifest, ObjectKind, ObjectName, Prefix};
+use norn_env::sim::node;
+use norn_env::sim::objects::{Change, ChangeKind};
+use norn_log::LogId;
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use self::objects::{end_of, Expected, Verified};
+use self::written::Written;
+use super::{ensure, of, Checked};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::world::tier::{newest_manifest, prefix};
+
+const COMPLETE: &str = "tier-complete";
+const RESTORE: &str = "tier-restore";
+
+#[derive(Default)]
+pub(super) struct TierCheck {
+    /// The newest image that any node has applied.
+    image: Arc<Image>,
+    partitions: BTreeMap<(TopicId, i32), PartitionTier>,
+}
+
+#[derive(Default)]
+struct PartitionTier {
+    /// `None` while the topic is not tiered.
+    tier: Option<Tier>,
+    /// The tier's manifest, while that has records.
+    committed: Option<Manifest>,
+    /// The leader epoch at the last commit.
+    committed_in: LeaderEpoch,
+    written: Written,
+    verified: Verified,
+    /// See [`Expected::exact_from`].
+    exact_from: Offset,
+    /// A replica that has not heard of the switch yet applies retention by itself.
+    was_untiered: bool,
+    /// The producers of the batches below this offset may be unknown for a good reason.
+    forgotten_below: Offset,
+}
+
+impl TierCheck {
+    pub fn observe(&mut self, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
+        let faults = || fault_log.lock().expect("no holder panics");
+        if let Some(change) = value.downcast_ref() {
+            return self.store_changed(change, &faults());
+        }
+        match value.downcast_ref() {
+            Some(Observation::Image(image)) if image.applied() > self.image.applied() => {
+                self.follow(image, &faults())
+            }
+            Some(Observation::Replica(log, observation)) => {
+                self.of(log).of_replica(observation).map_err(|it| of(log, it))
+            }
+            Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
+                let may_forget = || may_forget_producers(log, &faults());
+                self.of(log).of_batches(observation, may_forget).map_err(|it| of(log, it))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn of(&mut self, log: &LogId) -> &mut PartitionTier {
+        self.partitions.entry((log.topic_id, log.partition)).or_default()
+    }
+
+    fn follow(&mut self, image: &Arc<Image>, faults: &FaultLog) -> Checked {
+        let delta = ImageDelta::between(&self.image, image);
+        self.image = image.clone();
+        let is_allowed = image.tier_store().is_none() || image.has_level(FeatureLevel::TIERS_AND_MIRRORS);
+        let mut checked =
+            ensure(is_allowed, "feature-level", || format!("level {} has a store", image.feature_level()));
+        for topic in &delta.deleted {
+            self.partitions.retain(|(id, _), _| *id != topic.id);
+        }
+        for topic in delta.changed.iter().map(|changed| &changed.topic) {
+            for (index, assignment) in topic.partitions() {
+                let partition = self.partitions.entry((topic.id, index.0)).or_default();
+                partition.was_untiered |= !topic.is_tiered();
+                if topic.mirrored().is_some() {
+                    partition.exact_from = Offset(i64::MAX);
+                }
+                let tier = topic.tier(index).filter(|_| topic.is_tiered());
+                let former = std::mem::replace(&mut partition.tier, tier);
+                if former != tier {
+                    (partition.committed, partition.committed_in) = (None, assignment.leader_epoch);
+                    let moved = former
+                        .zip(tier)
+                        .map_or(Ok(()), |(former, next)| partition.check_commit(topic, &former, &next));
+                    let stored = partition.check_store(topic, &prefix(image, topic, index), faults);
+                    checked = checked
+                        .and(moved.and(stored).map_err(|it| of(format_args!("{}-{index}", topic.name), it)));
+                }
+            }
+        }
+        checked
+    }
+
+    fn store_changed(&mut self, Change { name, kind }: &Change, faults: &FaultLog) -> Checked {
+        ensure(*kind != ChangeKind::Overwritten, COMPLETE, || format!("{name} has got other bytes"))?;
+        let object = ObjectName::parse(name)
+            .filter(|it| it.kind == ObjectKind::Manifest || *kind == ChangeKind::Deleted);
+        let Some((topic, index)) =
+            object.and_then(|it| Some((self.image.topic(it.prefix.topic_id)?, it.prefix.partition)))
+        else {
+            return Ok(());
+        };
+        let partition = self.partitions.entry((topic.id, index)).or_default();
+        let checked =
+            partition.check_store(topic, &prefix(&self.image, topic, PartitionIndex(index)), faults);
+        checked.map_err(|finding| of(format_args!("{}-{index}", topic.name), finding))
+    }
+}
+
+impl PartitionTier {
+    fn check_commit(&self, topic: &Topic, former: &Tier, next: &Tier) -> Checked {
+        // A node may apply a switch off and on at once.
+        let has_risen = next.start >= former.start && next.end >= former.end || next.manifest.is_none();
+        ensure(has_risen, COMPLETE, || format!("the tier goes back from {former:?} to {next:?}"))?;
+        let limit = topic.configs.get("retention.bytes").and_then(|bytes| bytes.parse().ok());
+        let Some(limit) = limit.filter(|_| next.start > former.start && self.exact_from == Offset::ZERO)
+        else {
+            return Ok(());
+        };
+        let left = self.written.bytes_max(next.start..Offset(i64::MAX));
+        ensure(left >= limit, "retention", || {
+            format!("at most {left} bytes are left from {} on, with retention.bytes={limit}", next.start)
+        })
+    }
+
+    fn check_store(&mut self, topic: &Topic, prefix: &Prefix, faults: &FaultLog) -> Checked {
+        let Some(tier) = self.tier.filter(Tier::has_records) else { return Ok(()) };
+        // In a cluster another replica has what one has lost, unless the operator has given that up.
+        let may_be_lost = |offset: Offset| {
+            let is_alone = faults.host_keys.len() == 1
+                || faults.declared_losses.iter().any(|it| *it.topic == *topic.name);
+            let is_damaged = faults.damaged_logs.contains(&(topic.name.to_string(), prefix.partition));
+            is_alone
+                && (is_damaged
+                    || faults.corrupted_at(&topic.name, prefix.partition, offset.0).next().is_some())
+        };
+        let expected =
+            Expected { written: &self.written, exact_from: self.exact_from, may_be_lost: &may_be_lost };
+        let mut covering = |checker: &str, name: &str, start: Offset| {
+            let manifest =
+                self.verified.manifest(name, &expected).map_err(|detail| Finding::new(checker, detail))?;
+            ensure(manifest.start <= start && tier.end <= manifest.end, checker, || {
+                format!(
+                    "{name} has the offsets {}..{}, and {}..{} are tiered",
+                    manifest.start, manifest.end, tier.start, tier.end
+                )
+            })?;
+            Ok::<_, Finding>(manifest)
+        };
+        let name = prefix.manifest(tier.manifest.unwrap_or_default());
+        self.committed = Some(covering(COMPLETE, &name, tier.start)?);
+        if let Some(newest) = newest_manifest(prefix).filter(|newest| *newest != name) {
+            // Its writer may have applied retention.
+            let expires = topic.configs.keys().any(|name| name.starts_with("retention."));
+            covering(RESTORE, &newest, if expires { Offset(i64::MAX) } else { tier.start })?;
+        }
+        Ok(())
+    }
+
+    fn of_replica(&mut self, observation: &ReplicaObservation) -> Checked {
+        match (observation, self.tier) {
+            (ReplicaObservation::Cleans(end), _) => self.exact_from = self.exact_from.max(*end),
+            (ReplicaObservation::LogStart(start), Some(tier)) if !self.was_untiered => {
+                return ensure(*start <= tier.end, COMPLETE, || {
+                    format!(
+                        "the log of {} begins at {start}, and the tier ends at {}",
+                        node::name(node::current()),
+                        tier.end
+                    )
+                });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn of_batches(&mut self, observation: &DerivedObservation, may_forget: impl FnOnce() -> bool) -> Checked {
+        match observation {
+            DerivedObservation::Appends { epoch, after, batches, .. } => {
+                if self.written.add(*epoch, *after, batches) && *epoch >= self.committed_in {
+                    return self.check_continued(*epoch, *after);
+                }
+            }
+            DerivedObservation::Expired(end) | DerivedObservation::Incomplete(end) => {
+                self.forgotten_below = self.forgotten_below.max(*end)
+            }
+            // A log that has just begun anew has yet to ask its leader.
+            DerivedObservation::State { start, producers, .. } if producers.end() >= *start => {
+                return self.check_producers(*start, producers).or_else(|it| {
+                    if may_forget() {
+                        Ok(())
+                    } else {
+                        Err(it)
+                    }
+                });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The leader of `epoch` writes its first batch behind `after`.
+    fn check_continued(&self, epoch: LeaderEpoch, after: EpochEnd) -> Checked {
+        let last = self.committed.as_ref().and_then(|manifest| self.verified.batches(manifest).next_back());
+        let Some(last) = last.filter(|it| it.base_offset >= self.exact_from).map(end_of) else {
+            return Ok(());
+        };
+        ensure(self.written.continues(after, last), COMPLETE, || {
+            format!("the leader of epoch {epoch} writes behind {after:?}, in a log that lacks the tier's {last:?}")
+        })
+    }
+
+    /// A replica whose log begins at `start` would append a retry again, if it did not know the producer.
+    fn check_producers(&self, start: Offset, producers: &ProducerTable) -> Checked {
+        let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
+        let only_tiered = tier.start.max(self.forgotten_below).max(self.exact_from)..start;
+        let batches = self
+            .verified
+            .batches(manifest)
+            .filter(|it| only_tiered.contains(&it.base_offset) && it.next_offset() <= start);
+        let mut lasts = batches.filter(|it| {
+            it.producer_id.0 >= 0
+                && !it.is_control()
+                && self.written.is_last_of(it.producer_id, it.base_offset)
+        });
+        lasts.try_for_each(|batch| {
+            ensure(producers.ids().any(|id| id == batch.producer_id), COMPLETE, || {
+                format!(
+                    "{} does not know the producer of the tiered batch at {}",
+                    node::name(node::current()),
+                    batch.base_offset
+                )
+            })
+        })
+    }
+}
+
+/// The store has no states of producers. So they go with a snapshot that is damaged or finds no space, and with a leader's log.
+fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
+    let image = faults.newest.image();
+    let mode = image.topic(log.topic_id).and_then(|topic| topic.configs.get("flush.mode"));
+    let is_async = mode.map_or(faults.is_async_by_default, |mode| mode == "async");
+    faults.may_have_lost(&log.topic, !is_async)
+        || faults.has_flipped(&log.topic, log.partition)
+        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition))
+        || faults.periods.iter().any(|period| period.fault.kind() == "disk-full")
+        || image
+            .topic(log.topic_id)
+            .and_then(|it| it.partition(PartitionIndex(log.partition)))
+            .is_some_and(|it| it.last_unclean_epoch != LeaderEpoch::NONE)
+}

@@ -1,0 +1,104 @@
+//! Reads the manifests and objects of one partition from the store, and compares each once with what the leaders have written.
+
+use std::collections::btree_map::Entry;
+use std::collections::BTreeMap;
+
+use norn_core::replica::EpochEnd;
+use norn_core::tier::{verify_object, Manifest, ObjectEntry, ObjectId};
+use norn_protocol::batch::{BatchHeader, BatchIter};
+use norn_protocol::types::Offset;
+
+use super::written::Written;
+use crate::world::tier::{manifest, store};
+
+/// What the objects of a partition are compared with.
+pub(super) struct Expected<'a> {
+    pub written: &'a Written,
+    /// Batches below this offset may differ: the cleaner has rewritten them, or a mirror has copied them.
+    pub exact_from: Offset,
+    /// Whether faults may have destroyed all copies of this offset.
+    pub may_be_lost: &'a dyn Fn(Offset) -> bool,
+}
+
+/// The objects that were found to be right, each with its name and its batches.
+#[derive(Default)]
+pub(super) struct Verified(BTreeMap<ObjectId, (String, Vec<BatchHeader>)>);
+
+impl Verified {
+    /// The manifest with this name, if the store has each of its offsets once, and all are of one log.
+    pub fn manifest(&mut self, name: &str, expected: &Expected<'_>) -> Result<Manifest, String> {
+        let (manifest, store) = (manifest(name)?, store());
+        let (mut next, mut last) = (manifest.start, None);
+        for entry in &manifest.objects {
+            if entry.first > next {
+                return Err(format!("{name} lacks the offsets {next}..{}", entry.first));
+            }
+            let (object, batches) = match self.0.entry(entry.id) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(read(&manifest, entry, expected)?),
+            };
+            if !store.contains(object) {
+                return Err(format!(
+                    "{object} is deleted, and {name} needs it for the offsets {}..{}",
+                    entry.first, entry.next
+                ));
+            }
+            let ends = batches.first().into_iter().chain(batches.last());
+            for batch in ends.filter(|it| it.base_offset >= expected.exact_from.max(manifest.start)) {
+                let (offset, epoch) = (batch.base_offset, batch.leader_epoch);
+                if manifest.epoch_at(offset) != Some(epoch) {
+                    return Err(format!(
+                        "offset {offset} is of epoch {epoch}, and {name} has {:?}",
+                        manifest.epochs
+                    ));
+                }
+                if last
+                    .replace(end_of(batch))
+                    .is_some_and(|last| !expected.written.continues(end_of(batch), last))
+                {
+                    return Err(format!("offset {offset} of epoch {epoch} is of another log than the records before it in {name}"));
+                }
+            }
+            next = entry.next;
+        }
+        if next < manifest.end {
+            return Err(format!("{name} lacks the offsets {next}..{}", manifest.end));
+        }
+        Ok(manifest)
+    }
+
+    /// The batches of a manifest that [`Self::manifest`] has returned.
+    pub fn batches<'a>(&'a self, manifest: &'a Manifest) -> impl DoubleEndedIterator<Item = &'a BatchHeader> {
+        manifest.objects.iter().flat_map(|entry| &self.0[&entry.id].1)
+    }
+}
+
+pub(super) fn end_of(batch: &BatchHeader) -> EpochEnd {
+    EpochEnd { epoch: batch.leader_epoch, end: batch.next_offset() }
+}
+
+fn read(
+    manifest: &Manifest,
+    entry: &ObjectEntry,
+    expected: &Expected<'_>,
+) -> Result<(String, Vec<BatchHeader>), String> {
+    let name = manifest.name_of(entry);
+    let bytes =
+        store().get(&name).ok_or_else(|| format!("a manifest names {name}, which the store lacks"))?;
+    let footer = verify_object(&bytes, entry).map_err(|error| format!("{name}: {error}"))?;
+    let mut lost = footer.lost(entry).into_iter().flat_map(|lost| lost.start.0..lost.end.0).map(Offset);
+    if let Some(offset) = lost.find(|offset| *offset >= manifest.start && !(expected.may_be_lost)(*offset)) {
+        return Err(format!("{name} lists offset {offset} as lost, which no fault has destroyed"));
+    }
+    let mut batches = vec![];
+    for (header, batch) in BatchIter::new(&bytes[..entry.bytes as usize]).map_while(Result::ok) {
+        let (offset, epoch) = (header.base_offset, header.leader_epoch);
+        if offset >= expected.exact_from && !expected.written.has(&header, batch) {
+            return Err(format!(
+                "{name} has a batch at offset {offset} that the leader of epoch {epoch} has not written"
+            ));
+        }
+        batches.push(header);
+    }
+    Ok((name, batches))
+}

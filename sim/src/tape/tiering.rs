@@ -1,0 +1,196 @@
+//! Worlds with tiered storage: their store, their settings, and the topics that are tiered from the start or later.
+
+use std::collections::BTreeMap;
+
+use norn_clients::workload::{share_plan, Role, TopicPlan, TrimPlan};
+use norn_core::metadata::TIERED_SETTING;
+use norn_env::sim::Stream;
+use serde::{Deserialize, Serialize};
+
+use super::{Tape, Timed};
+use crate::faults::operator::TierMode;
+use crate::faults::Fault;
+
+/// The setting that names the store, and its value in all worlds.
+pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");
+
+/// The topic of these worlds whose oldest records are always deleted in some way.
+const TRIMMED_TOPIC: &str = "r0";
+/// The probability that another topic is tiered, and that it becomes so only during the faults.
+const TIERED: f64 = 0.75;
+const LATER: f64 = 0.15;
+/// Each tiered partition has its own commits, so larger topics would make a seed expensive.
+const PARTITIONS_MAX: i32 = 4;
+/// How long after a fault a put may still arrive.
+const LATE_PUTS_MS: u64 = 6_000;
+
+/// The object store of a world.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Store {
+    /// The longest time of a request without faults.
+    pub latency_ms: u64,
+    /// Whether a new cluster restores the topics after the faults.
+    pub has_drill: bool,
+    /// Whether the store hangs during the final failovers and the shutdown.
+    pub ends_dead: bool,
+}
+
+impl Tape {
+    /// Whether the topic is created as a tiered one, or the operator tries to make it one.
+    pub(super) fn tiers(&self, topic: &str) -> bool {
+        let is_switched =
+            |timed: &Timed| matches!(&timed.fault, Fault::SwitchTier { topic: its, .. } if its == topic);
+        self.clients.is_tiered(topic) || self.faults.iter().any(is_switched)
+    }
+
+    /// Leaves all records on the disks.
+    pub fn remove_tiering(&mut self) {
+        self.world.store = None;
+        self.mirror
+            .iter_mut()
+            .flat_map(|mirror| &mut mirror.topics)
+            .for_each(|topic| topic.local_configs.clear());
+        self.faults.retain(|timed| !timed.fault.needs_store());
+        let keep_others = |settings: &mut BTreeMap<String, String>| {
+            settings.retain(|name, _| {
+                !["remote.", "local.retention", ".tiered."].iter().any(|it| name.contains(it))
+            })
+        };
+        self.settings_mut().for_each(keep_others);
+        self.mirror
+            .iter_mut()
+            .flat_map(|it| &mut it.topics)
+            .for_each(|it| keep_others(&mut it.local_configs));
+        self.clients.transactions.iter_mut().for_each(|plan| keep_others(&mut plan.configs));
+    }
+}
+
+/// Gives the world a store and tiered topics. Its other clients pause longer, so that the seed costs little more.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
+    let store =
+        Store { latency_ms: *rng.pick(&[3, 15, 50]), has_drill: rng.chance(0.3), ends_dead: rng.chance(0.3) };
+    tape.world.store = Some(store);
+    tape.world.configure(&broker_settings(rng, tape.world.phases.chaos_ms));
+    tape.clients.clients.iter_mut().for_each(|client| client.think_ms += client.think_ms / 3);
+    tape.clients.topics.push(trimmed_topic(rng, tape.clients.default_sync));
+
+    let (is_old, mut tiered, mut later) = (tape.world.may_lack_level(), vec![], vec![]);
+    let is_later = || is_old || has_operator && rng.chance(LATER);
+    for (index, topic) in tape.clients.topics.iter_mut().enumerate() {
+        let is_suited = !topic.auto && !topic.is_compacted() && topic.partitions <= PARTITIONS_MAX;
+        if topic.name == TRIMMED_TOPIC || is_suited && rng.chance(TIERED) {
+            topic.configs.insert("internal.segment.bytes".to_owned(), rng.range(6_000..24_000).to_string());
+            // The operator may create that topic again, which only the checks of its share groups follow.
+            tiered.extend((topic.name != share_plan::TOPIC).then_some(index));
+            match is_later() {
+                true => later.push(topic.name.clone()),
+                false => topic.configs.extend(topic_settings(rng)),
+            }
+        }
+    }
+    let txn_topics = tape.clients.txn_topics();
+    if let Some(plan) = &mut tape.clients.transactions {
+        plan.configs.entry("internal.segment.bytes".to_owned()).or_insert(rng.range(700..3_000).to_string());
+        // The operator ends their compaction, so that objects get gaps.
+        if plan.configs.contains_key("cleanup.policy") || is_later() {
+            later.extend(txn_topics.into_iter().map(|topic| topic.name).filter(|_| has_operator));
+        } else {
+            plan.configs.extend(topic_settings(rng));
+        }
+    }
+    add_clients(rng, tape, tiered);
+    switch_on(rng, tape, later);
+}
+
+/// Lets the operator tier these topics, after the upgrade if there is one.
+fn switch_on(rng: &Stream, tape: &mut Tape, topics: Vec<String>) {
+    let upgrade_ms = tape.faults.iter().rfind(|timed| timed.fault == Fault::Upgrade).map(|timed| timed.at_ms);
+    for topic in topics {
+        let at_ms = upgrade_ms.unwrap_or(rng.below(tape.world.phases.chaos_ms / 2));
+        tape.faults.push(Timed::new(at_ms, Fault::SwitchTier { topic, mode: TierMode::On, for_ms: 0 }));
+    }
+    tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Adds a producer and an administrator of the last topic, and a consumer that goes back in all `tiered` ones.
+fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>) {
+    let (last, first_added) = (clients.topics.len() - 1, clients.clients.len());
+    clients.add_client(
+        rng,
+        Role::Idempotent { topics: vec![last], window: 2, acks: -1, records_max: 6, padding_max: 300 },
+    );
+    let (max_wait_ms, max_bytes) = (*rng.pick(&[0, 100, 500]), *rng.pick(&[1, 2_000, 6_000, 1 << 20]));
+    let sessions = rng.chance(0.6);
+    clients.add_client(
+        rng,
+        Role::Consumer { topics: tiered, sessions, max_wait_ms, min_bytes: 1, max_bytes, seeks: true },
+    );
+    if clients.topics[last].trim == TrimPlan::Records {
+        clients.add_client(rng, Role::Admin { topics: vec![last] });
+    }
+    clients.clients[first_added..].iter_mut().for_each(|client| client.think_ms = 200);
+}
+
+fn trimmed_topic(rng: &Stream, sync: bool) -> TopicPlan {
+    let (trim, limit) = match rng.below(4) {
+        0 => (TrimPlan::Retention, Some(("retention.ms", rng.range(8_000..24_000)))),
+        1 => (TrimPlan::Retention, Some(("retention.bytes", rng.range(15_000..50_000)))),
+        _ => (TrimPlan::Records, None),
+    };
+    let configs = limit.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect();
+    TopicPlan { name: TRIMMED_TOPIC.to_owned(), partitions: 1, auto: false, sync, trim, configs }
+}
+
+/// The settings of a tiered topic. Its local limits are below the total ones of any world.
+pub(super) fn topic_settings(rng: &Stream) -> BTreeMap<String, String> {
+    let limits =
+        [("local.retention.ms", rng.range(200..3_000)), ("local.retention.bytes", rng.below(2) * 2_000)];
+    let own = limits
+        .into_iter()
+        .filter(|_| rng.chance(0.4))
+        .map(|(name, value)| (name.to_owned(), value.to_string()));
+    own.chain([(TIERED_SETTING.to_owned(), "true".to_owned())]).collect()
+}
+
+/// Sizes and times with which a short run has many objects, manifests and sweeps.
+fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
+    let mut numbers = vec![
+        ("log.local.retention.bytes", *rng.pick(&[0, 1, 1, 3_000])),
+        ("remote.log.storage.timeout.ms", rng.range(1_000..3_000)),
+        ("remote.log.copy.interval.ms", rng.range(600..3_000)),
+        ("remote.log.manager.task.interval.ms", rng.range(600..1_500) + chaos_ms / 100),
+        ("remote.log.cache.bytes", *rng.pick(&[48 << 10, 128 << 10, 16 << 20])),
+        ("remote.log.copy.buffer.bytes", *rng.pick(&[16 << 10, 1 << 20])),
+        ("internal.remote.log.object.bytes", 1 << rng.range(11..16)),
+        ("internal.remote.log.chunk.bytes", 1 << rng.range(8..13)),
+        ("internal.remote.log.sweep.interval.ms", rng.range(4_000..10_000)),
+        // As the default does, it outlasts each fault after which a former leader may still put an object.
+        ("internal.remote.log.deletion.grace.ms", chaos_ms / 2 + LATE_PUTS_MS),
+    ];
+    let rates =
+        ["remote.log.manager.copy.max.bytes.per.second", "remote.log.manager.fetch.max.bytes.per.second"];
+    numbers.extend(rates.into_iter().filter(|_| rng.chance(0.15)).map(|name| (name, 1 << 20)));
+    let others = [
+        (STORE_URL.0, STORE_URL.1.to_owned()),
+        ("follower.fetch.last.tiered.offset.enable", rng.chance(0.5).to_string()),
+    ];
+    let all = numbers.into_iter().map(|(name, value)| (name, value.to_string())).chain(others);
+    all.map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tape_needs_its_store_until_tiering_is_removed() {
+        let tiered = Vec::from_iter((1..200).map(Tape::draw).filter(|tape| tape.world.store.is_some()));
+        assert!((25..55).contains(&tiered.len()), "{}", tiered.len());
+        for mut tape in tiered {
+            tape.world.store = None;
+            assert_ne!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
+            tape.remove_tiering();
+            assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! `tier-restore` with a real broker: a new cluster restores each topic from the store, serves its batches at their offsets, takes a
+//! record, and deletes the topic again. The original runs meanwhile, and `tier-complete` sees any harm to it.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use norn_clients::check::TopicPartition;
+use norn_clients::workload::tools::Tools;
+use norn_core::metadata::{Image, Topic};
+use norn_core::tier::api::{Command, Restore, Source};
+use norn_core::tier::{Manifest, ObjectName};
+use norn_env::clock;
+use norn_protocol::batch::BatchIter;
+use norn_protocol::types::TopicId;
+use serde_json::{json, Value};
+
+use super::{manifest, newest_manifest, prefix, store};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::mirror::source_ip;
+use crate::tape::Tape;
+use crate::world::{on_host, BrokerHost};
+
+/// The index of the new broker. It is in the network of a mirror's source, which has none of the world's security.
+const HOST: usize = 9;
+const CLIENT_HOST: u8 = 33;
+const LASTS_MAX: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
+    // The original would delete objects under the reader, or the store lacks offsets.
+    let is_whole = |topic: &Topic| {
+        !topic.configs.contains_key("retention.ms") && log.corrupted.iter().all(|it| *it.topic != *topic.name)
+    };
+    let image = log.newest.image();
+    let topics = Vec::from_iter(image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned());
+
+    let mut spec = Tape::idle(tape.seed).world.brokers.remove(0);
+    let of_store = tape.world.brokers[0].config.clone().into_iter().filter(|(name, _)| {
+        name.contains("remote.log.")
+            || name.starts_with("internal.journal")
+            || name.starts_with("internal.reserve")
+    });
+    spec.config
+        .extend(of_store.chain([("listeners".to_owned(), format!("PLAINTEXT://{}:9092", source_ip(HOST)))]));
+    let host = BrokerHost::build(HOST, spec).expect("other brokers have these settings");
+    let (seed, broker) = (tape.seed, host.clone());
+    let drill = async move {
+        while !broker.serves() {
+            clock::sleep(POLL_INTERVAL).await;
+        }
+        let mut drill =
+            Drill { tools: Tools::new(seed, "restore", vec![broker.address()]), broker: broker.address() };
+        for topic in topics {
+            drill.restore(&image, &topic).await.map_err(|detail| format!("{}: {detail}", topic.name))?;
+        }
+        drill.delete_all(&image).await;
+        Ok::<_, String>(())
+    };
+    let ended =
+        on_host(
+            "restore",
+            CLIENT_HOST,
+            async move { clock::timeout_at(clock::now() + LASTS_MAX, drill).await },
+        )
+        .await;
+    host.kill();
+    let detail = ended?.unwrap_or_else(|_| Err(format!("it does not end within {LASTS_MAX:?}"))).err()?;
+    Some(Finding::new("tier-restore", format!("in a new cluster, {detail}")))
+}
+
+struct Drill {
+    tools: Tools,
+    broker: SocketAddr,
+}
+
+impl Drill {
+    async fn ask(&mut self, command: Command) -> Result<Value, String> {
+        let mut answer =
+            self.tools.ask(&json!(command)).await.ok_or_else(|| format!("{command:?} gets no answer"))?;
+        match answer["error_code"] == 0 {
+            true => Ok(answer["result"].take()),
+            false => Err(format!("{command:?} gets {answer}")),
+        }
+    }
+
+    async fn restore(&mut self, image: &Image, topic: &Topic) -> Result<(), String> {
+        let source =
+            Source { cluster: image.cluster_id().unwrap_or_default().to_string(), topic_id: topic.id };
+        let configs = [("min.insync.replicas", "1"), ("retention.bytes", "-1")];
+        let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let name = topic.name.to_string();
+        let restore = Restore {
+            source,
+            name: name.clone(),
+            replication_factor: None,
+            configs,
+            takes_over: false,
+            is_dry_run: false,
+        };
+        self.ask(Command::Restore(restore)).await?;
+        for (index, _) in topic.partitions() {
+            let stored = manifest(&newest_manifest(&prefix(image, topic, index)).unwrap_or_default())?;
+            self.read(&TopicPartition::new(&name.as_str().into(), index.0), &stored).await?;
+        }
+        self.tools.produce(&name, 100).await;
+        Ok(())
+    }
+
+    async fn read(&mut self, tp: &TopicPartition, stored: &Manifest) -> Result<(), String> {
+        let (mut expected, mut served) = (BTreeMap::new(), BTreeMap::new());
+        for entry in &stored.objects {
+            let object = store().get(&stored.name_of(entry)).ok_or("the original has lost an object")?;
+            add_batches(&mut expected, &object.slice(..entry.bytes as usize));
+        }
+        let mut position = stored.start.0;
+        loop {
+            match self.tools.fetch(self.broker, tp, position).await {
+                Some((range, _)) if range != (stored.start.0..stored.end.0) => {
+                    return Err(format!(
+                        "{tp} has the offsets {range:?}, and the store {}..{}",
+                        stored.start, stored.end
+                    ));
+                }
+                Some((_, batches)) => position = add_batches(&mut served, &batches).unwrap_or(position),
+                None => clock::sleep(POLL_INTERVAL).await,
+            }
+            if position >= stored.end.0 {
+                break;
+            }
+        }
+        let mut wanted = expected.range(stored.start.0..);
+        let missing = wanted.find(|(offset, batch)| served.get(*offset) != Some(*batch));
+        missing.map_or(Ok(()), |(offset, _)| Err(format!("{tp} lacks the stored batch at offset {offset}")))
+    }
+
+    /// Returns when the new cluster has no objects any more.
+    async fn delete_all(&mut self, original: &Image) {
+        let restored = || -> Option<TopicId> {
+            let mut names = store().snapshot().into_keys().filter_map(|name| ObjectName::parse(&name));
+            names.find(|it| Some(&*it.prefix.cluster) != original.cluster_id()).map(|it| it.prefix.topic_id)
+        };
+        while let Some(topic) = restored() {
+            self.tools.delete(topic.0).await;
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Adds the batches that have records, by their offsets. Returns the offset after the last batch.
+fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> Option<i64> {
+    let mut next = None;
+    for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
+        batches.extend((!header.is_empty()).then(|| (header.base_offset.0, bytes.slice_ref(batch))));
+        next = Some(header.next_offset().0);
+    }
+    next
+}

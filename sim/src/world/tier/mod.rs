@@ -1,0 +1,184 @@
+//! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
+
+mod drill;
+mod tidy;
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use norn_broker::{Observation, ReplicaObservation};
+use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
+use norn_core::metadata::{Image, Topic};
+use norn_core::tier::{Manifest, ObjectId, Prefix};
+use norn_env::clock;
+use norn_env::sim::objects::ObjectFaults;
+use norn_env::sim::{node, ObjectsCtl};
+use norn_protocol::types::{PartitionIndex, TopicId};
+use uuid::Uuid;
+
+use super::replicas::{lasting, AGREED_WITHIN};
+use super::BrokerHost;
+use crate::faults::injector::FaultLog;
+use crate::faults::{store as store_faults, Fault};
+use crate::report::Finding;
+use crate::tape::{Tape, STORE_URL};
+
+/// How long a broker repeats the error of a failed load before it asks the store again.
+const RETRIES_WITHIN: Duration = Duration::from_millis(1_250);
+
+/// What was observed of tiered partitions. Clones share the state, and stay current.
+#[derive(Clone, Debug, Default)]
+pub struct TierLog(Arc<Mutex<Observed>>);
+
+#[derive(Debug, Default)]
+struct Observed {
+    image: Arc<Image>,
+    /// The local start of each replica, by the index of its broker.
+    starts: BTreeMap<(usize, TopicId, i32), i64>,
+    /// Those of tiered partitions over time.
+    history: Vec<LocalStart>,
+    /// Objects of others among those of the cluster, which it must leave alone.
+    foreign: Vec<String>,
+}
+
+impl TierLog {
+    fn with<T>(&self, f: impl FnOnce(&mut Observed) -> T) -> T {
+        f(&mut self.0.lock().expect("no holder panics"))
+    }
+
+    /// Whether a replica of the topic may have deleted records because the store had them.
+    pub fn has_offloaded(&self, topic: &str) -> bool {
+        self.with(|observed| observed.history.iter().any(|it| it.topic == topic))
+    }
+}
+
+pub fn store() -> ObjectsCtl {
+    ObjectsCtl::of(STORE_URL.1)
+}
+
+pub fn prefix(image: &Image, topic: &Topic, index: PartitionIndex) -> Prefix {
+    Prefix { cluster: image.cluster_id().unwrap_or_default().into(), topic_id: topic.id, partition: index.0 }
+}
+
+pub fn manifest(name: &str) -> Result<Manifest, String> {
+    let bytes = store().get(name).ok_or_else(|| format!("the store lacks {name}"))?;
+    Manifest::decode(&bytes).map_err(|error| format!("{name}: {error}"))
+}
+
+/// The name of the manifest that a restore would take.
+pub fn newest_manifest(prefix: &Prefix) -> Option<String> {
+    let mut names = store().names(&prefix.folder());
+    names.retain(|name| name.ends_with(".manifest"));
+    norn_core::tier::newest_manifest(&names).map(|id| prefix.manifest(id))
+}
+
+/// Whether this failure in a broker's health concerns only the store. It then excuses no request.
+pub(super) fn is_of_store(failure: &str) -> bool {
+    failure.starts_with("tiered storage fails")
+}
+
+/// Sets the store up and watches these brokers, if the world has one.
+pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, log: TierLog) {
+    let Some(spec) = &tape.world.store else { return };
+    let latency = Duration::from_millis(spec.latency_ms);
+    store().set_latency(latency / 10..latency);
+    super::observe(&hosts.clone(), move |value| match value.downcast_ref() {
+        Some(Observation::Image(image)) => log.with(|observed| observed.follow(image, &history)),
+        Some(Observation::Replica(id, ReplicaObservation::LogStart(start))) => log.with(|observed| {
+            let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
+            observed.starts.insert((broker, id.topic_id, id.partition), start.0);
+            let tier =
+                observed.image.topic(id.topic_id).and_then(|topic| topic.tier(PartitionIndex(id.partition)));
+            if tier.is_some() && start.0 > 0 {
+                let (topic, topic_id) = (id.topic.to_string(), id.topic_id.to_string());
+                observed.history.push(LocalStart {
+                    broker,
+                    topic,
+                    topic_id,
+                    partition: id.partition,
+                    start: start.0,
+                    at: history.now(),
+                });
+            }
+        }),
+        _ => {}
+    });
+}
+
+impl Observed {
+    fn follow(&mut self, image: &Arc<Image>, history: &History) {
+        if image.applied() <= self.image.applied() {
+            return;
+        }
+        let before = std::mem::replace(&mut self.image, image.clone());
+        for topic in before.topics().filter(|topic| topic.is_tiered()) {
+            // For the checkers, switching off is a request to delete what was tiered.
+            let is_off = image.topic(topic.id).is_some_and(|next| !next.is_tiered());
+            for (index, tier) in topic.tiers().filter(|_| is_off) {
+                let tp = TopicPartition::new(&topic.name.to_string().into(), index.0);
+                history.record(Event::DeleteRecordsAsked { tp, before: tier.end.0 });
+            }
+        }
+        let is_new =
+            |topic: &Topic| topic.is_tiered() && before.topic(topic.id).is_none_or(|it| !it.is_tiered());
+        for topic in image.topics().filter(|topic| is_new(topic)) {
+            let own = prefix(image, topic, PartitionIndex(0));
+            let unknown = Prefix { topic_id: TopicId(Uuid::from_u128(7)), ..own.clone() };
+            for name in [format!("{}/notes.txt", own.folder()), unknown.records(ObjectId::default())] {
+                store().insert(&name, Bytes::from_static(b"foreign"));
+                self.foreign.push(name);
+            }
+        }
+    }
+}
+
+/// What the checkers know of the store, for a history that `began` at this virtual time.
+pub(super) fn facts(
+    tape: &Tape,
+    hosts: &[BrokerHost],
+    log: &FaultLog,
+    began: Duration,
+) -> Option<StoreFacts> {
+    let latency_max = Duration::from_millis(tape.world.store.as_ref()?.latency_ms);
+    let timeout = hosts[0].duration("remote.log.storage.timeout.ms", 60_000);
+    let of_reads = |fault: &Fault| {
+        fault.kind().starts_with(store_faults::PREFIX) && !matches!(fault, Fault::StoreLatePut { .. })
+    };
+    let faults = log.periods.iter().filter(|period| of_reads(&period.fault)).filter_map(|period| {
+        let delay = Duration::from_millis(period.fault.number("delay_ms").unwrap_or_default()).min(timeout);
+        let end = *period.span.end() + delay + latency_max + RETRIES_WITHIN;
+        Some((period.fault.broker()?, period.span.start().saturating_sub(began)..=end.saturating_sub(began)))
+    });
+    Some(StoreFacts {
+        latency_max,
+        faults: faults.collect(),
+        local_starts: log.tiers.with(|it| it.history.clone()),
+    })
+}
+
+/// The checks of a healed store.
+pub(super) async fn check(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
+    let has_drill = tape.world.store.as_ref()?.has_drill;
+    match tidy::check(brokers, log).await {
+        None if has_drill => drill::check(tape, log).await,
+        finding => finding,
+    }
+}
+
+/// Lets the store hang for the rest of the run, if the tape says so. The later checks apply as without it, and health must tell.
+pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
+    let is_used = log.newest.image().topics().any(|topic| topic.is_tiered());
+    tape.world.store.as_ref().filter(|store| store.ends_dead && is_used)?;
+    tracing::info!(target: "norn_sim::fault", "the store hangs from now on");
+    store().set_faults(None, ObjectFaults { hangs: true, ..ObjectFaults::default() });
+    let is_silent =
+        |host: &&BrokerHost| host.monitor().is_some_and(|it| !it.failures().iter().any(|it| is_of_store(it)));
+    let silent = lasting(clock::now() + AGREED_WITHIN, || ready(brokers.iter().find(is_silent))).await?;
+    Some(Finding::new(
+        "tier-isolated",
+        format!("the health of {} does not show that the store hangs", silent.name()),
+    ))
+}

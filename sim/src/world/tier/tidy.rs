@@ -1,0 +1,167 @@
+//! `tier-tidy`: after the faults, copying catches up, and replicas delete what their leader has deleted. The store keeps no garbage and no
+//! expired object, and still has all that is foreign.
+//!
+//! `tier-restore`: the newest manifest of each partition, also of an idle one, describes it as the metadata does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+
+use norn_core::metadata::{Image, Tier, Topic};
+use norn_core::tier::{Claim, Manifest};
+use norn_env::clock;
+use norn_env::sim::ClockCtl;
+use norn_protocol::batch::verify_crc;
+use norn_protocol::types::PartitionIndex;
+
+use super::{is_of_store, manifest, newest_manifest, prefix, store};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::world::replicas::{lasting, AGREED_WITHIN};
+use crate::world::stored::{self, Partitions, StoredLog};
+use crate::world::BrokerHost;
+
+const TIDY: &str = "tier-tidy";
+/// The present claim of the cluster, and those that brokers are replacing.
+const CLAIMS_MAX: usize = 3;
+
+/// The cluster at one moment.
+struct Survey<'a> {
+    brokers: &'a [BrokerHost],
+    log: &'a FaultLog,
+    image: &'a Image,
+    disks: Partitions,
+    /// What had expired at this true time (Unix ms) must go.
+    began_ms: i64,
+}
+
+/// Waits until all is tidy, and reports the first thing that is not.
+pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
+    // A late put starts the wait for a deleted topic's folder again.
+    let limit = AGREED_WITHIN + 2 * brokers[0].duration("internal.remote.log.deletion.grace.ms", 0);
+    let began_ms = clock::wall_ms();
+    let look = || {
+        let (image, disks) = (&*log.newest.image(), stored::partitions(brokers));
+        ready(Survey { brokers, log, image, disks, began_ms }.check().err())
+    };
+    lasting(clock::now() + limit, look).await
+}
+
+fn untidy(problem: Option<String>) -> Result<(), Finding> {
+    problem.map_or(Ok(()), |detail| Err(Finding::new(TIDY, detail)))
+}
+
+impl Survey<'_> {
+    fn check(&self) -> Result<(), Finding> {
+        let changes_under_way = store().late_puts();
+        let mut failures = self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|it| it.failures());
+        untidy(failures.find(|failure| is_of_store(failure)))?;
+        let mut needed = BTreeSet::from_iter(self.log.tiers.with(|it| it.foreign.clone()));
+        untidy(
+            needed
+                .iter()
+                .find(|name| !store().contains(name))
+                .map(|name| format!("the foreign object {name} is deleted")),
+        )?;
+        for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
+            for (index, tier) in topic.tiers() {
+                let checked = self.partition(topic, index, &tier);
+                let manifest = checked.map_err(|it| Finding {
+                    detail: format!("{}-{index}: {}", topic.name, it.detail),
+                    ..it
+                })?;
+                needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
+                needed.extend(tier.manifest.map(|id| manifest.prefix.manifest(id)));
+            }
+        }
+        // A probe that was interrupted may leave its marker.
+        let others = store()
+            .snapshot()
+            .into_keys()
+            .filter(|name| !needed.contains(name) && !name.ends_with("/marker"));
+        let (claims, garbage): (Vec<_>, Vec<_>) = others.partition(|name| Claim::of_name(name).is_some());
+        let is_used = self.image.topics().any(|topic| topic.is_tiered());
+        let surplus = claims.get(CLAIMS_MAX).filter(|_| is_used);
+        untidy(garbage.first().or(surplus).map(|name| format!("{name} stays, and nothing needs it")))?;
+        untidy(
+            self.image.deleted_tiers().next().map(|id| format!("the metadata keeps the deleted topic {id}")),
+        )?;
+        untidy((changes_under_way > 0).then(|| "the brokers keep changing the store".to_owned()))
+    }
+
+    /// Returns the partition's newest manifest.
+    fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Manifest, Finding> {
+        let assignment = topic.partition(index).expect("a tier has its partition");
+        let in_sync = Vec::from_iter(
+            self.brokers.iter().filter(|host| assignment.isr.contains(&host.node())).filter_map(|host| {
+                let logs = self.disks.get(&(format!("{}-{index}", topic.name), topic.id.to_string()))?;
+                let start =
+                    self.log.tiers.with(|it| it.starts.get(&(host.index, topic.id, index.0)).copied())?;
+                Some((host, start, &logs.iter().find(|(name, _)| *name == host.name())?.1))
+            }),
+        );
+        let leader = in_sync.iter().find(|(host, ..)| Some(host.node()) == assignment.leader);
+        let &(leader, local_start, log) = leader.ok_or_else(|| Finding::new(TIDY, "it has no leader"))?;
+        let copies = topic.configs.get("remote.log.copy.disable").is_none_or(|value| value != "true");
+        let stable = last_stable(log);
+        untidy(
+            (copies && tier.end.0.max(local_start) < stable)
+                .then(|| format!("copying stays at {}, and the records up to {stable} are stable", tier.end)),
+        )?;
+        for (host, start, log) in in_sync.iter().copied() {
+            let unneeded_below = if start >= log.end { log.end } else { log.active_base };
+            let is_behind = start < local_start.max(tier.start.0)
+                || log.start() < unneeded_below && unneeded_below <= start;
+            untidy(is_behind.then(|| {
+                format!(
+                    "{} keeps records from {} on, and its leader begins at {local_start}",
+                    host.name(),
+                    log.start()
+                )
+            }))?;
+        }
+
+        let newest =
+            newest_manifest(&prefix(self.image, topic, index)).ok_or("the store has no manifest".to_owned());
+        let newest =
+            newest.and_then(|name| manifest(&name)).map_err(|detail| Finding::new("tier-restore", detail))?;
+        let stored = (&*newest.topic, newest.partitions, newest.start..newest.end, &newest.configs);
+        let known = (&*topic.name, topic.partition_count(), tier.start..tier.end, &topic.configs);
+        if stored != known {
+            return Err(Finding::new(
+                "tier-restore",
+                format!("the newest manifest has {stored:?}, and the metadata {known:?}"),
+            ));
+        }
+        untidy(expired(topic, &newest, self.began_ms + ClockCtl::current().error_ms(leader.key)))?;
+        Ok(newest)
+    }
+}
+
+/// The first offset of a transaction without a valid marker, or else the end.
+fn last_stable(log: &StoredLog) -> i64 {
+    let mut open = BTreeMap::new();
+    for (header, _) in
+        log.batches.iter().filter(|(it, bytes)| it.is_transactional() && verify_crc(bytes).is_ok())
+    {
+        match header.is_control() {
+            true => _ = open.remove(&header.producer_id),
+            false => _ = open.entry(header.producer_id).or_insert(header.base_offset.0),
+        }
+    }
+    open.into_values().min().unwrap_or(log.end)
+}
+
+/// Why the oldest object had expired at this time of its leader, if it had. The source of a mirror decides that for it.
+fn expired(topic: &Topic, manifest: &Manifest, now_ms: i64) -> Option<String> {
+    let oldest = manifest.objects.first().filter(|_| topic.mirrored().is_none())?;
+    let amounts = [
+        ("retention.bytes", (manifest.bytes() - oldest.bytes) as i64),
+        ("retention.ms", now_ms - oldest.max_timestamp.max(oldest.copied_ms)),
+    ];
+    amounts.into_iter().find_map(|(name, amount)| {
+        let limit: i64 = topic.configs.get(name)?.parse().ok()?;
+        (0..amount)
+            .contains(&limit)
+            .then(|| format!("{} stays at {amount}, with {name}={limit}", manifest.name_of(oldest)))
+    })
+}
