@@ -8,6 +8,13 @@ use norn_clients::broker_name;
 
 use super::Fault;
 
+impl Fault {
+    /// The text of a fault that strikes the source of a mirror.
+    pub fn at_source(&self) -> String {
+        crate::tape::mirror::at_source(&format!("{self} (at the source)"))
+    }
+}
+
 /// The kind, and then the fields of the tape: `peer-cut broker-1 cut=both for_ms=900 other=broker-3`. A tape counts brokers from 0, but
 /// this text names them as logs and findings do.
 impl fmt::Display for Fault {

@@ -23,6 +23,8 @@ impl FaultInjector {
         let broker = self.brokers[fault.broker().expect("a link ends at a broker")].key;
         let peers = match (fault.number("other"), fault.client()) {
             (Some(other), _) => Vec::from_iter(self.brokers.get(other as usize).map(|host| host.key)),
+            (None, None) if !self.mirroring.is_empty() => self.mirroring.clone(),
+            (None, Some(at)) if !self.mirroring.is_empty() => vec![self.mirroring[at % self.mirroring.len()]],
             (None, Some(client)) => Vec::from_iter(self.clients.key(client)),
             (None, None) => self.clients.keys(),
         };

@@ -80,6 +80,11 @@ pub fn graph(lines: &[String]) -> Vec<Arrow<'_>> {
     arrows
 }
 
+/// The name of the broker with this id in the cluster of a node. The source of a mirror has the same ids.
+pub fn broker_of(node: &str, id: impl std::fmt::Display) -> String {
+    format!("{}-{id}", if node.starts_with("source-") { "source" } else { "broker" })
+}
+
 /// A wait of one node for another.
 #[derive(Clone)]
 struct Edge<'a> {
@@ -92,7 +97,7 @@ struct Edge<'a> {
 fn chains(waits: &[TaskWait]) -> Vec<String> {
     let held_up = waits.iter().filter(|wait| wait.kind != WaitKind::Idle && wait.age >= HELD_UP_AFTER);
     let edges = held_up
-        .flat_map(|wait| wait.on_nodes.iter().map(move |id| Edge { wait, to: format!("broker-{id}") }));
+        .flat_map(|wait| wait.on_nodes.iter().map(move |id| Edge { wait, to: broker_of(&wait.node, id) }));
     let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
     // A chain begins best at a client, for which nobody waits.
     edges.sort_by_key(|edge| (edge.wait.node.starts_with("broker-"), Reverse(edge.wait.age)));

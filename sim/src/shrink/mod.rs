@@ -104,10 +104,14 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
         let at_ms = small.world.phases.chaos().start + timed.at_ms;
         println!("  fault at {:.3} s: {}", at_ms as f64 / 1e3, timed.fault);
     }
+    for timed in small.mirror.iter().flat_map(|mirror| &mirror.faults) {
+        let at_ms = small.world.phases.chaos().start + timed.at_ms;
+        println!("  fault at {:.3} s: {}", at_ms as f64 / 1e3, timed.fault.at_source());
+    }
     for client in &small.clients.clients {
         println!("  client {}: {:?}{}", client.number, client.role, operations::idle_times(client));
     }
-    for topic in &small.clients.topics {
+    for topic in small.clients.topics.iter().chain(small.mirrored_topics()) {
         println!("  topic {}: {} partitions {:?}", topic.name, topic.partitions, topic.configs);
     }
     println!("{}", finding(last, symptom));

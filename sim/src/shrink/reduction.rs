@@ -15,6 +15,7 @@ pub enum Part {
     /// All faults of one kind.
     Kinds,
     Faults,
+    SourceFaults,
     Clients,
     Topics,
     /// The items are slices of each client's time.
@@ -24,13 +25,15 @@ pub enum Part {
 impl Part {
     pub const ALL: [Self; 4] = [Self::Faults, Self::Clients, Self::Topics, Self::Operations];
     /// The parts that are removed first, in this order. Single faults come last, since each takes a run.
-    pub const COARSE: [Self; 4] = [Self::Clients, Self::Kinds, Self::Topics, Self::Faults];
+    pub const COARSE: [Self; 5] =
+        [Self::Clients, Self::Kinds, Self::Topics, Self::SourceFaults, Self::Faults];
 
     /// The number of items of this part.
     pub fn count(self, tape: &Tape) -> usize {
         match self {
             Self::Kinds => kinds(tape).len(),
             Self::Faults => tape.faults.len(),
+            Self::SourceFaults => tape.mirror.as_ref().map_or(0, |mirror| mirror.faults.len()),
             Self::Clients => tape.clients.clients.len(),
             Self::Topics => tape.clients.topics.len(),
             Self::Operations => operations::active(tape).len(),
@@ -48,6 +51,9 @@ impl Part {
             Self::Faults => {
                 left.faults = kept.iter().filter_map(|index| tape.faults.get(*index)).cloned().collect();
             }
+            Self::SourceFaults => left.mirror.iter_mut().for_each(|mirror| {
+                mirror.faults = kept.iter().filter_map(|index| mirror.faults.get(*index)).cloned().collect();
+            }),
             Self::Clients => left.clients = tape.clients.with_clients(kept),
             Self::Topics => left.clients = tape.clients.with_topics(kept),
             Self::Operations => operations::keep(&mut left, kept),
@@ -60,6 +66,7 @@ impl Part {
         match self {
             Self::Kinds => "kinds of faults",
             Self::Faults => "faults",
+            Self::SourceFaults => "faults of the source",
             Self::Clients => "clients",
             Self::Topics => "topics",
             Self::Operations => "slices of operations",
@@ -74,9 +81,9 @@ fn kinds(tape: &Tape) -> Vec<&'static str> {
 /// Removes faults whose targets have been removed.
 fn strike_aimless(tape: &mut Tape) {
     let clients: BTreeSet<usize> = tape.clients.clients.iter().map(|client| client.number).collect();
-    let transactional = tape.clients.txn_topics();
+    let others = Vec::from_iter(tape.mirrored_topics().cloned().chain(tape.clients.txn_topics()));
     let topics: BTreeSet<&str> =
-        tape.clients.topics.iter().chain(&transactional).map(|topic| topic.name.as_str()).collect();
+        tape.clients.topics.iter().chain(&others).map(|topic| topic.name.as_str()).collect();
     let whole = tape.clone();
     tape.faults.retain(|timed| {
         let topic = match &timed.fault {
@@ -102,6 +109,7 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
     let with_end = |end| {
         let mut tape = tape.clone();
         tape.faults.truncate(count);
+        tape.mirror.iter_mut().for_each(|mirror| mirror.faults.retain(|timed| timed.at_ms < end));
         tape.world.phases.chaos_ms = end;
         tape
     };
@@ -117,7 +125,7 @@ mod tests {
     fn reduced_tapes_are_valid() {
         for seed in 0..100 {
             let tape = Tape::draw(seed);
-            for part in Part::ALL.into_iter().chain([Part::Kinds]) {
+            for part in Part::ALL.into_iter().chain([Part::Kinds, Part::SourceFaults]) {
                 let count = part.count(&tape);
                 for kept in [vec![], (0..count).step_by(2).collect::<Vec<_>>()] {
                     let left = part.keep(&tape, &kept);

@@ -214,6 +214,6 @@ impl Search {
     }
 }
 
-fn sizes(tape: &Tape) -> [usize; 4] {
+fn sizes(tape: &Tape) -> [usize; 5] {
     Part::COARSE.map(|part| part.count(tape))
 }

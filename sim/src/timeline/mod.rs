@@ -31,6 +31,7 @@ use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
 use crate::run::logs::{LogLine, LOSSES, PHASES};
 use crate::run::{run, waits, RunOptions};
+use crate::tape::mirror::at_source;
 
 /// The chart library, which `sim/chart.sh` installs. The page contains it, and so opens without a network.
 const LIBRARY: &str = "target/chart/echarts.min.js";
@@ -136,6 +137,8 @@ pub struct Timeline {
     /// The newest epoch of each partition so far.
     #[serde(skip)]
     newest: BTreeMap<String, i64>,
+    #[serde(skip)]
+    newest_of_source: BTreeMap<String, i64>,
     /// The log lines of brokers with the names of their nodes, in order. The page has them as `lines`.
     #[serde(skip)]
     pub log: Vec<(String, LogLine)>,
@@ -173,6 +176,12 @@ impl Timeline {
             disks: disks::uses(&recorded, &lanes),
             ..Timeline::default()
         };
+        if let Some(Ok(source)) = faults.source.as_ref().map(|source| source.try_lock()) {
+            timeline.faults.extend(source.periods.iter().map(|FaultPeriod { fault, span }| {
+                let lane = fault.node_name().and_then(|name| lanes.named(&at_source(&name)));
+                (us(*span.start()), us(*span.end()), lane, fault.at_source())
+            }));
+        }
         for line in lines {
             timeline.add(line, &lanes);
         }
@@ -201,14 +210,18 @@ impl Timeline {
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();
-                let (lane, broker) =
-                    (lanes.of_node(line.node), lanes.named(&format!("broker-{}", field("broker"))));
+                let lane = lanes.of_node(line.node);
+                let broker = lanes.named(&waits::broker_of(&self.lanes[lane], field("broker")));
                 self.requests.push((lane, at.saturating_sub(took), at, field("api"), field("ended"), broker));
             }
             _ => {
                 let lane = lanes.of_node(line.node);
-                for (partition, step) in partitions::steps(&line, lane, &mut self.newest) {
-                    self.partitions.entry(partition).or_default().push(step);
+                let (newest, suffix) = match self.lanes[lane].starts_with("source-") {
+                    true => (&mut self.newest_of_source, " (source)"),
+                    false => (&mut self.newest, ""),
+                };
+                for (partition, step) in partitions::steps(&line, lane, newest) {
+                    self.partitions.entry(partition + suffix).or_default().push(step);
                 }
                 self.lines.push((at, lane, line.level.as_str(), line.target.to_owned(), line.text()));
                 self.log.push((self.lanes[lane].clone(), line));

@@ -12,14 +12,13 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use norn_broker::Monitor;
-use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
 use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::watch;
 
 use self::presence::Presence;
-use crate::tape::{broker_ip, BrokerNode};
+use crate::tape::BrokerNode;
 
 /// The delay before a restart.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -123,13 +122,15 @@ impl BrokerHost {
         }
         let (state, changed) = (Arc::new(Mutex::new(state)), Arc::new(watch::Sender::new(0)));
         let process = {
-            let (state, changed) = (state.clone(), changed.clone());
-            move || task::supervised("process", process::run(index, state.clone(), changed.clone()))
+            let (state, changed, is_source) = (state.clone(), changed.clone(), spec.is_source());
+            move || {
+                task::supervised("process", process::run(index, is_source, state.clone(), changed.clone()))
+            }
         };
-        let name = broker_name(index);
+        let (name, ip) = presence::name_and_ip(index, &spec);
         let built = Handle::current().create_node().name(&name).init(process).build();
         let key = node::key(built.id());
-        node::register(built.id(), &name, IpAddr::V4(broker_ip(index)));
+        node::register(built.id(), &name, IpAddr::V4(ip));
         let clocks = ClockCtl::current();
         clocks.set_offset(key, spec.clock_offset_ms);
         clocks.set_drift(key, spec.clock_drift_ppm);

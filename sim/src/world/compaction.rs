@@ -36,7 +36,10 @@ pub async fn check(
     history: &History,
     fault_log: &FaultLog,
 ) -> Option<Finding> {
-    let (observed, deadline) = (history.with(observations), clock::now() + AGREED_WITHIN);
+    let (mut observed, deadline) = (history.with(observations), clock::now() + AGREED_WITHIN);
+    for ((topic, partition), start) in &fault_log.mirrored_starts {
+        observed.entry(TopicPartition::new(&topic.as_str().into(), *partition)).or_default().start = *start;
+    }
     let look = || async {
         stored::partitions(brokers).iter().find_map(|((name, _), replicas)| {
             let (topic, partition) = LogId::parse_dir_name(name)?;

@@ -38,5 +38,6 @@ pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
 };
 pub use share::{ack_batches, decode_shared, SharedBatches, GROUP_PREFIX};
+pub(crate) use transactional::in_transaction;
 pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};
 pub use wire::topic_name;

@@ -49,8 +49,13 @@ impl TxnBatch {
         let records = Vec::from_iter((0..).zip(self.keys_and_values()).map(|(offset, (key, value))| {
             Record { offset, timestamp, key: Some(key), value: Some(value), headers: vec![] }
         }));
-        with_attribute(&batch::encode(&records, self.compression, Some(producer)), TRANSACTIONAL)
+        in_transaction(&batch::encode(&records, self.compression, Some(producer)))
     }
+}
+
+/// Makes the batch of an idempotent producer a transactional one.
+pub(crate) fn in_transaction(valid: &[u8]) -> Bytes {
+    with_attribute(valid, TRANSACTIONAL)
 }
 
 fn with_attribute(valid: &[u8], bit: u8) -> Bytes {

@@ -19,6 +19,7 @@ mod keyed;
 mod limits;
 mod member;
 mod membership;
+pub mod mirrored;
 pub mod names;
 pub mod node_down;
 mod own_group;

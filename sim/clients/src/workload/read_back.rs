@@ -11,7 +11,7 @@ use super::plan::IDLE_TOPIC;
 use super::reading::{
     earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
 };
-use super::{group_plan, txn_plan, Actor, OFFSETS_TOPIC};
+use super::{group_plan, mirrored, txn_plan, Actor, OFFSETS_TOPIC};
 use crate::check::{Event, Seen, TopicPartition};
 use crate::client::FetchLimits;
 
@@ -29,6 +29,7 @@ pub async fn run(actor: &mut Actor) {
     let is_read_here = |name: &str| {
         !name.starts_with(IDLE_TOPIC)
             && !name.starts_with(group_plan::PREFIX)
+            && !name.starts_with(mirrored::PREFIX)
             && !txn_plan::TOPICS.contains(&name)
     };
     for (name, (id, partitions)) in topics.into_iter().filter(|(name, _)| is_read_here(name)) {

@@ -1,6 +1,6 @@
 //! Which node a host is, and whether it belongs to the cluster. A world has all its hosts from the start.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use norn_clients::broker_name;
@@ -8,7 +8,8 @@ use norn_env::sim::world;
 use norn_protocol::types::NodeId;
 
 use super::BrokerHost;
-use crate::tape::broker_ip;
+use crate::tape::mirror::{at_source, source_ip};
+use crate::tape::{broker_ip, BrokerNode};
 
 /// A host's part in the cluster, as the operator sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +33,13 @@ impl Presence {
     }
 }
 
+pub(super) fn name_and_ip(index: usize, spec: &BrokerNode) -> (String, Ipv4Addr) {
+    match spec.is_source() {
+        true => (at_source(&broker_name(index)), source_ip(index)),
+        false => (broker_name(index), broker_ip(index)),
+    }
+}
+
 impl BrokerHost {
     pub fn node(&self) -> NodeId {
         Self::node_of(self.index)
@@ -42,12 +50,12 @@ impl BrokerHost {
     }
 
     pub fn name(&self) -> String {
-        broker_name(self.index)
+        name_and_ip(self.index, &self.spec).0
     }
 
     /// Where clients connect, if it is a broker.
     pub fn address(&self) -> SocketAddr {
-        SocketAddr::from((broker_ip(self.index), 9092))
+        SocketAddr::from((name_and_ip(self.index, &self.spec).1, 9092))
     }
 
     pub fn presence(&self) -> Presence {

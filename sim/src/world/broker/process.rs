@@ -16,7 +16,12 @@ use crate::world::security::Secured;
 const REMOVED: &str = "was removed from its cluster";
 
 /// Runs one process of the broker.
-pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<watch::Sender<u64>>) {
+pub(super) async fn run(
+    index: usize,
+    is_source: bool,
+    state: Arc<Mutex<State>>,
+    changed: Arc<watch::Sender<u64>>,
+) {
     let (trigger, shutdown) = task::shutdown();
     // The node of a spare host begins with the others, and that of a stopped one may run a tool. It ends with this task.
     if state.lock().expect("no holder panics").process != Process::Running {
@@ -30,7 +35,9 @@ pub(super) async fn run(index: usize, state: Arc<Mutex<State>>, changed: Arc<wat
         state.trigger = Some(trigger);
         state.settings.clone()
     };
-    Secured::current().add_settings(index, &mut settings);
+    if !is_source {
+        Secured::current().add_settings(index, &mut settings);
+    }
     let shared = state.clone();
     let broker = task::spawn("broker", async move {
         let config = config(&settings).map_err(|error| error.to_string())?;

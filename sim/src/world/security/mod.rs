@@ -111,6 +111,9 @@ impl Secured {
 
     /// The settings with which the calling client connects to the broker that has this address among its listeners.
     fn access(&self, addr: SocketAddr) -> Access {
+        if crate::tape::mirror::is_of_source(addr.ip()) {
+            return Access::open(addr);
+        }
         if !self.have_clients_moved() && !auth::is_administrator() {
             return Access::open(settings::of_old_listener(addr));
         }

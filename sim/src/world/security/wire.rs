@@ -8,6 +8,7 @@ use norn_env::sim::{world, NetCtl};
 
 use super::visitor;
 use crate::report::Finding;
+use crate::tape::mirror::is_of_source;
 
 /// The secured ports of brokers, for clients and for nodes, usual and after an `address-change`.
 const PORTS: [u16; 4] = [9092, 9093, 5001, 5002];
@@ -53,7 +54,12 @@ impl Wire {
         let (found, world) = (self.0.clone(), world());
         let mut connections: BTreeMap<u64, Option<[Records; 2]>> = BTreeMap::new();
         NetCtl::current().tap(move |Segment { conn, side, ends: [from, to], bytes }: Segment<'_>| {
-            let is_judged = || is_secured() && PORTS.contains(&to.port()) && from.ip() != visitor::IP;
+            let is_judged = || {
+                is_secured()
+                    && PORTS.contains(&to.port())
+                    && from.ip() != visitor::IP
+                    && !is_of_source(to.ip())
+            };
             let records = connections.entry(conn).or_insert_with(|| is_judged().then(Default::default));
             let Some(records) = records else { return };
             let mut searched = bytes[..bytes.len().min(SEARCHED_BYTES)].windows(VALUE_BEGINS.len());

@@ -74,7 +74,7 @@ async fn send(
     })
 }
 
-fn creation(acl: &Acl) -> CreateAclsRequest {
+pub fn creation(acl: &Acl) -> CreateAclsRequest {
     let creation = AclCreation::default()
         .with_resource_type(acl.resource as i8)
         .with_resource_name(acl.name.clone().into())
@@ -87,7 +87,7 @@ fn creation(acl: &Acl) -> CreateAclsRequest {
 }
 
 /// Its filter matches this ACL alone.
-fn deletion(acl: &Acl) -> DeleteAclsRequest {
+pub fn deletion(acl: &Acl) -> DeleteAclsRequest {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(acl.resource as i8)
         .with_resource_name_filter(Some(acl.name.clone().into()))

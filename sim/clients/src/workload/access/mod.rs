@@ -10,6 +10,7 @@ mod throttled;
 
 use std::net::SocketAddr;
 
+pub(super) use changes::{creation as acl_creation, deletion as acl_deletion};
 use norn_env::seeded::Stream;
 pub use realm::{
     Flaw, Issuer, Realm, Token, CONFIGURED_USERS, FIRST_USER, SECRET, THROTTLED_USER, TOOLS_USER,

@@ -9,6 +9,7 @@ mod reader;
 mod requests;
 mod writer;
 
+pub(super) use self::requests::Identity;
 use super::actor::Actor;
 use super::txn_plan::TxnRole;
 

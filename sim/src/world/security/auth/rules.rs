@@ -78,7 +78,9 @@ impl State {
 }
 
 fn rules_of(image: &Image) -> Rules {
-    let acls = image.acls().iter().map(|acl| (Rule::Acl(of_clients(acl)), 1));
+    // `mirror-progress` judges the copied ones.
+    let acls = image.acls().iter().filter(|acl| !acl.name.starts_with(crate::tape::mirror::PREFIX));
+    let acls = acls.map(|acl| (Rule::Acl(of_clients(acl)), 1));
     let mode = image.authorizer_mode().map(|mode| (Rule::Audit, u64::from(mode == Mode::Audit)));
     // Each byte of a salt is the number of its password.
     let users = image.users().iter().filter(|(user, ..)| *user != FIRST_USER);

@@ -1,0 +1,261 @@
+//! A client of one mirrored topic, at the source or at the mirror. It never creates the topic, which would take its name from the mirror.
+//!
+//! Each request is sent once. Its result is `None` if it has failed, or if its outcome is unknown.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::OffsetCommitRequest;
+use kafka_protocol::protocol::Request;
+use norn_env::seeded::Stream;
+use uuid::Uuid;
+
+use super::access::{acl_creation, acl_deletion};
+use super::commits::{errors_in, fetch_request, WITH_NAMES};
+use super::membership::text;
+use super::reading::{EARLIEST, LATEST};
+use super::requests;
+use super::scenarios::common;
+use super::txn::Identity;
+use crate::check::{Acl, Content, TopicPartition};
+use crate::client::{
+    encode_batch, encode_keyed, in_transaction, topic_name, BatchSpec, Cluster, Compression, Connection,
+    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceAnswer, Sequenced,
+};
+
+/// How the names of mirrored topics, their groups and their ACLs begin. No other client uses such a name.
+pub const PREFIX: &str = "mir-";
+
+const REQUEST_TIMEOUT_MS: u64 = 3_500;
+const TRANSACTION_TIMEOUT_MS: u64 = 3_000;
+/// The first version of Produce and of Fetch with topic ids.
+const BY_ID: i16 = 13;
+const READ_COMMITTED: i8 = 1;
+/// The types of coordinators.
+const OF_GROUP: i8 = 0;
+const OF_TRANSACTION: i8 = 1;
+
+/// An idempotent producer. It begins anew after each failure.
+pub struct Producer {
+    identity: Identity,
+    sequences: BTreeMap<i32, i32>,
+}
+
+impl Producer {
+    /// With an empty id it has no transactions.
+    pub fn new(transactional_id: &str) -> Self {
+        Self { identity: Identity::unknown(transactional_id.into()), sequences: BTreeMap::new() }
+    }
+
+    pub fn is_in_transaction(&self) -> bool {
+        self.is_transactional() && !self.sequences.is_empty()
+    }
+
+    fn is_transactional(&self) -> bool {
+        !self.identity.id.is_empty()
+    }
+
+    fn begin_epoch(&mut self, producer_id: i64, epoch: i16) {
+        (self.identity.producer_id, self.identity.epoch) = (producer_id, epoch);
+        self.sequences.clear();
+    }
+}
+
+/// A group's offset in one partition.
+#[derive(Clone, Debug)]
+pub struct Commit {
+    pub offset: i64,
+    pub leader_epoch: i32,
+    pub metadata: String,
+}
+
+pub struct TopicClient {
+    cluster: Cluster,
+    topic: Arc<str>,
+    has_keys: bool,
+    next: Content,
+}
+
+impl TopicClient {
+    /// Its records name the `client` as their writer.
+    pub fn new(topic: &super::TopicPlan, client: u32, bootstrap: &[SocketAddr], rng: Stream) -> Self {
+        let next = Content { client, stream: rng.below(1 << 20) as u32, counter: 0 };
+        let cluster = common::client(&topic.name, bootstrap, REQUEST_TIMEOUT_MS, rng);
+        Self { cluster, topic: topic.name.as_str().into(), has_keys: topic.is_compacted(), next }
+    }
+
+    /// Sends a small batch. Returns the offset and the content of its first record.
+    pub async fn produce(&mut self, producer: &mut Producer, partition: i32) -> Option<(i64, Content)> {
+        let (connection, topic_id) = self.leader(partition).await?;
+        if !producer.identity.is_known() {
+            self.init(producer, connection.clone()).await?;
+        }
+        let (rng, Identity { producer_id: id, epoch, .. }) = (self.cluster.rng(), producer.identity.clone());
+        let sequence = producer.sequences.entry(partition).or_default();
+        let spec = BatchSpec {
+            count: rng.range(1..6) as u32,
+            padding: *rng.pick(&[0, 0, 150]),
+            compression: if rng.chance(0.2) { *rng.pick(&Compression::ALL) } else { Compression::None },
+            producer: Some(Sequenced { id, epoch, base: *sequence }),
+            scatter_ms: *rng.pick(&[0, 50]),
+            ..BatchSpec::single(self.next)
+        };
+        *sequence += spec.count as i32;
+        self.next.counter += u64::from(spec.count);
+
+        let batch = if self.has_keys { encode_keyed(&spec) } else { encode_batch(&spec) };
+        let batch = if producer.is_transactional() { in_transaction(&batch) } else { batch };
+        let mut request = producer.identity.produce(BY_ID, (&self.partition(partition), topic_id), &batch);
+        request.transactional_id.take_if(|id| id.is_empty());
+        let response = self.call(&connection, BY_ID, request).await;
+        let answer = response.and_then(|it| ProduceAnswer::all(&it).pop()).filter(|it| it.error == 0);
+        if answer.is_none() {
+            producer.begin_epoch(-1, -1);
+        }
+        self.or_forget(answer.map(|it| (it.base_offset, spec.first)))
+    }
+
+    async fn init(&mut self, producer: &mut Producer, any: Arc<Connection>) -> Option<()> {
+        let connection = match producer.is_transactional() {
+            true => self.coordinator(OF_TRANSACTION, &producer.identity.id).await?,
+            false => any,
+        };
+        let mut request = producer.identity.init(TRANSACTION_TIMEOUT_MS);
+        request.transactional_id.take_if(|id| id.is_empty());
+        let response = self.call(&connection, 4, request).await.filter(|it| it.error_code == 0);
+        self.or_forget(response).map(|it| producer.begin_epoch(it.producer_id.0, it.producer_epoch))
+    }
+
+    pub async fn end_transaction(&mut self, producer: &mut Producer, commits: bool) -> Option<()> {
+        let request = producer.identity.end(commits);
+        producer.begin_epoch(-1, -1);
+        let connection = self.coordinator(OF_TRANSACTION, &producer.identity.id).await?;
+        let response = self.call(&connection, 5, request).await.filter(|it| it.error_code == 0);
+        self.or_forget(response).map(|it| producer.begin_epoch(it.producer_id.0, it.producer_epoch))
+    }
+
+    /// Reads with `read_committed`, without waiting. Returns the id of the topic too.
+    pub async fn fetch(&mut self, partition: i32, offset: i64) -> Option<(Uuid, Fetched)> {
+        let (connection, topic_id) = self.leader(partition).await?;
+        let from =
+            FetchFrom { topic_id, offset, leader_epoch: self.cluster.leader_epoch(&self.topic, partition) };
+        let max_bytes = *self.cluster.rng().pick(&[1_000, 1 << 20]);
+        let limits = FetchLimits { max_wait_ms: 0, min_bytes: 0, max_bytes, partition_max_bytes: max_bytes };
+        let mut fetcher = Fetcher::new(BY_ID, false);
+        let request = fetcher.request(&[((self.topic.to_string(), partition), from)].into(), limits);
+        let response = self.call(&connection, BY_ID, request.with_isolation_level(READ_COMMITTED)).await?;
+        let fetched = fetcher.take(response).unwrap_or_default().pop().filter(|it| it.error == 0);
+        self.or_forget(fetched.map(|fetched| (topic_id, fetched)))
+    }
+
+    pub async fn start(&mut self, partition: i32) -> Option<i64> {
+        self.list_offset(partition, EARLIEST).await
+    }
+
+    pub async fn end(&mut self, partition: i32) -> Option<i64> {
+        self.list_offset(partition, LATEST).await
+    }
+
+    async fn list_offset(&mut self, partition: i32, time: i64) -> Option<i64> {
+        let (connection, _) = self.leader(partition).await?;
+        let request = requests::list_offset(&self.partition(partition), time);
+        let response = self.call(&connection, 7, request).await?;
+        self.or_forget(requests::listed_offset(&response))
+    }
+
+    /// Deletes all but so many offsets.
+    pub async fn trim(&mut self, partition: i32, kept: i64) -> Option<()> {
+        let before = (self.end(partition).await? - kept).max(0);
+        let (connection, _) = self.leader(partition).await?;
+        let request = requests::delete_records(&self.partition(partition), before);
+        self.call(&connection, 2, request).await.map(drop)
+    }
+
+    /// Commits outside a membership.
+    pub async fn commit(&mut self, group: &str, partition: i32, commit: Commit) -> Option<()> {
+        let part = OffsetCommitRequestPartition::default()
+            .with_partition_index(partition)
+            .with_committed_offset(commit.offset)
+            .with_committed_leader_epoch(commit.leader_epoch)
+            .with_committed_metadata(Some(commit.metadata.into()));
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(topic_name(&self.topic))
+            .with_partitions(vec![part]);
+        let request =
+            OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(vec![topic]);
+        let connection = self.coordinator(OF_GROUP, group).await?;
+        let response = self.call(&connection, WITH_NAMES, request).await?;
+        self.or_forget((response.topics.first()?.partitions.first()?.error_code == 0).then_some(()))
+    }
+
+    /// The group's offsets in those partitions that have one.
+    pub async fn committed(&mut self, group: &str) -> Option<BTreeMap<i32, Commit>> {
+        let connection = self.coordinator(OF_GROUP, group).await?;
+        let response =
+            self.call(&connection, WITH_NAMES, fetch_request(WITH_NAMES, group, None, false)).await;
+        let response = self.or_forget(response.filter(|it| errors_in(it).iter().all(|error| *error == 0)))?;
+        let topics =
+            response.groups.iter().flat_map(|it| &it.topics).filter(|it| it.name.as_str() == &*self.topic);
+        let commits = topics.flat_map(|it| &it.partitions).map(|it| {
+            let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();
+            (
+                it.partition_index,
+                Commit { offset: it.committed_offset, leader_epoch: it.committed_leader_epoch, metadata },
+            )
+        });
+        Some(commits.filter(|(_, commit)| commit.offset >= 0).collect())
+    }
+
+    /// Creates the ACL, or deletes it.
+    pub async fn set_acl(&mut self, acl: &Acl, exists: bool) -> Option<()> {
+        let connection = self.cluster.any().await;
+        match exists {
+            true => self.call(&connection, 2, acl_creation(acl)).await.map(drop),
+            false => self.call(&connection, 2, acl_deletion(acl)).await.map(drop),
+        }
+    }
+
+    fn partition(&self, index: i32) -> TopicPartition {
+        TopicPartition::new(&self.topic, index)
+    }
+
+    async fn leader(&mut self, partition: i32) -> Option<(Arc<Connection>, Uuid)> {
+        if self.cluster.leader_of(&self.topic, partition).is_none() {
+            self.cluster.refresh(&self.topic, false).await.ok()?;
+        }
+        let leader = self.or_forget(self.cluster.leader_of(&self.topic, partition))?;
+        let connection = self.cluster.broker(leader).await.ok();
+        Some((self.or_forget(connection)?, self.cluster.topic(&self.topic)?.id))
+    }
+
+    async fn coordinator(&mut self, kind: i8, key: &str) -> Option<Arc<Connection>> {
+        let found = self.cluster.find_coordinator((kind, key), 1).await.ok().flatten();
+        let address = self.or_forget(found)?;
+        let connection = self.cluster.connect(address).await.ok();
+        self.or_forget(connection)
+    }
+
+    async fn call<R: Request + 'static>(
+        &mut self,
+        connection: &Connection,
+        version: i16,
+        request: R,
+    ) -> Option<R::Response> {
+        let answered =
+            connection.send_at(version, &request).await.ok()?.answer(self.cluster.deadline()).await;
+        self.or_forget(answered.ok().map(|(response, _)| response))
+    }
+
+    /// After a failure the client asks for the leaders again, and mostly another broker.
+    fn or_forget<T>(&mut self, result: Option<T>) -> Option<T> {
+        if result.is_none() {
+            self.cluster.forget(&self.topic);
+            self.cluster.hang_up();
+        }
+        result
+    }
+}

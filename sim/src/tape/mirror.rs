@@ -1,0 +1,300 @@
+//! Worlds with a mirror: a second cluster as its source, the faults of that cluster, and what happens to each topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+pub use norn_clients::workload::mirrored::PREFIX;
+use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
+use norn_clients::workload::{TopicPlan, TrimPlan};
+use norn_env::sim::Stream;
+use serde::{Deserialize, Serialize};
+
+use super::sequence::{self, Weather};
+use super::{config, BrokerNode, Tape, Timed, World};
+use crate::faults::{Fault, Role};
+
+pub const CONFIG_DIR: &str = "/etc/mirrors";
+/// The listener of a source that needs a login, and the password of the mirror there.
+pub const LOGIN_PORT: u16 = 9094;
+pub const PASSWORD: &str = "s3cret-of-the-mirror";
+
+/// The kinds of faults that strike a source. Its `link-` faults strike the links to the brokers that mirror it.
+const SOURCE_KINDS: &str = "kill restart graceful-stop power-loss pause disk-slow disk-stall log-stall write-stall disk-error \
+    disk-full disk-replace bit-flip peer-cut peer-slow peer-reset peer-loss link-slow link-loss link-cut link-reset accept-error \
+    fail-point clock-jump reassign configure trim recreate unclean-election";
+/// The steps in which a source differs from any cluster. Each source gets some of them beside its sequences.
+const OWN_KINDS: [&str; 8] = [
+    "link-cut",
+    "link-cut",
+    "link-slow",
+    "link-reset",
+    "trim",
+    "recreate",
+    "unclean-election",
+    "unclean-election",
+];
+
+/// A mirror and its source. Its times count from the start of the run, except those of faults.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Mirror {
+    pub source: Vec<BrokerNode>,
+    pub replication_factor: i16,
+    /// The faults of the source.
+    pub faults: Vec<Timed>,
+    pub create_ms: u64,
+    /// Whether the brokers have a file with the source's address and a password.
+    pub has_login: bool,
+    /// Bytes per second.
+    pub rate: Option<u64>,
+    pub topics: Vec<MirroredTopic>,
+}
+
+/// A topic of the source, and its way to the mirror.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MirroredTopic {
+    pub plan: TopicPlan,
+    pub create_ms: u64,
+    pub has_transactions: bool,
+    /// The longest pause of its writer.
+    pub think_ms: u64,
+    /// The settings that the operator gives the copy.
+    pub local_configs: BTreeMap<String, String>,
+    /// Without a time, it is promoted after the faults.
+    pub promote_ms: Option<u64>,
+    pub is_forced: bool,
+    /// Whether the operator deletes the copy after its first halt, instead of promoting it by force.
+    pub is_copied_again: bool,
+}
+
+pub fn source_ip(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, 101, index as u8 + 1)
+}
+
+pub fn is_of_source(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V4(ip) if ip.octets()[..3] == source_ip(0).octets()[..3])
+}
+
+/// A text about the source's hosts, with their names in place of those of the other cluster. Both have the same node ids.
+pub fn at_source(text: &str) -> String {
+    text.replace("broker-", "source-")
+}
+
+pub(super) fn strikes_source(kind: &str) -> bool {
+    SOURCE_KINDS.split(' ').any(|it| it == kind)
+}
+
+impl BrokerNode {
+    /// Whether the host belongs to the source of a mirror, which its addresses tell.
+    pub fn is_source(&self) -> bool {
+        self.config.get("listeners").is_some_and(|listeners| listeners.contains("//10.0.101."))
+    }
+}
+
+impl World {
+    pub fn is_source(&self) -> bool {
+        self.brokers.iter().any(BrokerNode::is_source)
+    }
+}
+
+impl Mirror {
+    /// The source as a world of its own, without clients.
+    pub fn source_tape(&self, of: &Tape) -> Tape {
+        let mut tape = Tape { faults: self.faults.clone(), ..Tape::idle(of.seed) };
+        let World { brokers, net, phases, .. } = &mut tape.world;
+        (*brokers, *net, *phases) = (self.source.clone(), of.world.net.clone(), of.world.phases.clone());
+        tape.clients.topics = self.topics.iter().map(|topic| topic.plan.clone()).collect();
+        tape.clients.replication_factor = self.replication_factor;
+        tape
+    }
+
+    pub(super) fn contradictions(&self, of: &Tape) -> Vec<String> {
+        let mut found = self.source_tape(of).contradictions();
+        let kinds = BTreeSet::from_iter(self.faults.iter().map(|timed| timed.fault.kind()));
+        found.extend(
+            kinds.iter().filter(|kind| !strikes_source(kind)).map(|kind| format!("{kind} strikes no source")),
+        );
+        let misnamed =
+            self.topics.iter().map(|topic| &topic.plan.name).filter(|name| !name.starts_with(PREFIX));
+        found.extend(misnamed.map(|name| format!("the name {name} does not begin with {PREFIX}")));
+        if !self.source.iter().all(BrokerNode::is_source) {
+            found.push(format!(
+                "the source's brokers do not listen at {} and the next addresses",
+                source_ip(0)
+            ));
+        }
+        found.into_iter().map(|what| format!("mirror: {what}")).collect()
+    }
+}
+
+impl Tape {
+    pub fn mirrored_topics(&self) -> impl Iterator<Item = &TopicPlan> {
+        self.mirror.iter().flat_map(|mirror| &mirror.topics).map(|topic| &topic.plan)
+    }
+
+    /// Removes the mirrored topics whose names begin so, with their faults in both clusters. The mirror goes with its last topic.
+    pub fn remove_mirrored(&mut self, prefix: &str) {
+        let stays = |timed: &Timed| match (&timed.role, &timed.fault) {
+            (Some(Role::Leader(name) | Role::Follower(name)), _)
+            | (
+                _,
+                Fault::Trim { topic: name, .. }
+                | Fault::UncleanElection { topic: name, .. }
+                | Fault::Configure { topic: name, .. }
+                | Fault::Recreate { topic: name }
+                | Fault::Reassign { topic: name, .. }
+                | Fault::LogStall { log: name, .. },
+            ) => !name.starts_with(prefix),
+            _ => true,
+        };
+        self.faults.retain(stays);
+        self.mirror.take_if(|mirror| {
+            mirror.faults.retain(stays);
+            mirror.topics.retain(|topic| !topic.plan.name.starts_with(prefix));
+            mirror.topics.is_empty()
+        });
+    }
+}
+
+/// Gives the world a mirror.
+pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
+    let interval_ms = rng.range(300..1_200).to_string();
+    tape.world.configure(&settings(&[
+        ("mirror.sync.interval.ms", &interval_ms),
+        ("mirror.config.dir", CONFIG_DIR),
+    ]));
+    let (count, chaos) = (*rng.pick(&[1, 3]), tape.world.phases.chaos());
+    let mut topics = Vec::from_iter(["plain", "keyed", "txn"].map(|kind| topic(rng, tape, kind)));
+    if rng.chance(0.6) {
+        topics.remove(rng.below(3) as usize);
+    }
+    let mut mirror = Mirror {
+        source: hosts(rng, tape, count),
+        replication_factor: count as i16,
+        faults: vec![],
+        // A late mirror finds its source trimmed and cleaned.
+        create_ms: rng.range(1_000..if rng.chance(0.3) { chaos.end * 2 / 3 } else { chaos.start }),
+        has_login: rng.chance(0.4),
+        rate: rng.chance(0.2).then(|| rng.range(10_000..40_000)),
+        topics,
+    };
+
+    let mut source = mirror.source_tape(tape);
+    source.hasten_turnover();
+    if has_faults {
+        sequence::draw(rng, &mut source, Weather::Showers);
+        for _ in 0..rng.range(1..5) {
+            let kind = *rng.pick(&OWN_KINDS);
+            sequence::add_step(rng, &mut source, kind);
+        }
+    }
+    // Corrupt records excuse a copy that stays behind, so few sources have any.
+    if rng.chance(0.8) {
+        source.faults.retain(|timed| timed.fault.kind() != "bit-flip");
+    }
+    source.fit_unclean_elections(rng);
+    source.fit_timeouts(false);
+    (mirror.source, mirror.faults) = (source.world.brokers, source.faults);
+    mirror.replication_factor = source.clients.replication_factor;
+    tape.mirror = Some(mirror);
+}
+
+fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
+    let mut configs = settings(&[("internal.segment.bytes", &rng.range(1_200..3_000).to_string())]);
+    let (mut local_configs, chaos) = (BTreeMap::new(), tape.world.phases.chaos());
+    if kind == "keyed" {
+        configs.extend(settings(&[
+            ("cleanup.policy", *rng.pick(&["compact", "compact,delete"])),
+            ("min.cleanable.dirty.ratio", "0"),
+            ("delete.retention.ms", *rng.pick(&["500", "3000", "86400000"])),
+        ]));
+    } else if tape.world.store.is_some() {
+        local_configs = super::tiering::topic_settings(rng);
+    }
+    if rng.chance(0.25) {
+        configs.insert("retention.bytes".to_owned(), "4000".to_owned());
+    }
+    let (name, partitions) = (format!("{PREFIX}{kind}"), rng.range(1..3) as i32);
+    MirroredTopic {
+        plan: TopicPlan { name, partitions, auto: false, sync: true, trim: TrimPlan::Records, configs },
+        create_ms: if rng.chance(0.25) { rng.below(chaos.end / 2) } else { 0 },
+        has_transactions: kind == "txn" || kind == "keyed" && rng.chance(0.4),
+        think_ms: chaos.end / rng.range(40..80),
+        local_configs,
+        promote_ms: rng.chance(0.45).then(|| rng.range(chaos.end / 3..chaos.end - 2_000)),
+        is_forced: rng.chance(0.35),
+        is_copied_again: rng.chance(0.5),
+    }
+}
+
+/// The source's settings are drawn like any cluster's, so its defaults differ from those of its mirror.
+fn hosts(rng: &Stream, tape: &Tape, count: usize) -> Vec<BrokerNode> {
+    let mut common = if count > 1 { config::draw_member(rng, 0, count) } else { config::draw(rng, 0) };
+    common.retain(|name, _| {
+        !["flush.mode", "advertised.listeners", "num.replica.fetchers"].contains(&name.as_str())
+    });
+    common.entry("controller.quorum.voters".to_owned()).and_modify(|voters| *voters = at_source(voters));
+    let users = format!(
+        "org.apache.kafka.common.security.plain.PlainLoginModule required user_mirror=\"{PASSWORD}\";"
+    );
+    common.extend(settings(&[
+        ("auto.create.topics.enable", "false"),
+        ("log.cleaner.backoff.ms", "1500"),
+        ("offsets.topic.num.partitions", "2"),
+        ("transaction.state.log.num.partitions", "1"),
+        ("transaction.max.timeout.ms", &TIMEOUT_MS_MAX.to_string()),
+        ("sasl.enabled.mechanisms", "PLAIN"),
+        ("listener.name.sasl_plaintext.plain.sasl.jaas.config", &users),
+        ("connections.max.reauth.ms", *rng.pick(&["0", "8000"])),
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("super.users", "User:ANONYMOUS;User:mirror"),
+    ]));
+    let host = |index: usize| {
+        let (ip, mut config) = (source_ip(index), common.clone());
+        let for_peers = if count > 1 { format!(",CONTROLLER://{ip}:5001") } else { String::new() };
+        let listeners = format!("PLAINTEXT://{ip}:9092,SASL_PLAINTEXT://{ip}:{LOGIN_PORT}{for_peers}");
+        config.extend(settings(&[
+            ("node.id", &(index + 1).to_string()),
+            ("listeners", &listeners),
+            (
+                "listener.security.protocol.map",
+                "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+            ),
+        ]));
+        BrokerNode { config, ..rng.pick(&tape.world.brokers).clone() }
+    };
+    (0..count).map(host).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
+        let tapes = Vec::from_iter((0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()));
+        assert!((300..450).contains(&tapes.len()), "{}", tapes.len());
+        tapes.iter().for_each(|tape| assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed));
+        let faults = tapes.iter().flat_map(|tape| &tape.mirror).flat_map(|mirror| &mirror.faults);
+        assert_eq!(
+            BTreeSet::from_iter(faults.map(|timed| timed.fault.kind())),
+            BTreeSet::from_iter(SOURCE_KINDS.split(' '))
+        );
+    }
+
+    #[test]
+    fn a_fault_that_the_source_cannot_have_is_rejected() {
+        let mut tape = (0..).map(Tape::draw).find(|tape| tape.mirror.is_some()).unwrap();
+        tape.mirror.as_mut().unwrap().faults =
+            vec![Timed::new(0, Fault::Restart { broker: 3 }), Timed::new(0, Fault::Upgrade)];
+        assert_eq!(
+            tape.contradictions(),
+            ["mirror: faults[0]: there is no broker 3", "mirror: upgrade strikes no source"]
+        );
+        tape.remove_mirrored(PREFIX);
+        assert!(tape.mirror.is_none() && tape.contradictions().is_empty());
+    }
+}

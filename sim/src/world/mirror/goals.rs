@@ -1,0 +1,172 @@
+//! What a topic must reach after the faults. Each goal returns what is still lacking, and fails at once for what no wait can mend.
+//!
+//! - `mirror-progress`: a copy has the ends, starts, partitions, settings, ACLs and offsets of its source, unless it has halted. It halts
+//!   if its source has diverged.
+//! - `mirror-promote`: clients can write after a promotion. After a planned one the copy has all records, and a group goes on where it was.
+//! - `mirror-offsets`: no copy has replaced a local commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use norn_clients::workload::mirrored::Commit;
+use norn_core::metadata::{MirrorStage, Topic};
+
+use super::reader::{Contents, Reader, COMMITTED_HERE};
+use super::writer::CHANGING;
+use super::{lock, Cluster, Pair, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, STAYING_GROUP};
+use crate::faults::Fault;
+
+const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
+
+fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), String> {
+    (ours == theirs)
+        .then_some(())
+        .ok_or_else(|| format!("the copy has {what} {ours:?}, and the source {theirs:?}"))
+}
+
+/// From the log start to the high watermark, for each partition of the source.
+pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
+    let Some(original) = pair.original() else { return vec![] };
+    let ledger = lock(&pair.shared.ledger);
+    let of =
+        |index| ledger.originals.get(&(original.id, index)).map_or(0..0, |it| it.start()..it.high_watermark);
+    (0..original.partition_count()).map(of).collect()
+}
+
+fn was_recreated(pair: &Pair) -> bool {
+    lock(&pair.shared.source.fault_log).applied.contains(&Fault::Recreate { topic: pair.name().to_owned() })
+}
+
+pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), String> {
+    if !lock(&pair.written).has_ended || !pair.shared.is_source_healed.load(Ordering::Relaxed) {
+        return Err("the clients of the source have not ended".to_owned());
+    }
+    let (original, copy) = pair.original().zip(pair.copy()).ok_or("it is not in both clusters")?;
+    let Some(origin) = copy.mirrored().filter(|origin| origin.is_copying()) else {
+        return reader.read_all(&copy).await.map(drop);
+    };
+    agree("its origin in", origin.source_id, original.id)?;
+    compare_metadata(pair, &copy, &original)?;
+
+    let contents = reader.read_all(&copy).await?;
+    for (index, (ours, theirs)) in contents.iter().zip(source_offsets(pair)).enumerate() {
+        // A former leader of the source may have deleted more.
+        let offsets = ours.offsets.start.min(theirs.start)..ours.offsets.end;
+        agree(&format!("in partition {index} the offsets"), offsets, theirs)?;
+    }
+    if let Some((index, offset)) = divergence(pair, &copy, &contents) {
+        // While the ends are equal by chance, the halt may be on its way.
+        return Err(format!(
+            "it has not halted, although the source has replaced offset {offset} of partition {index}"
+        ));
+    }
+    let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
+    compare_commits(pair, &commits, &Vec::from_iter(contents.iter().map(|it| it.offsets.end)))
+}
+
+fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {
+    agree("a partition count of", copy.partition_count(), original.partition_count())?;
+    let planned =
+        pair.spec.plan.configs.keys().map(String::as_str).filter(|name| !name.starts_with("internal."));
+    for name in planned.chain(CHANGING.map(|(name, _)| name)) {
+        let by_default = || pair.shared.source.hosts[0].setting(&format!("log.{name}"));
+        let Some(theirs) = original.configs.get(name).cloned().or_else(by_default) else { continue };
+        // A number may be written in another way.
+        let plain = |value: &String| value.trim_end_matches(".0").to_owned();
+        agree(name, copy.configs.get(name).map(plain), Some(plain(&theirs)))?;
+    }
+    // ACLs no longer follow once all topics were promoted, and this one may have come later.
+    if pair.shared.mirror.image().mirrors().any(|mirror| mirror.was_promoted) {
+        return Ok(());
+    }
+    let acls = |cluster: &Cluster| {
+        BTreeSet::from_iter(cluster.image().acls().iter().filter(|acl| acl.name == pair.name()).cloned())
+    };
+    agree("the ACLs", acls(&pair.shared.mirror), acls(&pair.shared.source))
+}
+
+/// A record that the source has replaced. A mirror may miss that if its last batch was cleaned away, or is only in the remote store.
+fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, i64)> {
+    if pair.spec.plan.is_compacted() || copy.is_tiered() {
+        return None;
+    }
+    let ledger = lock(&pair.shared.ledger);
+    (0..).zip(contents).find_map(|(index, ours)| {
+        let original = ledger.original_of((copy.id, index))?;
+        Some((index, ours.records.values().find(|record| !original.continues(record))?.offset))
+    })
+}
+
+/// The staying group has the offsets of the source, as far as the partitions reach.
+fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -> Result<(), String> {
+    if was_recreated(pair) || pair.shared.source.may_have_lost(OFFSETS_TOPIC) {
+        return Ok(());
+    }
+    let written = lock(&pair.written);
+    (0..).zip(ends).try_for_each(|(index, end): (i32, &i64)| {
+        let ours = commits.get(&index).map(|commit| commit.offset);
+        if written
+            .uncertain
+            .iter()
+            .any(|(partition, offset)| *partition == index && ours == Some(*offset.min(end)))
+        {
+            return Ok(());
+        }
+        let theirs = written.acked.get(&index).map(|offset| *offset.min(end));
+        agree(&format!("in partition {index} the committed offset"), ours, theirs)
+    })
+}
+
+/// `asked_at` has the source's high watermarks when the promotion began.
+pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
+    let (copy, mirror) = (pair.copy().ok_or("it is gone")?, &pair.shared.mirror);
+    for index in 0..copy.partition_count() {
+        reader.produce(index).await.ok_or(format!("partition {index} takes no record"))?;
+    }
+    let contents = reader.read_all(&copy).await?;
+    let staying = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
+    let moved = reader.committed(MOVED_GROUP).await.ok_or(NO_COORDINATOR)?;
+    let (has_records, has_offsets) =
+        (!mirror.may_have_lost(pair.name()), !mirror.may_have_lost(OFFSETS_TOPIC));
+
+    for (index, offset, content) in reader.acked.iter().filter(|_| has_records) {
+        let Contents { offsets, records } = &contents[*index as usize];
+        let may_be_gone = *offset < offsets.start || *offset < offsets.end && pair.spec.plan.is_compacted();
+        if !records.get(offset).map_or(may_be_gone, |record| record.content == *content) {
+            return Err(format!(
+                "partition {index} lacks {content}, which was acknowledged at offset {offset}"
+            ));
+        }
+    }
+    for index in reader.moved.iter().filter(|_| has_offsets) {
+        let found = moved.get(index);
+        if found.is_none_or(|commit| commit.metadata != COMMITTED_HERE) {
+            pair.fail(OFFSETS, format!("a local commit in partition {index} was replaced by {found:?}"));
+        }
+    }
+
+    let Some(MirrorStage::Promoted { is_forced: false, ends }) = copy.origin().map(|origin| &origin.stage)
+    else {
+        return Ok(());
+    };
+    if has_offsets {
+        let compared = compare_commits(pair, &staying, &Vec::from_iter(ends.iter().map(|end| end.0)));
+        compared.unwrap_or_else(|detail| pair.fail(PROMOTE, format!("after a planned promotion {detail}")));
+    }
+    if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
+        let ledger = lock(&pair.shared.ledger);
+        for (index, end) in (0..).zip(asked_at) {
+            let copied =
+                ledger.copies.get(&(copy.id, index)).and_then(|it| it.local_from).unwrap_or_default();
+            if copied < *end {
+                pair.fail(
+                    PROMOTE,
+                    format!("a planned promotion has lost the offsets {copied}..{end} of partition {index}"),
+                );
+            }
+        }
+    }
+    Ok(())
+}

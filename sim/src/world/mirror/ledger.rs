@@ -1,0 +1,214 @@
+//! The invariants of a mirror, checked at each write and each change of the metadata.
+//!
+//! - `mirror-equal`: a leader writes only what its source has committed, without its producers. A copy begins with the source's cleanup
+//!   policy, and halts only if the source has lost the topic or has had an unclean election.
+//! - `mirror-promote`: clients write only after the promotion, and the mirror only before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
+use norn_clients::check::Seen;
+use norn_clients::client::{decode_batches, Decoded};
+use norn_core::metadata::{Image, Topic};
+use norn_log::LogId;
+use norn_protocol::batch::{Batch, EndMarker};
+use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
+
+use super::original::{Entry, Original};
+use super::{Checked, EQUAL, MOVED_CLIENT, PROMOTE};
+use crate::report::Finding;
+use crate::tape::mirror::PREFIX;
+
+/// A partition in either cluster.
+pub(super) type Id = (TopicId, i32);
+
+/// What both clusters have done with the mirrored topics.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The newest images.
+    source: Arc<Image>,
+    image: Arc<Image>,
+    /// Each cleanup policy that a topic of the source has had.
+    policies: BTreeMap<TopicId, BTreeSet<String>>,
+    pub originals: BTreeMap<Id, Original>,
+    /// The source's id of each copy.
+    origins: BTreeMap<TopicId, TopicId>,
+    pub copies: BTreeMap<Id, Copied>,
+    /// The highest high watermark of any copy with this name.
+    pub high_watermarks: BTreeMap<(String, i32), i64>,
+}
+
+/// A partition of the mirror.
+#[derive(Default)]
+pub(super) struct Copied {
+    /// Its last leader epoch before the promotion, and its first one after it.
+    mirrored_in: Option<LeaderEpoch>,
+    promoted_in: Option<LeaderEpoch>,
+    /// The lowest offset at which a client has written.
+    pub local_from: Option<i64>,
+    local_keys: BTreeSet<u32>,
+}
+
+fn policy(topic: &Topic) -> String {
+    topic.configs.get("cleanup.policy").map_or("delete", String::as_str).to_owned()
+}
+
+/// The batch as a consumer will get it.
+fn decode((batch, base): &(Batch, Offset), log_append_time: Option<i64>) -> Decoded {
+    decode_batches(&batch.patched(*base, LeaderEpoch::NONE, log_append_time).concat().into(), base.0)
+}
+
+impl Ledger {
+    pub fn observe_source(&mut self, host: u64, observation: &Observation) {
+        match observation {
+            Observation::Image(image) if image.applied() > self.source.applied() => {
+                image
+                    .topics()
+                    .for_each(|topic| _ = self.policies.entry(topic.id).or_default().insert(policy(topic)));
+                self.source = image.clone();
+            }
+            Observation::Replica(log, observation) if log.topic.starts_with(PREFIX) => {
+                let original = self.originals.entry((log.topic_id, log.partition)).or_default();
+                match observation {
+                    ReplicaObservation::State(state) => {
+                        if let Some(epoch) = state.leads_in {
+                            original.leads(host, epoch, state.last, state.high_watermark.0);
+                        }
+                    }
+                    ReplicaObservation::LogStart(start) => original.starts_at(host, start.0),
+                    _ => {}
+                }
+            }
+            Observation::Derived(
+                log,
+                DerivedObservation::Appends { epoch, after, batches, log_append_time },
+            ) if log.topic.starts_with(PREFIX) => {
+                let original = self.originals.entry((log.topic_id, log.partition)).or_default();
+                for written @ (Batch { header, bytes }, base) in batches {
+                    let (records, producer) =
+                        (decode(written, *log_append_time).records.into_iter(), header.producer_id);
+                    let entries = match EndMarker::of_batch(header, bytes) {
+                        Some(marker) => vec![Entry::Marker { producer, is_commit: marker.is_commit }],
+                        None if header.is_transactional() => {
+                            records.map(|it| Entry::InTransaction(it, producer)).collect()
+                        }
+                        None => records.map(Entry::Plain).collect(),
+                    };
+                    original.append(*epoch, *after, base.0 as usize, entries);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub fn observe_mirror(&mut self, observation: &Observation) -> Checked {
+        match observation {
+            Observation::Image(image) if image.applied() > self.image.applied() => {
+                self.image = image.clone();
+                let topics = image.topics().filter(|topic| topic.name.starts_with(PREFIX));
+                // A finding of one topic does not keep the others from being followed.
+                Vec::from_iter(topics.map(|topic| self.follow(topic))).into_iter().collect()
+            }
+            Observation::Replica(log, ReplicaObservation::State(state)) if log.topic.starts_with(PREFIX) => {
+                let highest = self.high_watermarks.entry((log.topic.to_string(), log.partition)).or_default();
+                *highest = state.high_watermark.0.max(*highest);
+                Ok(())
+            }
+            Observation::Derived(
+                log,
+                DerivedObservation::Appends { epoch, batches, log_append_time, .. },
+            ) if log.topic.starts_with(PREFIX) => {
+                batches.iter().try_for_each(|it| self.appends(log, *epoch, it, decode(it, *log_append_time)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn follow(&mut self, topic: &Topic) -> Checked {
+        for (index, partition) in topic.partitions() {
+            let copied = self.copies.entry((topic.id, index.0)).or_default();
+            match topic.mirrored() {
+                Some(_) => copied.mirrored_in = Some(partition.leader_epoch),
+                None => _ = copied.promoted_in.get_or_insert(partition.leader_epoch),
+            }
+        }
+        let fail = |detail: String| Err(Finding::new(EQUAL, format!("{}: {detail}", topic.name)));
+        let Some(origin) = topic.origin() else { return Ok(()) };
+        self.origins.insert(topic.id, origin.source_id);
+        if !self.policies.get(&origin.source_id).is_some_and(|known| known.contains(&policy(topic))) {
+            return fail(format!(
+                "the copy has cleanup.policy={}, which its source has never had",
+                policy(topic)
+            ));
+        }
+        let is_clean = |original: &Arc<Topic>| {
+            original.partitions().all(|(_, it)| it.last_unclean_epoch == LeaderEpoch::NONE)
+        };
+        match origin.halt().filter(|_| self.source.topic(origin.source_id).is_some_and(is_clean)) {
+            Some(reason) => {
+                fail(format!("the copy has halted, although its source has lost nothing: {reason}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn appends(
+        &mut self,
+        log: &LogId,
+        epoch: LeaderEpoch,
+        (batch, base): &(Batch, Offset),
+        decoded: Decoded,
+    ) -> Checked {
+        let fail = |checker: &str, detail: &str| Err(Finding::new(checker, format!("{log}: {detail}")));
+        let id = (log.topic_id, log.partition);
+        let copied = self.copies.entry(id).or_default();
+        if decoded.records.first().is_some_and(|first| first.content.client == MOVED_CLIENT) {
+            copied.local_from = Some(copied.local_from.map_or(base.0, |from| from.min(base.0)));
+            copied.local_keys.extend(decoded.records.iter().map(|record| record.content.key()));
+            if Some(epoch) <= copied.mirrored_in {
+                return fail(
+                    PROMOTE,
+                    &format!("a client writes offset {base} in epoch {epoch}, before the promotion"),
+                );
+            }
+            return Ok(());
+        }
+        if copied.promoted_in.is_some_and(|promoted_in| promoted_in <= epoch) {
+            return fail(PROMOTE, &format!("offset {base} is copied in epoch {epoch}, after the promotion"));
+        }
+        if batch.header.producer_id.is_some() && !batch.header.is_control() {
+            return fail(EQUAL, &format!("the batch at offset {base} keeps a producer id of the source"));
+        }
+        self.judge(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
+    }
+
+    pub fn original_of(&self, (topic, index): Id) -> Option<&Original> {
+        self.originals.get(&(*self.origins.get(&topic)?, index))
+    }
+
+    /// Compares the batches of a copy from an offset on with its source, up to the first record of a client.
+    pub fn judge(&self, id: Id, from: i64, decoded: &Decoded) -> Result<(), String> {
+        if let Some((offset, what)) = &decoded.bad {
+            return Err(format!("offset {offset} has {what}"));
+        }
+        let copied = self.copies.get(&id).ok_or("the metadata have no such partition")?;
+        let mut offsets: Range<i64> =
+            from..decoded.next.unwrap_or(from).min(copied.local_from.unwrap_or(i64::MAX));
+        let mut policies =
+            self.origins.get(&id.0).and_then(|source_id| self.policies.get(source_id)).into_iter().flatten();
+        let is_replaced: &dyn Fn(u32) -> bool = &|key| copied.local_keys.contains(&key);
+        let is_replaced = policies.any(|policy| policy.contains("compact")).then_some(is_replaced);
+        let records: BTreeMap<i64, &Seen> =
+            decoded.records.iter().map(|record| (record.offset, record)).collect();
+        if records.len() < decoded.records.len() || records.keys().any(|offset| Some(*offset) >= decoded.next)
+        {
+            return Err(format!("the records from offset {from} on do not fit their batches"));
+        }
+        offsets.try_for_each(|offset| {
+            let original = self.original_of(id).ok_or("the source has no such partition")?;
+            original.judge(offset, records.get(&offset).copied(), is_replaced)
+        })
+    }
+}

@@ -1,0 +1,224 @@
+//! A world's mirror. Its `source` is a second cluster with faults of its own, in which each topic has a `writer`. An `operator` leads each
+//! topic to its promotion, while a `reader` uses the copy. The `ledger` compares what the leaders of both clusters write.
+//!
+//! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
+
+mod goals;
+mod ledger;
+mod operator;
+mod original;
+mod reader;
+mod source;
+mod writer;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use norn_clients::workload::Phase;
+use norn_core::metadata::Topic;
+use norn_env::sim::{node, world, Stream};
+use norn_env::{clock, task};
+use tokio::sync::watch;
+
+use self::ledger::Ledger;
+use self::source::Source;
+pub use self::source::SourceHosts;
+use self::writer::Written;
+use super::{addresses, on_host, BrokerHost, ConfigRejected};
+use crate::faults::injector::FaultLog;
+use crate::report::Finding;
+use crate::tape::mirror::{Mirror, MirroredTopic};
+use crate::tape::Tape;
+
+const EQUAL: &str = "mirror-equal";
+const PROGRESS: &str = "mirror-progress";
+const OFFSETS: &str = "mirror-offsets";
+const PROMOTE: &str = "mirror-promote";
+
+/// The writers that records name.
+const SOURCE_CLIENT: u32 = 1;
+const MOVED_CLIENT: u32 = 2;
+/// One group commits only at the source. The other one has moved early, and commits in both clusters.
+const STAYING_GROUP: &str = "mir-staying";
+const MOVED_GROUP: &str = "mir-moved";
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+
+type Checked = Result<(), Finding>;
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().expect("no holder panics")
+}
+
+/// One of the two clusters.
+#[derive(Clone)]
+struct Cluster {
+    hosts: Arc<Vec<BrokerHost>>,
+    fault_log: Arc<Mutex<FaultLog>>,
+}
+
+impl Cluster {
+    fn image(&self) -> Arc<norn_core::metadata::Image> {
+        lock(&self.fault_log).newest.image()
+    }
+
+    fn serving(&self) -> Vec<SocketAddr> {
+        addresses(self.hosts.iter().filter(|host| host.is_broker() && host.serves()))
+    }
+
+    /// Whether a topic may have corrupt records that no replica can provide.
+    fn is_corrupt(&self, topic: &str) -> bool {
+        let log = lock(&self.fault_log);
+        log.corrupted.iter().any(|it| it.topic == topic)
+            || log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true)
+    }
+
+    /// Whether a topic with the default `flush.mode` may have lost committed records.
+    fn may_have_lost(&self, topic: &str) -> bool {
+        let is_sync = self.hosts[0].setting("flush.mode").is_none_or(|mode| mode == "sync");
+        self.is_corrupt(topic) || lock(&self.fault_log).may_have_lost(topic, is_sync)
+    }
+}
+
+/// What all parts share.
+struct Shared {
+    seed: u64,
+    spec: Mirror,
+    /// Whether the mirroring cluster has an authorizer from its start.
+    has_acls: bool,
+    source: Cluster,
+    mirror: Cluster,
+    phase: watch::Receiver<Phase>,
+    ledger: Mutex<Ledger>,
+    /// Whether the faults and the operator of the source have ended.
+    is_source_healed: AtomicBool,
+    /// The first finding of each check.
+    findings: Mutex<Vec<Finding>>,
+}
+
+impl Shared {
+    fn has_faults(&self) -> bool {
+        *self.phase.borrow() < Phase::Heal
+    }
+
+    fn note(&self, checked: Checked) {
+        let (Err(finding), mut findings) = (checked, lock(&self.findings)) else { return };
+        if findings.iter().all(|known| known.checker != finding.checker) {
+            tracing::warn!(target: "norn_sim::invariant", "{}: {}", finding.checker, finding.detail);
+            findings.push(finding);
+        }
+    }
+
+    /// Waits for a time of the run, at most until the end of the faults.
+    async fn wait_until(&self, ms: u64) {
+        while self.has_faults() && !has_come(ms) {
+            clock::sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+}
+
+fn has_come(ms: u64) -> bool {
+    world().elapsed() >= Duration::from_millis(ms)
+}
+
+/// One topic in both clusters. Clones refer to the same.
+#[derive(Clone)]
+struct Pair {
+    shared: Arc<Shared>,
+    spec: MirroredTopic,
+    written: Arc<Mutex<Written>>,
+}
+
+impl Pair {
+    fn name(&self) -> &str {
+        &self.spec.plan.name
+    }
+
+    fn original(&self) -> Option<Arc<Topic>> {
+        self.shared.source.image().topic_by_name(self.name()).cloned()
+    }
+
+    fn copy(&self) -> Option<Arc<Topic>> {
+        self.shared.mirror.image().topic_by_name(self.name()).cloned()
+    }
+
+    fn is_promoted(&self) -> bool {
+        self.copy().is_some_and(|copy| copy.mirrored().is_none())
+    }
+
+    fn rng(&self, user: &str) -> Stream {
+        Stream::traced(self.shared.seed, &format!("{}/{user}", self.name()))
+    }
+
+    fn fail(&self, checker: &str, detail: String) {
+        self.shared.note(Err(Finding::new(checker, format!("{}: {detail}", self.name()))));
+    }
+}
+
+/// Starts the source and the clients, if the tape has a mirror. The future ends some time after the faults, with the findings.
+pub fn start(
+    tape: &Tape,
+    hosts: &Arc<Vec<BrokerHost>>,
+    fault_log: &Arc<Mutex<FaultLog>>,
+    phase: &watch::Receiver<Phase>,
+) -> impl Future<Output = Vec<Finding>> + use<> {
+    let running = tape.mirror.as_ref().map(|spec| {
+        let source = Source::start(spec.source_tape(tape))?;
+        lock(fault_log).source = Some(source.cluster.fault_log.clone());
+        let shared = Shared {
+            seed: tape.seed,
+            spec: spec.clone(),
+            has_acls: tape.world.security.auth.is_some() && !tape.is_secured_later(),
+            source: source.cluster.clone(),
+            mirror: Cluster { hosts: hosts.clone(), fault_log: fault_log.clone() },
+            phase: phase.clone(),
+            ledger: Mutex::default(),
+            is_source_healed: AtomicBool::new(false),
+            findings: Mutex::default(),
+        };
+        Ok::<_, ConfigRejected>(task::spawn("mirror", run(observed(shared), source)))
+    });
+    async move {
+        match running {
+            Some(Ok(running)) => running.await.unwrap_or_default(),
+            Some(Err(rejected)) => vec![Finding::new("harness", format!("at the source, {rejected}"))],
+            None => vec![],
+        }
+    }
+}
+
+fn observed(shared: Shared) -> Arc<Shared> {
+    let shared = Arc::new(shared);
+    let (of_source, of_mirror) = (shared.clone(), shared.clone());
+    super::observe(&shared.source.hosts, move |value| {
+        if let Some(observation) = value.downcast_ref() {
+            lock(&of_source.ledger).observe_source(node::current(), observation);
+        }
+    });
+    super::observe(&shared.mirror.hosts, move |value| {
+        if let Some(observation) = value.downcast_ref() {
+            of_mirror.note(lock(&of_mirror.ledger).observe_mirror(observation));
+        }
+    });
+    shared
+}
+
+async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
+    let pair =
+        |spec: &MirroredTopic| Pair { shared: shared.clone(), spec: spec.clone(), written: Arc::default() };
+    let pairs = Vec::from_iter(shared.spec.topics.iter().map(pair));
+    let writers = futures::future::join_all(pairs.iter().cloned().map(writer::run));
+    let _writers = task::spawn("writers", on_host("source-clients", 110, writers));
+    futures::join!(
+        source.strike(&shared),
+        on_host("mirror-clients", 112, operator::run(shared.clone(), pairs))
+    );
+    // A broken source is nearer to the cause than what its mirror has made of it.
+    let mut findings = source.stop();
+    findings.append(&mut lock(&shared.findings));
+    findings
+}

@@ -1,0 +1,279 @@
+//! The operator of the mirror, who creates it, promotes each topic during the faults or after them, and deletes it.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use norn_clients::workload::tools::Tools;
+use norn_core::metadata::{FeatureLevel, MirrorOptions};
+use norn_core::mirror::api::{Answer, Command};
+use norn_core::txn::TRANSACTION_STATE_TOPIC;
+use norn_env::clock::{self, Instant};
+use norn_env::sim::Stream;
+use norn_env::testing::write_file;
+use norn_protocol::types::TopicId;
+
+use super::reader::Reader;
+use super::{goals, has_come, lock, Checked, Pair, Shared, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS, PROMOTE};
+use crate::report::Finding;
+use crate::run::secrets;
+use crate::tape::mirror::{source_ip, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
+
+const NAME: &str = "old";
+/// The time limit for each step after the faults. It is that of the other changes, which may be under way meanwhile.
+const ENDS_WITHIN: Duration = Duration::from_secs(120);
+/// How long a step is tried that corrupt records may prevent.
+const TRIED_FOR: Duration = Duration::from_secs(10);
+
+/// `norn mirror`.
+struct Commands {
+    shared: Arc<Shared>,
+    tools: Tools,
+    /// The last answer, for findings.
+    said: String,
+    /// Whether it has named something that a promotion waits for.
+    is_waiting: bool,
+}
+
+impl Commands {
+    fn new(shared: &Arc<Shared>, name: &str) -> Self {
+        Self {
+            shared: shared.clone(),
+            tools: Tools::new(shared.seed, name, vec![]),
+            said: "nothing".to_owned(),
+            is_waiting: false,
+        }
+    }
+
+    fn tools(&mut self) -> &mut Tools {
+        self.tools.brokers = self.shared.mirror.serving();
+        &mut self.tools
+    }
+
+    async fn send(&mut self, command: &Command) {
+        let answer = self.tools().ask(&serde_json::to_value(command).expect("a command is JSON")).await;
+        let Some(Ok(Answer { error, mirrors, waits, .. })) = answer.map(serde_json::from_value::<Answer>)
+        else {
+            return;
+        };
+        self.is_waiting = !waits.is_empty();
+        let errors = mirrors.into_iter().flat_map(|mirror| [mirror.errors, mirror.warnings].concat());
+        self.said = format!(
+            "{:?}",
+            Vec::from_iter([error].into_iter().chain(waits).chain(errors).filter(|it| !it.is_empty()))
+        );
+    }
+
+    /// Repeats a command until the mirror exists, or is gone. Below its feature level it is refused, and given up after the faults.
+    async fn repeat(&mut self, command: Command, exists: bool) -> Checked {
+        let (shared, mut calm_since) = (self.shared.clone(), clock::now());
+        tracing::info!(target: "norn_sim::fault", "{command:?}");
+        while shared.mirror.image().mirror(NAME).is_some() != exists {
+            if shared.has_faults() {
+                calm_since = clock::now();
+            } else if !shared.mirror.image().has_level(FeatureLevel::TIERS_AND_MIRRORS) {
+                break;
+            } else if clock::now() > calm_since + ENDS_WITHIN {
+                return Err(Finding::new(
+                    PROGRESS,
+                    format!("{command:?} fails after the faults: {}", self.said),
+                ));
+            }
+            self.send(&command).await;
+            clock::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
+    let (mut commands, name) = (Commands::new(&shared, "mirror-operator"), NAME.to_owned());
+    shared.wait_until(shared.spec.create_ms).await;
+    let create =
+        Command::Create { name: name.clone(), options: prepare(&shared), replace: false, dry_run: false };
+    shared.note(commands.repeat(create, true).await);
+    if shared.mirror.image().mirror(NAME).is_none() {
+        return;
+    }
+    join_all(pairs.into_iter().map(lead)).await;
+    if lock(&shared.findings).is_empty() {
+        shared.note(commands.repeat(Command::Delete { name }, false).await);
+    }
+}
+
+/// Gives the brokers their file if they need one, and returns the options of the mirror.
+fn prepare(Shared { spec, has_acls, .. }: &Shared) -> MirrorOptions {
+    let servers = |port: u16| {
+        Vec::from_iter((0..spec.source.len()).map(|index| format!("{}:{port}", source_ip(index)))).join(",")
+    };
+    if spec.has_login {
+        secrets::add("the mirror's password", PASSWORD);
+        let text = format!(
+            "bootstrap.servers={}\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config=\
+             org.apache.kafka.common.security.plain.PlainLoginModule required username=\"mirror\" password=\"{PASSWORD}\";\n",
+            servers(LOGIN_PORT)
+        );
+        write_file(&Path::new(CONFIG_DIR).join(format!("{NAME}.properties")), text.as_bytes());
+    }
+    let (from, all) = ((!spec.has_login).then(|| servers(9092)), format!("{PREFIX}.*"));
+    MirrorOptions { from, topics: all.clone(), groups: all, acls: *has_acls, rate: spec.rate }
+}
+
+/// The operator of one topic.
+struct Operator {
+    pair: Pair,
+    commands: Commands,
+    rng: Stream,
+    /// The halted copy that is to be copied again.
+    deleted: Option<TopicId>,
+    /// The source's high watermarks when the promotion was first asked for.
+    asked_at: Option<Vec<i64>>,
+}
+
+/// Leads a topic to its promotion, and checks it before and after that.
+async fn lead(pair: Pair) {
+    let (commands, mut reader) = (Commands::new(&pair.shared, pair.name()), Reader::new(pair.clone()));
+    let mut operator =
+        Operator { pair: pair.clone(), commands, rng: pair.rng("operator"), deleted: None, asked_at: None };
+    let work = async {
+        futures::join!(operator.work_during_faults(), reader.work_during_faults());
+        operator.conclude(&mut reader).await
+    };
+    // A client waits for ever if no broker takes its connection.
+    let limit = async {
+        pair.shared.wait_until(u64::MAX).await;
+        clock::sleep(4 * ENDS_WITHIN).await;
+    };
+    norn_env::select! {
+        checked = work => pair.shared.note(checked),
+        () = limit => pair.fail(PROGRESS, "its clients do not end after the faults".to_owned()),
+    }
+}
+
+impl Operator {
+    async fn work_during_faults(&mut self) {
+        let pair = self.pair.clone();
+        while pair.shared.has_faults() {
+            self.delete_if_halted().await;
+            let lacks = |(name, value): &(&String, &String)| {
+                pair.copy().is_some_and(|it| it.configs.get(*name) != Some(*value))
+            };
+            for (name, value) in Vec::from_iter(pair.spec.local_configs.iter().filter(lacks)) {
+                self.commands.tools().configure(pair.name(), name, Some(value)).await;
+            }
+            if pair.spec.promote_ms.is_some_and(has_come) {
+                self.promote(pair.spec.is_forced).await;
+            } else if self.rng.chance(0.1) {
+                self.commands.send(&Command::Status { name: None }).await;
+            }
+            clock::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the present copy is being deleted.
+    async fn delete_if_halted(&mut self) -> bool {
+        let Some(copy) = self.pair.copy().filter(|copy| copy.mirrored().is_some_and(|it| !it.is_copying()))
+        else {
+            return false;
+        };
+        let is_due = self.pair.spec.is_copied_again
+            && self.asked_at.is_none()
+            && *self.deleted.get_or_insert(copy.id) == copy.id;
+        if is_due {
+            tracing::info!(target: "norn_sim::fault", "the halted copy of {} is deleted", copy.name);
+            self.commands.tools().delete(copy.id.0).await;
+        }
+        is_due
+    }
+
+    /// Asks once. A halted topic needs force, and a planned promotion begins when the source's clients have ended.
+    async fn promote(&mut self, is_forced: bool) {
+        let pair = &self.pair;
+        let Some(copy) = pair.copy().filter(|copy| Some(copy.id) != self.deleted) else { return };
+        if self.is_done() {
+            return;
+        }
+        let force = is_forced || copy.mirrored().is_some_and(|origin| !origin.is_copying());
+        if !force && !lock(&pair.written).has_ended {
+            return;
+        }
+        let command = Command::Promote {
+            name: NAME.to_owned(),
+            topics: vec![pair.name().to_owned()],
+            force,
+            dry_run: false,
+        };
+        if self.asked_at.is_none() {
+            tracing::info!(target: "norn_sim::fault", "{command:?}");
+            self.asked_at =
+                Some(goals::source_offsets(pair).into_iter().map(|offsets| offsets.end).collect());
+        }
+        self.commands.send(&command).await;
+    }
+
+    /// The command goes on after the promotion, until it has looked for late records.
+    fn is_done(&self) -> bool {
+        self.pair.is_promoted() && !self.commands.is_waiting
+    }
+
+    async fn conclude(&mut self, reader: &mut Reader) -> Checked {
+        let (pair, began) = (self.pair.clone(), clock::now());
+        while !pair.is_promoted() {
+            let lack = match goals::caught_up(&pair, reader).await {
+                Ok(()) if self.delete_if_halted().await => "the halted copy is not deleted".to_owned(),
+                Ok(()) => break,
+                Err(lack) => lack,
+            };
+            if self.may_give_up(began) && pair.copy().is_some_and(|copy| Some(copy.id) != self.deleted) {
+                break;
+            }
+            self.pause(began, PROGRESS, &lack).await?;
+        }
+
+        let began = clock::now();
+        while !self.is_done() {
+            self.promote(pair.spec.is_forced || self.may_give_up(began)).await;
+            self.pause(began, PROMOTE, &format!("the promotion waits for {}", self.commands.said)).await?;
+        }
+
+        // Until the cluster has recovered, a replaced coordinator may answer.
+        while lock(&pair.shared.mirror.fault_log).aftermath.is_recovering && clock::now() < began + TRIED_FOR
+        {
+            clock::sleep(POLL_INTERVAL).await;
+        }
+        // The offsets of a deleted copy have gone with it.
+        reader.moved.retain(|_| self.deleted.is_none());
+        let (began, asked_at) = (clock::now(), self.asked_at.clone().unwrap_or_default());
+        while let Err(lack) = goals::moved(&pair, reader, &asked_at).await {
+            if self.may_give_up(began) {
+                break;
+            }
+            self.pause(began, PROMOTE, &lack).await?;
+        }
+        Ok(())
+    }
+
+    fn may_give_up(&self, began: Instant) -> bool {
+        let Shared { source, mirror, .. } = &*self.pair.shared;
+        let is_corrupt = |topic: &&str| source.is_corrupt(topic) || mirror.is_corrupt(topic);
+        let may_be_stuck = [self.pair.name(), OFFSETS_TOPIC].iter().any(is_corrupt)
+            || source.is_corrupt(TRANSACTION_STATE_TOPIC);
+        may_be_stuck && clock::now() > began + TRIED_FOR
+    }
+
+    /// Waits before the next attempt of a step, or fails if the step has had its time.
+    async fn pause(&mut self, began: Instant, checker: &str, lack: &str) -> Checked {
+        tracing::debug!(target: "norn_sim::operator", "{}: {lack}", self.pair.name());
+        if clock::now() < began + ENDS_WITHIN {
+            clock::sleep(POLL_INTERVAL).await;
+            return Ok(());
+        }
+        self.commands.send(&Command::Status { name: Some(NAME.to_owned()) }).await;
+        let (name, said) = (self.pair.name(), &self.commands.said);
+        Err(Finding::new(
+            checker,
+            format!("{name}: after {ENDS_WITHIN:?} without faults, {lack}\n  the status has {said}"),
+        ))
+    }
+}

@@ -1,0 +1,80 @@
+//! The cluster that a world mirrors. It has its own faults, operator and invariants.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use norn_clients::check::History;
+use norn_clients::workload::Phase;
+use norn_env::clock;
+use norn_env::sim::provided::provide;
+use norn_env::task::Tasks;
+
+use super::{lock, Cluster, Shared};
+use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::operator;
+use crate::invariants::Invariants;
+use crate::report::Finding;
+use crate::tape::mirror::at_source;
+use crate::tape::Tape;
+use crate::world::{self, on_host, recovery, BrokerHost, Clients, ConfigRejected};
+
+/// The number of the source's hosts, whose tasks and connections count among those of the world.
+pub struct SourceHosts(pub usize);
+
+pub(super) struct Source {
+    pub cluster: Cluster,
+    tape: Tape,
+    invariants: Invariants,
+    /// Held to keep them running.
+    _managers: Mutex<Tasks<()>>,
+}
+
+impl Source {
+    pub fn start(tape: Tape) -> Result<Self, ConfigRejected> {
+        let fault_log = Arc::<Mutex<FaultLog>>::default();
+        let (hosts, invariants) = world::start_cluster(&tape, &fault_log)?;
+        provide(SourceHosts(hosts.len()));
+        let mut managers = Tasks::new();
+        managers.spawn(
+            "watcher of the source",
+            recovery::Watcher::new(&tape, hosts.clone(), fault_log.clone()).run(),
+        );
+        hosts
+            .iter()
+            .for_each(|host| managers.spawn(format!("manager of {}", host.name()), host.clone().manage()));
+        Ok(Self { cluster: Cluster { hosts, fault_log }, tape, invariants, _managers: Mutex::new(managers) })
+    }
+
+    /// Applies the source's faults during those of the world, and returns when its operator is done.
+    pub async fn strike(&self, shared: &Shared) {
+        let (Cluster { hosts, fault_log }, mut phase) = (self.cluster.clone(), shared.phase.clone());
+        _ = phase.wait_for(|phase| *phase >= Phase::Chaos).await;
+        let end = clock::now() + Duration::from_millis(self.tape.world.phases.chaos_ms);
+        let injector =
+            FaultInjector::new(hosts, Clients { count: 0 }, end, fault_log).mirrored_by(&shared.mirror.hosts);
+        let faults = async {
+            injector.run(self.tape.faults.clone()).await;
+            // The network is healed as a whole.
+            _ = phase.wait_for(|phase| *phase >= Phase::Heal).await;
+            injector.heal();
+        };
+        let changes = operator::run(injector.clone(), self.tape.clone(), History::new());
+        let ((), overdue) = futures::join!(faults, on_host("source-operator", 111, changes));
+        lock(&self.cluster.fault_log).findings.extend(overdue.into_iter().flatten());
+        shared.is_source_healed.store(true, Ordering::Relaxed);
+    }
+
+    /// Kills all brokers, and returns what they have done wrong.
+    pub fn stop(self) -> Vec<Finding> {
+        self.cluster.hosts.iter().for_each(BrokerHost::take_down);
+        let fault_log = lock(&self.cluster.fault_log).clone();
+        let exits = self.cluster.hosts.iter().flat_map(BrokerHost::exits);
+        let exits =
+            exits.filter(|exit| !world::is_explained(exit, &fault_log)).map(|exit| world::unexplained(&exit));
+        let findings = self.invariants.findings().into_iter().chain(fault_log.findings.clone()).chain(exits);
+        findings
+            .map(|it| Finding { detail: format!("at the source: {}", at_source(&it.detail)), ..it })
+            .collect()
+    }
+}

@@ -1,0 +1,136 @@
+//! The clients of one topic at the source: producers, two groups and an administrator, which take turns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use norn_clients::check::{Acl, Operation, Resource, WILDCARD};
+use norn_clients::workload::mirrored::{Commit, Producer, TopicClient};
+use norn_clients::workload::tools::Tools;
+use norn_clients::workload::TopicPlan;
+use norn_env::clock;
+use norn_env::sim::Stream;
+
+use super::{has_come, lock, Pair, MOVED_GROUP, POLL_INTERVAL, SOURCE_CLIENT, STAYING_GROUP};
+use crate::world::addresses;
+
+const PARTITIONS_MAX: i32 = 3;
+/// The settings that change, with their values. None rejects or deletes a record.
+pub(super) const CHANGING: [(&str, [&str; 2]); 3] = [
+    ("retention.ms", ["-1", "72000000"]),
+    ("max.message.bytes", ["20000", "30000"]),
+    ("message.timestamp.type", ["CreateTime", "LogAppendTime"]),
+];
+
+/// What the writer knows.
+#[derive(Default)]
+pub(super) struct Written {
+    /// The last acknowledged offset of the staying group in each partition.
+    pub acked: BTreeMap<i32, i64>,
+    /// Its other commits, which may take effect at any time.
+    pub uncertain: BTreeSet<(i32, i64)>,
+    pub has_ended: bool,
+}
+
+struct Writer {
+    pair: Pair,
+    rng: Stream,
+    client: TopicClient,
+    tools: Tools,
+    producers: Vec<Producer>,
+}
+
+/// Works until the faults end, or until a planned promotion. A forced one finds it at work.
+pub(super) async fn run(pair: Pair) {
+    let (rng, brokers) = (pair.rng("writer"), addresses(pair.shared.source.hosts.iter()));
+    let ids =
+        (0..2 * usize::from(pair.spec.has_transactions)).map(|number| format!("{}-{number}", pair.name()));
+    let mut writer = Writer {
+        producers: ids.chain([String::new()]).map(|id| Producer::new(&id)).collect(),
+        client: TopicClient::new(&pair.spec.plan, SOURCE_CLIENT, &brokers, rng.clone()),
+        tools: Tools::new(rng.u64(), "source-admin", brokers),
+        pair: pair.clone(),
+        rng: rng.clone(),
+    };
+    pair.shared.wait_until(pair.spec.create_ms).await;
+    while pair.original().is_none() {
+        writer.tools.create_or_grow(&pair.spec.plan, pair.shared.spec.replication_factor).await;
+        clock::sleep(POLL_INTERVAL).await;
+    }
+    while pair.shared.has_faults() && (pair.spec.is_forced || !pair.spec.promote_ms.is_some_and(has_come)) {
+        match rng.below(20) {
+            0 => writer.administer().await,
+            1..=3 => writer.commit().await,
+            _ => writer.produce().await,
+        };
+        clock::sleep(Duration::from_millis(rng.below(pair.spec.think_ms + 1))).await;
+    }
+    // The other transactions time out.
+    for producer in writer.producers.iter_mut().filter(|it| it.is_in_transaction() && rng.chance(0.7)) {
+        writer.client.end_transaction(producer, true).await;
+    }
+    // No record follows the last changes.
+    clock::sleep(POLL_INTERVAL).await;
+    writer.administer().await;
+    writer.commit().await;
+    lock(&pair.written).has_ended = true;
+}
+
+impl Writer {
+    fn some_partition(&self) -> Option<i32> {
+        Some(self.rng.below(self.pair.original()?.partition_count() as u64) as i32)
+    }
+
+    async fn produce(&mut self) -> Option<()> {
+        let (partition, at) = (self.some_partition()?, self.rng.below(self.producers.len() as u64));
+        let producer = &mut self.producers[at as usize];
+        self.client.produce(producer, partition).await?;
+        if producer.is_in_transaction() && self.rng.chance(0.5) {
+            self.client.end_transaction(producer, self.rng.chance(0.65)).await?;
+        }
+        Some(())
+    }
+
+    /// Commits the end of a partition, rewinds, or commits beyond the end, as Kafka allows. The metadata repeat the offset.
+    async fn commit(&mut self) -> Option<()> {
+        let (partition, group) =
+            (self.some_partition()?, *self.rng.pick(&[STAYING_GROUP, STAYING_GROUP, MOVED_GROUP]));
+        let offset = (self.client.end(partition).await? + self.rng.pick(&[0_i64, 0, 0, -3, -20, 10])).max(0);
+        let commit = Commit { offset, leader_epoch: 1_000, metadata: offset.to_string() };
+        let acked = self.client.commit(group, partition, commit).await;
+        match (group, acked) {
+            (STAYING_GROUP, Some(())) => _ = lock(&self.pair.written).acked.insert(partition, offset),
+            (STAYING_GROUP, None) => _ = lock(&self.pair.written).uncertain.insert((partition, offset)),
+            _ => {}
+        }
+        acked
+    }
+
+    async fn administer(&mut self) -> Option<()> {
+        let (partition, Self { pair, rng, client, tools, .. }) = (self.some_partition()?, self);
+        match rng.below(if pair.shared.has_acls { 10 } else { 5 }) {
+            0 | 1 => client.trim(partition, *rng.pick(&[0, 4, 15, 40])).await?,
+            2 => {
+                let partitions = PARTITIONS_MAX.min(pair.original()?.partition_count() + 1);
+                let grown = TopicPlan { partitions, ..pair.spec.plan.clone() };
+                tools.create_or_grow(&grown, pair.shared.spec.replication_factor).await;
+            }
+            3 | 4 => {
+                let (name, values) = *rng.pick(&CHANGING);
+                tools.configure(pair.name(), name, Some(*rng.pick(&values))).await;
+            }
+            _ => {
+                let acl = Acl {
+                    resource: Resource::Topic,
+                    name: pair.name().to_owned(),
+                    is_prefix: false,
+                    principal: "User:of-the-source".to_owned(),
+                    host: WILDCARD.to_owned(),
+                    operation: Operation::Read,
+                    allows: rng.chance(0.5),
+                };
+                client.set_acl(&acl, rng.chance(0.6)).await?;
+            }
+        }
+        Some(())
+    }
+}
