@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
-use crate::replica::Replica;
+use crate::replica::{Cleaned, Replica};
 
 /// The corrupt offsets of one log that are remembered. Readers report further ones again.
 pub const CORRUPT_MAX: usize = 1024;
@@ -107,6 +107,21 @@ impl Loss {
 /// committed records only, and may need this replica to commit more.
 pub fn must_copy_again(first: Offset, has_answered: bool, replica: &Replica) -> bool {
     has_answered || replica.followed().is_some_and(|leader| first >= leader.high_watermark)
+}
+
+/// Whether a leader provides its records from `first` on without cleaning up to `wanted` first. `bases` are those of its segments.
+///
+/// A pass takes whole segments below the last stable offset, which may not rise until the caller is back in the ISR. The caller can
+/// clean the records itself, unless some are dirty in the part where replicas may have removed tombstones and markers.
+pub fn leader_sends_dirty(
+    first: Offset,
+    wanted: Offset,
+    cleaned: Cleaned,
+    bases: impl IntoIterator<Item = Offset>,
+    last_stable: Offset,
+) -> bool {
+    let pass_end = bases.into_iter().find(|base| *base >= wanted).unwrap_or(wanted);
+    pass_end > last_stable && first.max(cleaned.offset) >= cleaned.everywhere
 }
 
 impl CorruptRecords {
@@ -254,6 +269,19 @@ mod tests {
         records.found(AT, NodeId(3));
         assert_eq!(plan(&mut records), Next::End(Restored { producers: true, log: false }));
         assert_eq!(records.hidden_from(), None);
+    }
+
+    #[test]
+    fn a_leader_sends_dirty_records_if_it_cannot_clean_them_and_their_tombstones_remain() {
+        let sends = |wanted, stable, offset, everywhere| {
+            let cleaned = Cleaned { offset: Offset(offset), everywhere: Offset(everywhere), ..Cleaned::NONE };
+            leader_sends_dirty(AT, Offset(wanted), cleaned, [Offset(0), Offset(22)], Offset(stable))
+        };
+        assert_eq!([21, 22].map(|stable| sends(12, stable, 0, 0)), [true, false]);
+        // The active segment rolls once the wanted offset is stable.
+        assert_eq!([24, 25].map(|stable| sends(25, stable, 0, 0)), [true, false]);
+        assert_eq!([5, 6].map(|everywhere| sends(12, 21, 5, everywhere)), [true, false]);
+        assert_eq!([3, 4].map(|everywhere| sends(12, 21, 0, everywhere)), [true, false]);
     }
 
     #[test]

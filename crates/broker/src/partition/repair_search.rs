@@ -203,6 +203,9 @@ impl Searcher {
             let Some((read, _permit)) = self.read(source, from, range).await else {
                 return Ok(Answer::Silence);
             };
+            if read.is_cleaning {
+                return Ok(Answer::Cleaning);
+            }
             if !rewriter.add(&read.batches).await? {
                 return Ok(Answer::Others);
             }

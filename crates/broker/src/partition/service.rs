@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_core::replica::EpochEnd;
+use norn_core::{repair::leader_sends_dirty, replica::EpochEnd};
 use norn_env::{
     clock::{self, Instant},
     task,
@@ -85,7 +85,10 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     // A log is not cleaned during its own repair, which may wait for the caller. No replica has removed a tombstone or a marker in the
     // part that is still dirty here, so the caller can clean those records itself.
     let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
-    let sends_dirty = view.compaction.is_paused && offset >= dirty_from;
+    let bases = view.log.segments.iter().map(|segment| segment.base());
+    let sends_dirty = view.compaction.is_paused && offset >= dirty_from
+        || view.epoch != LeaderEpoch::NONE
+            && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable);
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");
         partition.want_cleaned(cleaned);
