@@ -1,14 +1,18 @@
 """`norn tier restore` brings topics back from the store alone, and harms no cluster that still runs."""
 
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from acl_server import Connection
 from broker import norn, wait_until_healthy
 from cluster import wait_for
 from commands import numbers
 from confluent_kafka import Producer
 from tiered import EARLIEST, LATEST, Directory, TieredCluster
 
+NOT_LEADER = 6
 # A take-over watches the store for twice this time.
 BRIEF = {"remote.log.manager.task.interval.ms": 250}
 
@@ -29,6 +33,23 @@ def records_in(store, prefix=""):
 def append(cluster, topic, values, partition=0):
     cluster.cli.write(topic, values, partition)
     cluster.wait_until_copied(topic, partition)
+
+
+def test_a_partition_that_is_being_restored_is_not_unknown_once_it_is_listed(tmp_path, store):
+    """That error makes librdkafka skip to the end of the partition."""
+    with TieredCluster(1, tmp_path / "first", store) as first:
+        first.create("t", 20)
+        append(first, "t", numbers(10))
+    with TieredCluster(1, tmp_path / "second", store) as second, ThreadPoolExecutor(1) as threads, Connection(second.nodes[0].port) as connection:
+        restore = threads.submit(second.cli.done, "tier", "restore", "--from", first.id)
+        deadline = time.monotonic() + 120
+        # Partitions open within milliseconds, so there is no pause between the requests.
+        while connection.ask("Metadata", 4, topics=[{"name": "t"}], allow_auto_topic_creation=False)["topics"][0]["error_code"]:
+            assert time.monotonic() < deadline, restore
+        topics = [{"name": "t", "partitions": [{"partition_index": index, "timestamp": EARLIEST} for index in range(20)]}]
+        answers = connection.ask("ListOffsets", 1, replica_id=-1, topics=topics)["topics"][0]["partitions"]
+        assert {(it["error_code"], it["offset"]) for it in answers} <= {(0, 0), (NOT_LEADER, -1)}
+        restore.result()
 
 
 def test_a_new_cluster_restores_offsets_settings_and_aborts_and_can_itself_be_restored(tmp_path, store):

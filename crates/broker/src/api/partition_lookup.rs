@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use norn_core::metadata::Image;
+use norn_core::metadata::{self, Image};
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
@@ -19,7 +19,6 @@ use crate::{
 pub(super) struct PartitionLookup {
     table: Arc<PartitionTable>,
     image: Arc<Image>,
-    node: NodeId,
     cache: Option<Arc<RemoteCache>>,
 }
 
@@ -27,7 +26,7 @@ impl PartitionLookup {
     pub fn new(replicas: &Replicas) -> PartitionLookup {
         let (table, controller) = (replicas.table(), &replicas.controller);
         let cache = Some(replicas.remote.clone());
-        PartitionLookup { table, image: controller.image(), node: controller.node(), cache }
+        PartitionLookup { table, image: controller.image(), cache }
     }
 
     /// The records of a partition that only the object store has, if there are any.
@@ -37,9 +36,14 @@ impl PartitionLookup {
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.
+    ///
+    /// A partition that is still being opened is not "unknown": librdkafka would give up its ListOffsets, and skip to the log's end.
     pub fn resolve(&self, name: Option<&str>, id: TopicId, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let found = self.table.resolve(name, id, index);
-        found.map_err(|error| missing_here(&self.image, self.node, error, (name, id), index))
+        found.map_err(|error| match in_image(&self.image, error, (name, id), index) {
+            Some(_) => ErrorCode::NotLeaderOrFollower,
+            None => error,
+        })
     }
 }
 
@@ -52,14 +56,23 @@ pub(super) fn missing_here(
     (name, id): (Option<&str>, TopicId),
     index: i32,
 ) -> ErrorCode {
-    if !matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId) {
-        return error;
-    }
-    let topic = name.map_or_else(|| image.topic(id), |name| image.topic_by_name(name));
-    let partition = topic.and_then(|topic| topic.partition(PartitionIndex(index)));
     // One that is assigned to this broker is about to be opened.
-    match partition.is_some_and(|partition| !partition.replicas.contains(&node)) {
-        true => ErrorCode::NotLeaderOrFollower,
-        false => error,
+    match in_image(image, error, (name, id), index) {
+        Some(partition) if !partition.replicas.contains(&node) => ErrorCode::NotLeaderOrFollower,
+        _ => error,
     }
+}
+
+/// The partition in the image, if `error` says that the table does not know it.
+fn in_image<'a>(
+    image: &'a Image,
+    error: ErrorCode,
+    (name, id): (Option<&str>, TopicId),
+    index: i32,
+) -> Option<&'a Arc<metadata::Partition>> {
+    if !matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId) {
+        return None;
+    }
+    let topic = name.map_or_else(|| image.topic(id), |name| image.topic_by_name(name))?;
+    topic.partition(PartitionIndex(index))
 }
