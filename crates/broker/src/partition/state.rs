@@ -453,12 +453,14 @@ impl PartitionState {
             self.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
         let stable = transactions.last_stable(bounds.high_watermark);
         let log_start = self.tiering.log_start(bounds.start).min(bounds.high_watermark);
+        // The bounds move to the tiered end before the log has begun anew there. Readers must not get the old log meanwhile.
+        let is_restarting = self.tiering.is_on() && log.view.start < bounds.start;
         View {
             epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
             epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
             unavailable: self
                 .availability
-                .error(leads_in.is_some() && !is_abandoned && !self.standing.redirects()),
+                .error(leads_in.is_some() && !is_abandoned && !is_restarting && !self.standing.redirects()),
             is_abandoned,
             reads: self.replication.reads().clone(),
             service: self.standing.service(),
