@@ -1,5 +1,6 @@
 """Every kind of reader gets the records that only the object store has, within a bounded cache."""
 
+import contextlib
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -108,11 +109,21 @@ def test_a_response_keeps_its_limit_but_has_one_batch(node):
     assert [len(fetch(node, {"cold": 0}, max_bytes=limit)[0][1]) for limit in (1, 2000)] == [10, 10]
 
 
-def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node):
+def manifest_lengths(store):
+    for path in store.objects():
+        # The broker deletes those that it has replaced.
+        with contextlib.suppress(FileNotFoundError):
+            if path.suffix == ".manifest":
+                yield path.stat().st_size
+
+
+def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node, store):
+    # The cache learns the length of the manifest only when it has loaded it.
+    limit = CACHE_BYTES + max(manifest_lengths(store))
     with ThreadPoolExecutor(30) as threads:
         readers = [threads.submit(assert_reads, node, "cold", first, first + 100) for first in range(0, 900, 30)]
         for reader in readers:
-            assert node.metric("norn_tier_cache_used_bytes") <= CACHE_BYTES
+            assert node.metric("norn_tier_cache_used_bytes") <= limit
             reader.result()
     assert node.metric("norn_tier_read_bytes_total") > 2 * CACHE_BYTES
 

@@ -79,8 +79,9 @@ impl RemoteLog<'_> {
         };
         let Some(index) = object.footer.chunk_at(offset) else { return };
         let is_wanted = |chunk: &&Chunk| {
-            let fits = u64::from(chunk.len) <= spare;
-            spare = spare.saturating_sub(chunk.len.into());
+            let bytes = Piece::chunk(&object, **chunk).memory();
+            let fits = bytes <= spare;
+            spare = spare.saturating_sub(bytes);
             let is_missing = state.table.key_at(self.source(), Kind::Chunk, chunk.first).is_none();
             fits && is_missing && chunk.first < self.view.log.start
         };
