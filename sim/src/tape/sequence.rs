@@ -23,9 +23,10 @@ const CLASSES: [(u64, &str); 11] = [
     (45, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
 ];
 /// What a world with a store has beside those. The faults of the first class delay nothing local, so they also stand among the delays.
-/// The second is for subjects that are tiered.
-const OF_TIERS: [(u64, &str); 2] = [
+/// The second class holds up a copier or hands its partition over, and the third is for subjects that are tiered.
+const OF_TIERS: [(u64, &str); 3] = [
     (45, "store-slow store-stall store-error store-error store-corruption store-late-put"),
+    (45, "graceful-stop graceful-stop disk-stall disk-stall write-stall write-stall peer-slow pause"),
     (45, "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority"),
 ];
 /// The kinds of a world whose faults only delay. A wait cycle turns such a delay into a whole timeout.
@@ -102,7 +103,7 @@ fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
         None => &[],
         Some(_) if subject.only_delays => &[(1, OF_TIERS[0].1)],
         Some(_) if subject.is_tiered(tape) => &OF_TIERS,
-        Some(_) => &OF_TIERS[..1],
+        Some(_) => &OF_TIERS[..2],
     };
     let lots = Vec::from_iter(
         classes.iter().chain(of_tiers).flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds)),

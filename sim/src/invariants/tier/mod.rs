@@ -201,7 +201,8 @@ impl PartitionTier {
     fn of_batches(&mut self, observation: &DerivedObservation, may_forget: impl FnOnce() -> bool) -> Checked {
         match observation {
             DerivedObservation::Appends { epoch, after, batches, .. } => {
-                if self.written.add(*epoch, *after, batches) && *epoch >= self.committed_in {
+                let begins_epoch = self.written.add(*epoch, *after, batches);
+                if begins_epoch && *epoch >= self.committed_in {
                     return self.check_continued(*epoch, *after);
                 }
             }
