@@ -1,6 +1,9 @@
 //! Requests with very many elements: which are refused, and how the others are kept from delaying other clients.
 
-use std::future::{poll_fn, Future};
+use std::{
+    future::{poll_fn, Future},
+    task::Poll,
+};
 
 use futures::FutureExt;
 use kafka_protocol::messages::ApiKey;
@@ -20,6 +23,10 @@ const PARTITIONS_AT_ONCE: usize = 32_768;
 
 /// Measuring a body of this length may take a millisecond.
 const BYTES_AT_ONCE: usize = 128 << 10;
+
+/// So many steps of a handler share one change of threads. Most steps end in a yield, which no task needs while another thread serves
+/// them. On a busy machine, each change may start a thread.
+const STEPS_AT_ONCE: usize = 32;
 
 /// Checks that a request's cost is in proportion to its length. Returns whether it is large, or the reason to close its connection.
 pub(super) fn admit(key: ApiKey, head: &RequestHead) -> Result<bool, String> {
@@ -67,11 +74,15 @@ fn has_short_steps(key: ApiKey) -> bool {
             | ApiKey::ShareGroupDescribe
             | ApiKey::DescribeTransactions
             | ApiKey::OffsetFetch
+            | ApiKey::ShareFetch
             | ApiKey::DescribeShareGroupOffsets
             | ApiKey::WriteTxnMarkers
     )
 }
 
 fn computed<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
-    poll_fn(move |context| task::compute(true, || future.poll_unpin(context)))
+    poll_fn(move |context| {
+        let mut steps = (0..STEPS_AT_ONCE).map(|_| future.poll_unpin(context));
+        task::compute(true, || steps.find(Poll::is_ready).unwrap_or(Poll::Pending))
+    })
 }
