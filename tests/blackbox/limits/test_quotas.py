@@ -131,7 +131,7 @@ def test_a_close_is_seen_behind_requests_that_fill_the_sockets(tmp_path):
     size = 50 * RECORD
     with Broker(tmp_path) as node:
         succeeds(norn("topic", "create", "gone", "-b", node.bootstrap))
-        limit(node.bootstrap, "gone", f"producer_byte_rate={size // 3}")
+        limit(node.bootstrap, "gone", f"producer_byte_rate={size // 8}")
         with Connection(node.port) as producer:
             # The second request is paused, and still gets its whole response.
             assert throttle_ms(producer, "gone", size) > 0 and throttle_ms(producer, "gone", size) > 0

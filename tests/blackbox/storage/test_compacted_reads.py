@@ -73,7 +73,8 @@ def test_the_last_tombstone_stays_until_a_record_follows_it(node):
     create(node.bootstrap, "idle")
     append(node, "idle", [(b"stays", b"x"), (b"a", b"x"), (b"b", b"x")])
     append(node, "idle", [(b"a", None), (b"b", None)])
-    wait_for(lambda: 3 not in fetched(node, "idle", 0))
+    # A response ends with its segment, so a Fetch from the start may not reach the tombstones.
+    wait_for(lambda: fetched(node, "idle", 3) == [4])
     assert read(node.bootstrap, "idle") == [(0, "stays", "x"), (4, "b", None)]
     assert_position_reaches(node, "idle", 5)
     append(node, "idle", [(b"c", b"x")])
