@@ -62,7 +62,11 @@ const NOT_DESCRIBED: &[&str] = &[
 /// Prefixes of unsupported settings whose names are chosen by the user or by a plug-in: prefix, `is_error`, and reason.
 const PREFIXES: &[(&str, bool, &str)] = &[
     ("config.providers.", true, "only the program `norn` replaces placeholders in values"),
-    ("rlmm.config.", false, "Norn keeps the metadata of tiered storage in its quorum and in the object store"),
+    (
+        "rlmm.config.",
+        false,
+        "Norn keeps the metadata of tiered storage in its quorum and in the object store",
+    ),
     // These reach this table only as dynamic changes.
     ("rsm.config.", false, "Norn reads the options of the object store only at its start"),
 ];
