@@ -65,7 +65,7 @@ function keepAddress() {
 
 // ---- What failed.
 
-const seconds = time => (time / 1e6).toFixed(6) + ' s';
+const seconds = time => (Math.round(time) / 1e6).toFixed(6) + ' s';
 /// A number of seconds that is no duration.
 const TIME = /(?<![\d.]|\b(?:within|for|took|take|limit is) )(\d+(?:\.\d+)?) ?s\b/g;
 
