@@ -95,7 +95,7 @@ impl Operator {
         probes::observe(&Refounded(survivor.node().0 as u64));
         for lost in hosts.iter().filter(|host| host.key != survivor.key) {
             match is_wiped {
-                true => lost.data_dirs().iter().for_each(|dir| DiskCtl::current().replace(lost.key, dir)),
+                true => replace(lost, survivor),
                 false => _ = recover(lost, Some(vec![report.clone()])).await,
             }
         }
@@ -138,5 +138,15 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
             Err(_) => {}
         }
         clock::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Gives a lost node empty disks. Its settings must name the survivor, since initial voters that are all empty bootstrap a new cluster.
+fn replace(lost: &BrokerHost, survivor: &BrokerHost) {
+    const VOTERS: &str = "controller.quorum.voters";
+    lost.data_dirs().iter().for_each(|dir| DiskCtl::current().replace(lost.key, dir));
+    let voter = format!("{}@{}:5001", survivor.node(), survivor.name());
+    if let Some(voters) = lost.setting(VOTERS).filter(|voters| !voters.contains(&voter)) {
+        lost.change_settings(&[(VOTERS.to_owned(), format!("{voters},{voter}"))].into());
     }
 }
