@@ -86,7 +86,12 @@ class KafkaPythonMember(Member):
         while not self.leaving.is_set():
             # kafka-python 3.0 loses an assignment that arrives when a poll has just timed out. It asks for metadata
             # again after 100 ms, and then rejoins: no poll may end at that moment.
-            for batch in self.consumer.poll(1000).values():
+            try:
+                batches = self.consumer.poll(1000)
+            except kafka.errors.KafkaConnectionError:
+                # It passes this retriable error on if it has asked a dead node for its coordinator, and then for metadata.
+                continue
+            for batch in batches.values():
                 for r in batch:
                     self.take(r.partition, r.offset, r.key.decode(), r.value.decode(), dict(r.headers)["h"].decode())
             if self.consumer.assignment():
