@@ -65,7 +65,7 @@ impl Commands {
         );
     }
 
-    /// Repeats a command until the mirror exists, or is gone. Below its feature level it is refused, and given up after the faults.
+    /// Repeats a command until the mirror exists, or is gone. Below its feature level it is refused, and retries end with the faults.
     async fn repeat(&mut self, command: Command, exists: bool) -> Checked {
         let (shared, mut calm_since) = (self.shared.clone(), clock::now());
         tracing::info!(target: "norn_sim::fault", "{command:?}");
