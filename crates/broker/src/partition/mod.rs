@@ -67,7 +67,7 @@ pub(crate) use message::{
 };
 pub(crate) use norn_core::replica::Acks;
 pub(crate) use readable::readable_offsets;
-pub(crate) use readiness::{wait_until_all_open, wait_until_led, wait_until_topics_led};
+pub(crate) use readiness::{wait_until_all_open, wait_until_led};
 pub(crate) use ready_set::ReadySet;
 pub(crate) use service::PartitionService;
 pub(crate) use table::PartitionTable;

@@ -55,7 +55,7 @@ async fn all_lead(image: &Image, node: NodeId, partitions: &PartitionTable) {
 }
 
 /// Waits until this node leads all partitions of these topics whose leader it is in the latest image, or until they are deleted.
-pub(crate) async fn wait_until_topics_led(
+pub(super) async fn wait_until_topics_led(
     mut images: watch::Receiver<Arc<Image>>,
     node: NodeId,
     mut partitions: watch::Receiver<Arc<PartitionTable>>,

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join;
 use norn_core::{repair::leader_sends_dirty, replica::EpochEnd};
 use norn_env::{
     clock::{self, Instant},
     task,
 };
-use norn_protocol::types::{LeaderEpoch, Offset};
+use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::{wait_until_topics_led, LeaderQuestion, Partition, PartitionTable};
+use super::{readiness::wait_until_topics_led, LeaderQuestion, Partition, PartitionTable};
 use crate::{
     controller::Controller,
     replication::{read_batches, Records},
@@ -32,6 +33,16 @@ impl PartitionService {
     /// The partitions that are open now.
     pub fn table(&self) -> Arc<PartitionTable> {
         self.tables.borrow().clone()
+    }
+
+    /// Waits until the partitions of these topics lead as the present image says, on this broker and on others, or until the deadline.
+    pub async fn wait_until_usable(&self, topics: &[TopicId], deadline: Instant) {
+        let Self { controller, tables } = self;
+        let led =
+            wait_until_topics_led(controller.images(), controller.node(), tables.clone(), topics.to_vec());
+        let local =
+            task::wait(|| "this broker's partitions to lead".into(), clock::timeout_at(deadline, led));
+        let _ = join(local, controller.await_leaders(topics, deadline)).await;
     }
 }
 

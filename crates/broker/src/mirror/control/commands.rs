@@ -11,7 +11,7 @@ use norn_core::{
     },
 };
 use norn_env::{
-    clock::{self, Instant},
+    clock::{self, Duration, Instant},
     rand,
 };
 use norn_protocol::{types::Offset, ErrorCode};
@@ -23,6 +23,9 @@ use super::{
     probe::Probed,
     Mirrors,
 };
+
+/// How long a promotion waits for leaders. One that hangs must not keep the operator from the result.
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of a command.
 pub(crate) struct Executed {
@@ -167,7 +170,7 @@ impl Mirrors {
         if reply.waits.is_empty() && !order.dry_run {
             // A producer that starts right after the command must not meet a leader that still rejects it.
             let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
-            self.controller.await_leaders(&ids, deadline).await;
+            self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
         let mut status = describe(&image, mirror, &reply.report, &copies);
         status.topics.retain(|topic| order.topics.is_empty() || order.topics.contains(&topic.name));

@@ -12,7 +12,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
-    rand, task,
+    rand,
 };
 use norn_protocol::{types::TopicId, ErrorCode};
 use tracing::warn;
@@ -21,7 +21,6 @@ use uuid::Uuid;
 use super::catalog::{self, PARTITIONS_AT_ONCE};
 use crate::{
     controller::RequestError,
-    partition::wait_until_topics_led,
     tier::{error::TierError, probe_store, TierContext},
 };
 
@@ -63,18 +62,9 @@ pub(super) async fn restore(context: &TierContext, asked: &Restore) -> Result<Re
             }
             return Err(failure);
         }
-        wait_until_usable(context, id).await;
+        context.partitions.wait_until_usable(&[id], clock::now() + CLUSTER_TIMEOUT).await;
     }
     Ok(Restored { topic: stored, warnings })
-}
-
-/// Waits until the topic's partitions lead, on this broker and on others. After the timeout, clients retry until they do.
-async fn wait_until_usable(context: &TierContext, id: TopicId) {
-    let (controller, deadline) = (&context.controller, clock::now() + CLUSTER_TIMEOUT);
-    let tables = context.partitions.tables.clone();
-    let led = wait_until_topics_led(controller.images(), controller.node(), tables, [id]);
-    let _ = task::wait(|| "restored partitions to lead".into(), clock::timeout_at(deadline, led)).await;
-    controller.await_leaders(&[id], deadline).await;
 }
 
 /// Fits the topic to this cluster and to the command. Returns what the operator may not expect.
