@@ -21,6 +21,10 @@ fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a Topic>, Vec<&'a Topi
 /// The ACLs to add, and those to remove.
 pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>, Vec<Acl>) {
     let (promoted, mirrored) = by_stage(image, mirror);
+    // A move also ends when its last mirrored topic is deleted instead of promoted.
+    if mirrored.is_empty() && !promoted.is_empty() {
+        return (vec![], vec![]);
+    }
     let follows = |acl: &&Acl| !covers(acl, &promoted) || covers(acl, &mirrored);
     let added = source.iter().filter(|acl| !image.acls().contains(acl)).filter(follows);
     let removed = image.acls_of_mirror(mirror).filter(|acl| !source.contains(acl)).filter(follows);

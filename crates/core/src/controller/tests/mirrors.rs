@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::metadata::{FeatureLevel, ImageDelta, Mirror, MirrorOptions};
+use crate::mirror::acls;
 use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
 use crate::mirror::progress::{Copied, Reading, Tracker};
 use crate::mirror::topics::{
@@ -52,17 +53,15 @@ fn compacted(tombstone_ms: u32) -> ConfigMap {
 fn mirroring() -> Cluster {
     let mut cluster = at_level(FeatureLevel::TIERS_AND_MIRRORS);
     assert_eq!(cluster.ask(creation(mirror())), Response::Done);
-    let configs = compacted(5000);
-    let create = TopicChange::Create {
-        name: "t".into(),
-        id: id(1),
-        source_id: id(1),
-        partitions: 1,
-        configs,
-        at_ms: 0,
-    };
-    assert_eq!(cluster.ask_for(None, supervised(MirrorStep::Topics(vec![create]))).batches.len(), 1);
+    add_topic(&mut cluster, "t", 1);
     cluster
+}
+
+fn add_topic(cluster: &mut Cluster, name: &str, number: u128) {
+    let (id, configs) = (id(number), compacted(5000));
+    let create =
+        TopicChange::Create { name: name.into(), id, source_id: id, partitions: 1, configs, at_ms: 0 };
+    assert_eq!(cluster.ask_for(None, supervised(MirrorStep::Topics(vec![create]))).batches.len(), 1);
 }
 
 fn assert_restores(cluster: &Cluster) {
@@ -145,6 +144,19 @@ fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
     assert_eq!(cluster.ask(deletion), Response::Done);
     assert!(cluster.image().topic(id(1)).unwrap().origin().is_none());
     assert_restores(&cluster);
+}
+
+#[test]
+fn no_acl_follows_once_only_promoted_topics_are_left() {
+    let mut cluster = mirroring();
+    add_topic(&mut cluster, "tt", 2);
+    let promotion = Promotion::of(cluster.image().topic(id(1)).unwrap(), vec![Offset(9)]);
+    cluster.ask(supervised(MirrorStep::Promote(vec![promotion])));
+    let source = BTreeSet::from([Acl { resource_type: ResourceType::Group, ..acl(0) }]);
+    let added = |cluster: &Cluster| acls::changes(cluster.image(), "old", &source).0.len();
+    assert_eq!(added(&cluster), 1);
+    cluster.ask(delete(2));
+    assert_eq!(added(&cluster), 0);
 }
 
 fn listed() -> impl Strategy<Value = Listed> {
