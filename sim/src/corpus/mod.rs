@@ -20,7 +20,7 @@ use crate::tape::{Fork, Reseed};
 
 /// The limit on a tape's real time.
 const WALL_LIMIT_S: u64 = 180;
-/// The number of schedules within which a tape must reach its probe.
+/// The number of schedules within which a tape must reach its probe, or detect its mutant.
 const SCHEDULES_MAX: u64 = 20;
 /// The advice for a tape that has lost its purpose.
 const OUTDATED: &str = "it does not find any more what it was kept for: shrink another seed that does";
@@ -112,6 +112,30 @@ impl Case {
         Self { name, expect: finds.by.clone(), probe: None, job, ..self }
     }
 
+    /// The same tape with other schedules. Any change of the broker shifts a tape's own, and may hide a race from it.
+    fn other_schedules(&self) -> impl Iterator<Item = Self> + '_ {
+        (1..SCHEDULES_MAX).map(|salt| {
+            let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });
+            Self { job: Job { fork, ..self.job.clone() }, ..self.clone() }
+        })
+    }
+
+    /// Runs the tape. If it misses its mutant, the first other schedule that detects it counts instead.
+    fn run(&self) -> Report {
+        let first = self.job.run_confirmed();
+        if self.job.mutant.is_none() || is_as_expected(&self.expect, &first) {
+            return first;
+        }
+        self.other_schedules().find_map(|other| other.detect_mutant()).unwrap_or(first)
+    }
+
+    /// The report with the mutant, if the expected check fails with it and passes without it.
+    fn detect_mutant(&self) -> Option<Report> {
+        let (report, control) = (self.job.run_confirmed(), Job { mutant: None, ..self.job.clone() });
+        let fails = |report: &Report| is_as_expected(&self.expect, report);
+        (fails(&report) && !fails(&control.run_confirmed())).then_some(report)
+    }
+
     /// Compares the result with the expected one. Returns the verdict, and the lines to print.
     fn evaluate(&self, report: &Report) -> (Verdict, String) {
         let Self { name, about, expect, job, .. } = self;
@@ -136,9 +160,7 @@ impl Case {
         if reaches(first) {
             return None;
         }
-        for salt in 1..SCHEDULES_MAX {
-            let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });
-            let other = Self { job: Job { fork, ..self.job.clone() }, ..self.clone() };
+        for other in self.other_schedules() {
             let report = other.job.run_confirmed();
             if report.verdict != Verdict::Pass && !is_as_expected(&self.expect, &report) {
                 return Some(other.evaluate(&report));
@@ -180,7 +202,7 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
         cases.extend(finding.map(|(entry, finds)| case(entry).with(finds, builds.of(&finds.mutant))));
     }
     let results = pool::each(jobs(args.jobs), cases.len(), |i| {
-        let report = cases[i].job.run_confirmed();
+        let report = cases[i].run();
         (cases[i].evaluate(&report), report)
     });
     let (verdicts, reports): (Vec<_>, Vec<_>) = results.into_iter().unzip();
