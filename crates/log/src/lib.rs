@@ -24,6 +24,7 @@ mod epoch_changes;
 mod error;
 mod format_version;
 mod log_id;
+mod observation;
 #[cfg(test)]
 mod testing;
 
@@ -40,6 +41,7 @@ pub use durability::{
 pub use error::{LogError, ReadError};
 pub use format_version::DirFormat;
 pub use log_id::{LogId, RenameReason};
+pub use observation::{LogObservation, Observation};
 pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
     Visit, Visitor, WrittenBatch,

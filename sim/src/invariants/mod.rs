@@ -5,6 +5,7 @@
 //! first one. Each keeps its own account of the cluster, and takes no decision of a broker for granted.
 
 mod derived;
+mod durable;
 mod groups;
 mod leader_acks;
 mod level;
@@ -31,6 +32,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
 use self::derived::DerivedCheck;
+use self::durable::DurableCheck;
 use self::groups::GroupCheck;
 use self::leader_acks::{LeaderAckCheck, Moment};
 use self::level::LevelCheck;
@@ -89,6 +91,7 @@ struct Cluster {
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
     reloads: ReloadCheck,
     derived: BTreeMap<(TopicId, i32), DerivedCheck>,
+    durable: DurableCheck,
     quorum: QuorumCheck,
     restarts: RestartCheck,
     level: LevelCheck,
@@ -156,6 +159,7 @@ impl Cluster {
             (self.quorum, self.removals) = (QuorumCheck::new([*node].into()), RemovalCheck::default());
         }
         self.reloads.observe(host, value, is_damaged)?;
+        self.durable.observe(host, value)?;
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
             let check = self.derived.entry((log.topic_id, log.partition)).or_default();
             check.observe(observation).map_err(|finding| of(log, finding))?;

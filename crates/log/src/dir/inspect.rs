@@ -1,12 +1,14 @@
-//! Reads the recovery points of a data directory's logs from its files, as the simulator does, without replaying or
-//! changing anything.
+//! Reads the recovery points of a data directory's logs and the frames of its journal, as the simulator does, without
+//! replaying or changing anything.
 
 use super::clean_shutdown;
-use super::journal::entry::{self, JournalFrame};
+use super::journal::entry::{self, Change, Entry, JournalFrame};
 use super::journal::{replay_plan, ring_files};
 use super::log_state::RecoveryPoint;
 use crate::frames::{self, Tail};
+use crate::FilePosition;
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// Splits the path of a file that records recovery points into its data directory and its name below that. `None` for
 /// any other file.
@@ -37,6 +39,45 @@ pub fn recorded_recovery_points(files: &[(&str, Bytes)]) -> Vec<(String, Recover
     logs.into_iter().map(|(log, state)| (log.to_string(), state.flushed)).collect()
 }
 
+/// What consecutive frames of the journal say about the bytes of segments. Logs are given by their directory names.
+#[derive(Debug, Default)]
+pub struct JournalFrames {
+    /// Sequence of the last frame.
+    pub sequence: u64,
+    /// The oldest frame that a start replays, if one of the frames is a checkpoint.
+    pub live_from: Option<u64>,
+    pub ranges: Vec<(Arc<str>, FilePosition, Bytes)>,
+    pub deleted_logs: Vec<Arc<str>>,
+}
+
+impl JournalFrames {
+    /// Decodes bytes that begin with a frame. Corrupt frames are skipped.
+    pub fn decode(bytes: &Bytes) -> JournalFrames {
+        let (mut found, mut decoded) = (Vec::new(), JournalFrames::default());
+        read_ring_file(bytes, &mut found);
+        for (sequence, frame) in found {
+            decoded.sequence = sequence;
+            match frame {
+                JournalFrame::Checkpoint { live_from, .. } => decoded.live_from = Some(live_from),
+                JournalFrame::GroupCommit(entries) => {
+                    entries.into_iter().for_each(|entry| decoded.add(entry))
+                }
+            }
+        }
+        decoded
+    }
+
+    fn add(&mut self, Entry { log, change }: Entry) {
+        match change {
+            Change::Range { segment, position, bytes } => {
+                self.ranges.push((log, FilePosition { segment, byte: position }, bytes.concat().into()));
+            }
+            Change::LogDeleted => self.deleted_logs.push(log),
+            _ => {}
+        }
+    }
+}
+
 pub(super) fn read_ring_file(bytes: &Bytes, found: &mut Vec<(u64, JournalFrame)>) {
     let mut at = 0;
     loop {
@@ -54,7 +95,7 @@ pub(super) fn read_ring_file(bytes: &Bytes, found: &mut Vec<(u64, JournalFrame)>
 mod tests {
     use super::*;
     use crate::dir::clean_shutdown::CleanShutdown;
-    use crate::dir::journal::entry::{encode_group_commit, Change, Entry};
+    use crate::dir::journal::entry::encode_group_commit;
     use crate::dir::log_state::tests::flushed;
     use norn_protocol::types::Offset;
 

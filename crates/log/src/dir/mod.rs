@@ -26,7 +26,7 @@ pub use crate::format_version::FORMAT_VERSION;
 pub use error::DirError;
 pub use group_commit::SyncTimes;
 pub use health::Health;
-pub use inspect::{data_directory_of, recorded_recovery_points};
+pub use inspect::{data_directory_of, recorded_recovery_points, JournalFrames};
 pub use journal::JournalConfig;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;

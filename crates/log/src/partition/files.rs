@@ -10,6 +10,7 @@ use super::open::OpenLog;
 use crate::durability::{FileChange, GroupCommitHandle, LogKey};
 use crate::error::{is_full, none_if_missing, LogError};
 use crate::log_id::LogId;
+use crate::observation::LogObservation;
 
 /// Why a log is offline, once it is. The log shares this with its tickets.
 #[derive(Clone, Default)]
@@ -76,6 +77,7 @@ impl LogFiles {
 
     /// Records the creation, truncation or removal of a segment in the journal, durably.
     pub async fn record_file_change(&self, change: FileChange) -> Result<(), LogError> {
+        norn_env::observe!(LogObservation::Changes(change).of(&self.id));
         self.group_commit.change_file(self.key, change).await.map_err(|error| {
             self.fault.set(&error.reason);
             LogError::from(error)

@@ -52,6 +52,7 @@ use crate::epoch_cache::EpochStart;
 use crate::error::LogError;
 use crate::format_version::DirFormat;
 use crate::log_id::LogId;
+use crate::observation::{LogObservation, Observation};
 use crate::segment::writer::{Limits, Writer};
 use crate::segment::Segment;
 use cleaner_state::CleanerState;
@@ -110,6 +111,7 @@ impl PartitionLog {
     ///
     /// When it returns, the whole log is durable.
     pub async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
+        norn_env::observe!(Observation::Opens { root: open.disk.root().to_owned(), id: open.id.clone() });
         open::open(open, visit).await
     }
 
@@ -276,6 +278,10 @@ impl PartitionLog {
         self.recent.push(end, at);
         self.end = end;
         self.snapshots.count_appended(at.byte - position);
+        norn_env::observe!({
+            let (bytes, flush) = (bytes.concat(), self.config.flush);
+            LogObservation::Wrote { segment: at.segment, position, bytes, end, flush }.of(self.id())
+        });
         self.dirty.add(segment.base(), segment.file(), position, bytes, keep_bytes);
         Ok(())
     }
@@ -290,11 +296,13 @@ impl PartitionLog {
         let ticket =
             self.files.group_commit.submit(SyncRequest { log: self.files.key, ranges, end: self.end });
         let (fault, limit) = (self.files.fault.clone(), self.truncations.ticket_limit());
+        let LogId { topic_id, partition, .. } = self.files.id;
         SyncTicket::new(async move {
-            match ticket.await {
-                Ok(end) => Ok(limit(end)),
-                Err(error) => Err(SyncError { reason: fault.set(&error.reason) }),
+            let flushed = ticket.await.map(limit);
+            if let Ok(end) = &flushed {
+                norn_env::observe!(Observation::Log(topic_id, partition, LogObservation::Flushed(*end)));
             }
+            flushed.map_err(|error| SyncError { reason: fault.set(&error.reason) })
         })
     }
 

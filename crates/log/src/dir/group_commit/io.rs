@@ -14,6 +14,7 @@ use super::sync_times::SyncTimes;
 use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
 use crate::dir::journal::ring_files;
 use crate::durability::{LogKey, SyncError};
+use crate::observation::Observation;
 
 /// The I/O in flight on one disk. The planner bounds it.
 pub(super) struct InFlight {
@@ -26,6 +27,7 @@ pub(super) struct InFlight {
 
 impl InFlight {
     pub fn new(disk: Disk, times: SyncTimes) -> Self {
+        norn_env::observe!(Observation::Recovered { root: disk.root().to_owned() });
         InFlight {
             disk,
             times,
@@ -42,6 +44,7 @@ impl InFlight {
                 self.syncs.push(self.times.clone().measure(sync(log, key, file, before)).boxed())
             }
             Action::WriteJournal { file, position, buffers, synced } => {
+                norn_env::observe!(self.writes_journal(&file, position, &buffers));
                 let write = write_journal(file, position, buffers, synced);
                 self.journal =
                     Some(if synced { self.times.clone().measure(write).boxed() } else { write.boxed() });
@@ -50,6 +53,11 @@ impl InFlight {
                 self.background.push(ready_next_file(work, self.disk.clone()).boxed())
             }
         }
+    }
+
+    fn writes_journal(&self, file: &File, position: u64, buffers: &[Bytes]) -> Observation {
+        let (root, path) = (self.disk.root().to_owned(), file.path().to_owned());
+        Observation::WritesJournal { root, path, position, bytes: buffers.concat() }
     }
 
     /// Waits until an operation completes. Pending for ever if there is none. Cancel-safe.

@@ -1,0 +1,37 @@
+//! What logs and journals show to the simulator, which compares each flush with the content of its disks.
+
+use std::path::PathBuf;
+
+use norn_protocol::types::{Offset, TopicId};
+
+use crate::{FileChange, FlushMode, LogId};
+
+/// The value of an `observe!` in this crate. `root` is a data directory, and paths are relative to it.
+#[derive(Debug)]
+pub enum Observation {
+    /// The directory has replayed its journal, and begins its group commits.
+    Recovered { root: PathBuf },
+    /// A write to a file of the journal begins.
+    WritesJournal { root: PathBuf, path: String, position: u64, bytes: Vec<u8> },
+    /// A log is about to be opened or created.
+    Opens { root: PathBuf, id: LogId },
+    /// Of the log of this partition.
+    Log(TopicId, i32, LogObservation),
+}
+
+/// What an open log shows.
+#[derive(Debug)]
+pub enum LogObservation {
+    /// The records before `end` were appended to the segment with this base offset.
+    Wrote { segment: Offset, position: u64, bytes: Vec<u8>, end: Offset, flush: FlushMode },
+    /// The log submits a change of its files.
+    Changes(FileChange),
+    /// A ticket has resolved with this flushed offset.
+    Flushed(Offset),
+}
+
+impl LogObservation {
+    pub(crate) fn of(self, log: &LogId) -> Observation {
+        Observation::Log(log.topic_id, log.partition, self)
+    }
+}

@@ -1,0 +1,282 @@
+//! `flushed-durable`: under `flush.mode=sync`, each flushed append is on the disk itself, in its segment or in a frame of the journal
+//! that a start would replay. That is checked when a ticket resolves, and again when the journal gives up frames.
+
+use std::any::Any;
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use norn_env::sim::DiskCtl;
+use norn_log::dir::JournalFrames;
+use norn_log::{numbered_name, FileChange, FlushMode, LogObservation, Observation};
+use norn_protocol::types::{Offset, TopicId};
+
+use super::{ensure, Checked};
+
+/// The data directories, by the key of their host and their root.
+#[derive(Default)]
+pub(super) struct DurableCheck(BTreeMap<u64, BTreeMap<PathBuf, Directory>>);
+
+/// What one process has written to a data directory.
+#[derive(Default)]
+struct Directory {
+    logs: BTreeMap<(TopicId, i32), Log>,
+    /// The journal knows logs by the names of their directories.
+    names: BTreeMap<String, (TopicId, i32)>,
+    /// By file, the frames with ranges that are neither overwritten nor excluded by a checkpoint.
+    journal: BTreeMap<String, Vec<Arc<Frame>>>,
+}
+
+#[derive(Default)]
+struct Log {
+    dir: String,
+    unflushed: VecDeque<Append>,
+    /// Flushed appends that only the journal is known to have.
+    journaled: Vec<Append>,
+}
+
+struct Append {
+    segment: Offset,
+    end: Offset,
+    extent: Extent,
+    copy: Weak<Frame>,
+}
+
+struct Frame {
+    sequence: u64,
+    extent: Extent,
+    /// Set once the disk has the frame, which saves a read for each further append in it.
+    durable: OnceLock<()>,
+}
+
+/// Bytes that were written to the file with this absolute path.
+struct Extent {
+    path: String,
+    position: u64,
+    bytes: Bytes,
+}
+
+impl DurableCheck {
+    pub fn observe(&mut self, host: u64, value: &dyn Any) -> Checked {
+        let Some(observation) = value.downcast_ref::<Observation>() else { return Ok(()) };
+        let dirs = self.0.entry(host).or_default();
+        match observation {
+            // Faults may have changed any file while no process ran.
+            Observation::Recovered { root } => _ = dirs.remove(root),
+            Observation::Opens { root, id } => {
+                let (key, name) = ((id.topic_id, id.partition), id.dir_name());
+                dirs.values_mut().for_each(|dir| _ = dir.logs.remove(&key));
+                let dir = dirs.entry(root.clone()).or_default();
+                dir.forget(&name);
+                dir.logs.insert(key, Log { dir: absolute(root, &name), ..Log::default() });
+                dir.names.insert(name, key);
+            }
+            Observation::WritesJournal { root, path, position, bytes } => {
+                let extent = Extent::new(absolute(root, path), *position, bytes);
+                return dirs.entry(root.clone()).or_default().write_journal(host, extent);
+            }
+            Observation::Log(topic, index, observation) => {
+                let log = dirs.values_mut().find_map(|dir| dir.logs.get_mut(&(*topic, *index)));
+                return log.map_or(Ok(()), |log| log.observe(host, observation));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Directory {
+    fn forget(&mut self, name: &str) {
+        if let Some(key) = self.names.remove(name) {
+            self.logs.remove(&key);
+        }
+    }
+
+    fn write_journal(&mut self, host: u64, extent: Extent) -> Checked {
+        let JournalFrames { sequence, live_from, ranges, deleted_logs } =
+            JournalFrames::decode(&extent.bytes);
+        deleted_logs.iter().for_each(|name| self.forget(name));
+
+        let file = self.journal.entry(extent.path.clone()).or_default();
+        let kept = file.partition_point(|frame| frame.extent.end() <= extent.position);
+        let overwrites = kept < file.len();
+        file.truncate(kept);
+
+        let frame = Arc::new(Frame { sequence, extent, durable: OnceLock::new() });
+        for (name, at, bytes) in &ranges {
+            let Some(log) = self.names.get(&**name).and_then(|key| self.logs.get_mut(key)) else { continue };
+            for append in &mut log.unflushed {
+                if append.segment == at.segment && append.extent.is_within(at.byte, bytes) {
+                    append.copy = Arc::downgrade(&frame);
+                }
+            }
+        }
+        if !ranges.is_empty() {
+            file.push(frame);
+        }
+
+        match live_from {
+            Some(first) => self.journal.values_mut().for_each(|file| file.retain(|it| it.sequence >= first)),
+            None if overwrites => {}
+            None => return Ok(()),
+        }
+        self.logs.values_mut().try_for_each(|log| {
+            let mut dropped = log.journaled.extract_if(.., |append| append.copy.strong_count() == 0);
+            dropped.try_for_each(|append| append.check_segment(host, "gives up its copy"))
+        })
+    }
+}
+
+impl Log {
+    fn observe(&mut self, host: u64, observation: &LogObservation) -> Checked {
+        match observation {
+            LogObservation::Wrote { segment, position, bytes, end, flush: FlushMode::Sync } => {
+                let path = format!("{}/{}", self.dir, numbered_name::format("", segment.0 as u64, ".log"));
+                let extent = Extent::new(path, *position, bytes);
+                self.unflushed.push_back(Append { segment: *segment, end: *end, extent, copy: Weak::new() });
+            }
+            // A log creates a segment only at its end.
+            LogObservation::Changes(
+                FileChange::Truncating { end, .. } | FileChange::Created { segment: end },
+            ) => {
+                self.unflushed.retain(|append| append.end <= *end);
+                self.journaled.retain(|append| append.end <= *end);
+            }
+            LogObservation::Flushed(end) => {
+                while let Some(append) = self.unflushed.pop_front_if(|append| append.end <= *end) {
+                    match append.copy.upgrade().is_some_and(|frame| frame.is_durable(host)) {
+                        true => self.journaled.push(append),
+                        false => append.check_segment(host, "has no durable copy")?,
+                    }
+                }
+            }
+            LogObservation::Wrote { .. } | LogObservation::Changes(_) => {}
+        }
+        Ok(())
+    }
+}
+
+impl Append {
+    fn check_segment(&self, host: u64, journal: &str) -> Checked {
+        let (Extent { path, position, .. }, end) = (&self.extent, self.end);
+        // Other checks judge whether retention, the cleaner or the tier may remove a segment.
+        let holds =
+            self.extent.is_durable(host) || DiskCtl::current().read_cached(host, path, 0, 1).is_empty();
+        ensure(holds, "flushed-durable", || {
+            format!("{path} on host {host} counts as flushed up to offset {end}, the disk lacks the append at byte {position}, and the journal {journal}")
+        })
+    }
+}
+
+impl Frame {
+    fn is_durable(&self, host: u64) -> bool {
+        self.durable.get().is_some() || self.extent.is_durable(host) && self.durable.set(()).is_ok()
+    }
+}
+
+impl Extent {
+    fn new(path: String, position: u64, bytes: &[u8]) -> Self {
+        Self { path, position, bytes: Bytes::copy_from_slice(bytes) }
+    }
+
+    fn end(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+
+    /// Whether a range of the same file, which begins at `position`, has these bytes.
+    fn is_within(&self, position: u64, range: &[u8]) -> bool {
+        let rest = self.position.checked_sub(position).and_then(|skipped| range.get(skipped as usize..));
+        rest.is_some_and(|rest| rest.starts_with(&self.bytes[..]))
+    }
+
+    /// Whether the disk has the bytes without its page cache. Each bit that a fault has flipped on the host excuses one byte.
+    fn is_durable(&self, host: u64) -> bool {
+        let disks = DiskCtl::current();
+        let found = disks.read_raw(host, &self.path, self.position, self.bytes.len());
+        let differing = found.iter().zip(self.bytes.iter()).filter(|(one, other)| one != other);
+        found == self.bytes
+            || found.len() == self.bytes.len() && differing.count() as u64 <= disks.stats(host).bits_flipped
+    }
+}
+
+fn absolute(root: &Path, path: &str) -> String {
+    root.join(path).display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use norn_env::disk::Disk;
+    use norn_env::sim::{node, probes, simulate, Options};
+    use norn_log::dir::{DirConfig, JournalConfig, LogDir};
+    use norn_log::{LogConfig, LogId, PartitionLog};
+    use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+
+    const TOPIC: TopicId = TopicId(uuid::Uuid::from_u128(1));
+
+    async fn append(log: &mut PartitionLog) {
+        let records = [Record { value: Some(Bytes::from(vec![7; 500])), ..Record::default() }];
+        let batch =
+            Batch::split_all(build_batch(&records, BatchOptions::default()).unwrap()).unwrap().remove(0);
+        let at = log.end();
+        log.append(&[(batch, at)], LeaderEpoch(0), None).await.unwrap();
+    }
+
+    /// The findings about four logs with this many flushed appends, if `last` follows one more append to the first log.
+    fn findings(appends: usize, last: Vec<Observation>) -> String {
+        simulate(1, Options::default(), move || async move {
+            let (check, found) = (Mutex::new(DurableCheck::default()), Arc::new(Mutex::new(String::new())));
+            let shared = found.clone();
+            probes::add_observer(move |value| {
+                let checked = check.lock().unwrap().observe(node::current(), value);
+                shared.lock().unwrap().extend(checked.err().map(|finding| finding.detail));
+            });
+            let journal = JournalConfig { files: 2, file_bytes: 64 << 10 };
+            let disk = Disk::open(Path::new("/data")).unwrap();
+            let (dir, _task) =
+                LogDir::open(disk, DirConfig { node_id: 1, cluster_id: None, journal }).await.unwrap();
+            let mut logs = vec![];
+            for partition in 0..4 {
+                let id = LogId { topic: "t".into(), partition, topic_id: TOPIC };
+                let config = LogConfig { flush: FlushMode::Sync, ..LogConfig::default() };
+                logs.push(dir.open_log(id, config, &mut |_| {}).await.unwrap().0);
+            }
+            for _ in 0..appends {
+                for log in &mut logs {
+                    append(log).await;
+                }
+                let tickets = Vec::from_iter(logs.iter_mut().map(PartitionLog::sync));
+                futures::future::try_join_all(tickets).await.unwrap();
+            }
+            append(&mut logs[0]).await;
+            last.iter().for_each(|observation| probes::observe(observation));
+            let found = found.lock().unwrap();
+            found.clone()
+        })
+    }
+
+    #[test]
+    fn a_journal_may_reuse_files_whose_segments_are_synced() {
+        assert_eq!(findings(150, vec![]), "");
+    }
+
+    #[test]
+    fn an_early_flush_is_found_unless_its_records_are_truncated() {
+        let flushed = || Observation::Log(TOPIC, 0, LogObservation::Flushed(Offset(4)));
+        assert!(findings(3, vec![flushed()]).ends_with("has no durable copy"));
+        let change = FileChange::Truncating { segment: Offset(0), len: 0, end: Offset(0) };
+        let truncating = Observation::Log(TOPIC, 0, LogObservation::Changes(change));
+        assert_eq!(findings(3, vec![truncating, flushed()]), "");
+    }
+
+    #[test]
+    fn overwriting_the_only_durable_copy_is_found() {
+        let (root, path) = ("/data".into(), ".journal/0000".into());
+        let write = Observation::WritesJournal { root, path, position: 0, bytes: vec![0] };
+        assert!(findings(10, vec![write]).ends_with("gives up its copy"));
+    }
+}
