@@ -5,7 +5,7 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse,
 };
 use norn_core::acl::{Operation, Resource};
-use norn_env::clock;
+use norn_env::clock::{self, Duration};
 use norn_protocol::{
     types::{Offset, TopicId},
     ErrorCode,
@@ -14,22 +14,29 @@ use norn_protocol::{
 use super::{access::Need, partition_lookup::PartitionLookup, Call, Change, Replicas};
 use crate::server::Reply;
 
+/// How long a request waits for the high watermarks of all new leaders. Not every client repeats it after an error.
+const NEW_LEADERS_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: &Replicas) -> Reply {
     let deadline = call.deadline_of_replicas(request.timeout_ms);
     let denied = call
         .access
         .denied(&request.topics, |it| Need::new(Operation::Delete, Resource::topic(&it.name)))
         .await;
+    let new_leaders_until = deadline.min(clock::now() + NEW_LEADERS_TIMEOUT);
     let lookup = PartitionLookup::new(replicas);
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
-            let index = requested.partition_index;
+            let (index, before) = (requested.partition_index, Offset(requested.offset));
             let submitted = match lookup.resolve(Some(topic.name.as_str()), TopicId::NONE, index) {
                 _ if denied.contains(&topic.name) => Err(ErrorCode::TopicAuthorizationFailed),
                 Ok(partition) if partition.is_internal() => Err(ErrorCode::InvalidTopicException),
-                Ok(partition) => partition.delete_records(Offset(requested.offset), deadline).await,
+                Ok(partition) => match partition.await_high_watermark(before, new_leaders_until).await {
+                    Ok(()) => partition.delete_records(before, deadline).await,
+                    Err(error) => Err(error),
+                },
                 Err(error) => Err(error),
             };
             let change = || {

@@ -11,7 +11,7 @@ use std::{
 use norn_core::{
     metadata::is_internal,
     producer::{Ending, ProducerState},
-    replica::{Acks, Handover, Message as ReplicaMessage},
+    replica::{Acks, Bounds, Handover, Message as ReplicaMessage},
     txn,
 };
 use norn_env::{
@@ -173,6 +173,32 @@ impl Partition {
 
     pub fn unwatch(&self, set: &Arc<ReadySet>, slot: u32) {
         self.published.unwatch(set, slot);
+    }
+
+    /// Waits while this is a new leader whose high watermark [is stale](Bounds::is_stale_for) for `before`. That usually takes one
+    /// round trip to the followers. NOT_LEADER_OR_FOLLOWER after the deadline, so that clients try again.
+    pub async fn await_high_watermark(&self, before: Offset, deadline: Instant) -> Result<(), ErrorCode> {
+        let is_stale = || {
+            let view = self.view();
+            let bounds =
+                Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
+            bounds.is_stale_for(before, view.epoch_start)
+        };
+        if !is_stale() {
+            return Ok(());
+        }
+        let changes = Arc::new(ReadySet::default());
+        self.watch(&changes, 0);
+        while is_stale() {
+            if let Some(error) = self.view().unavailable {
+                return Err(error);
+            }
+            let name = || format!("the high watermark of the new leader of {}-{}", self.topic, self.index);
+            let changed = task::wait(name, clock::timeout_at(deadline, changes.changed())).await;
+            changed.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+            changes.take();
+        }
+        Ok(())
     }
 
     /// Sends a batch to the task. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.

@@ -421,3 +421,20 @@ fn an_aborted_transaction_is_known_until_its_segment_is_removed() {
         }
     });
 }
+
+#[test]
+fn a_request_waits_until_the_high_watermark_of_a_new_leader_covers_its_offset() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (_setup, senders) = set_up(root.path(), 2).await;
+        let (partition, published) = (&senders.partition, &senders.published);
+        let leading = View { unavailable: None, epoch_start: Offset(2), ..View::clone(&partition.view()) };
+        published.publish(View { high_watermark: Offset(1), ..leading.clone() });
+        assert_eq!(partition.await_high_watermark(Offset(1), clock::now()).await, Ok(()));
+        let late = partition.await_high_watermark(Offset(2), clock::now()).await;
+        assert_eq!(late, Err(ErrorCode::NotLeaderOrFollower));
+        let commit = async { published.publish(View { high_watermark: Offset(2), ..leading }) };
+        let waiting = partition.await_high_watermark(Offset::NONE, soon());
+        assert_eq!(futures::future::join(waiting, commit).await.0, Ok(()));
+    });
+}

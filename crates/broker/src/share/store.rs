@@ -131,8 +131,12 @@ async fn unchanged_below(led: &Led, view: &View, writer: LeaderEpoch) -> Result<
 async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
     // With an old image, the default would skip the records that a new setting asks for.
     let image = led.context.controller.catch_up().await;
+    let reset = led.context.defaults.of(&image, &led.key.group).share_auto_offset_reset;
+    if !matches!(reset, OffsetReset::Earliest) {
+        led.partition.await_high_watermark(Offset::NONE, clock::now() + ATTEMPT_TIMEOUT).await?;
+    }
     let view = led.partition.view();
-    let age = match led.context.defaults.of(&image, &led.key.group).share_auto_offset_reset {
+    let age = match reset {
         OffsetReset::Earliest => return Ok(view.log_start),
         OffsetReset::Latest => return Ok(view.high_watermark),
         OffsetReset::ByDuration(age) => age,

@@ -48,6 +48,13 @@ impl Bounds {
         }
     }
 
+    /// Whether an earlier leader may have committed records below `before` that this high watermark does not cover yet. -1 stands
+    /// for all records. Followers learn the high watermark late, so a new leader begins with a stale one.
+    pub fn is_stale_for(&self, before: Offset, epoch_start: Offset) -> bool {
+        let needed = if before == Offset::NONE { epoch_start } else { before };
+        self.high_watermark < needed && needed <= epoch_start
+    }
+
     /// The new log start after DeleteRecords up to `before`; -1 stands for the high watermark.
     pub fn delete_before(&self, before: Offset) -> Result<Offset, ErrorCode> {
         match before {
@@ -114,6 +121,15 @@ mod tests {
     fn the_latest_offset_is_not_known_below_the_start_of_the_epoch() {
         assert_eq!(BOUNDS.latest(Offset(20)), Ok(Offset(20)));
         assert_eq!(BOUNDS.latest(Offset(21)), Err(ErrorCode::OffsetNotAvailable));
+    }
+
+    #[test]
+    fn a_high_watermark_is_stale_only_for_the_records_of_earlier_leaders_above_it() {
+        let stale = |epoch_start| -> Vec<i64> {
+            (-2..32).filter(|before| BOUNDS.is_stale_for(Offset(*before), Offset(epoch_start))).collect()
+        };
+        assert_eq!(stale(22), [-1, 21, 22]);
+        assert!(stale(20).is_empty() && stale(15).is_empty());
     }
 
     #[test]

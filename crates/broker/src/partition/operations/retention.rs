@@ -17,6 +17,11 @@ pub(in crate::partition) async fn delete_records(
     before: Offset,
     reply: DeletionReply,
 ) {
+    if state.replica.epoch_start().is_some_and(|start| state.replica.bounds().is_stale_for(before, start)) {
+        // The sender may have timed out.
+        _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
+        return;
+    }
     if state.tiering.is_on() {
         return delete_tiered(state, before, reply);
     }
