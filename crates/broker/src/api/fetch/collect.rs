@@ -65,8 +65,10 @@ pub(super) struct Collector {
 /// What one round over the pending partitions has found.
 #[derive(Default)]
 struct Round {
-    /// Bytes that the client could read, including those for which this response has no space.
-    available_bytes: u64,
+    /// Whether earlier rounds have collected records, whose partitions this round may skip.
+    is_partial: bool,
+    /// Bytes that the client could read of partitions for which this response has no space.
+    unread_bytes: u64,
     /// An error or another replica must be reported at once.
     must_respond: bool,
     /// The client has not received one of the errors before.
@@ -77,7 +79,7 @@ impl Collector {
     /// Reads the partitions that changed since the last round. Returns whether the response is ready to be sent.
     pub async fn collect(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) -> bool {
         let pending = lock(&active.session).subscriptions.take_pending();
-        let mut round = Round::default();
+        let mut round = Round { is_partial: self.bytes > 0, ..Round::default() };
         self.loads.waiting = 0;
         for slot in pending {
             self.yielder.tick().await;
@@ -86,15 +88,21 @@ impl Collector {
                 self.collect_one(replicas, active, limits, slot, subscription, &mut round).await;
             }
         }
+        let (count, available_bytes) = {
+            let mut locked = lock(&active.session);
+            if round.is_partial {
+                locked.subscriptions.start_after_collected();
+            }
+            (locked.subscriptions.len(), locked.subscriptions.available_bytes() + round.unread_bytes)
+        };
         // If all partitions have errors, waiting cannot help. As in Kafka, the client then gets its new errors at once.
-        let count = lock(&active.session).subscriptions.len();
         let all_failed = self.failed > 0 && self.failed == count;
         self.has_waited = true;
         // A request without partitions, such as one that closes its session, waits for nothing (`KafkaApis.handleFetchRequest`).
         count == 0
             || round.must_respond
             || (all_failed && round.has_new_error)
-            || (round.available_bytes >= limits.min_bytes && !self.awaits_tier())
+            || (available_bytes >= limits.min_bytes && !self.awaits_tier())
             || self.bytes >= limits.max_bytes
             || self.copied >= COPIED_BYTES_MAX
     }
@@ -120,7 +128,6 @@ impl Collector {
         let (read, available, is_redirect) =
             self.answer(replicas, active, limits, (slot, &subscription), bytes_left).await;
         round.must_respond |= is_redirect;
-        round.available_bytes = round.available_bytes.saturating_add(available);
         let read_bytes = record_bytes(&read);
         self.bytes += read_bytes;
         self.copied += copied_bytes(&read);
@@ -135,18 +142,17 @@ impl Collector {
         }
         {
             let mut locked = lock(&active.session);
-            if read_bytes > 0 || read.error.is_some() {
+            if !round.is_partial && (read_bytes > 0 || read.error.is_some()) {
                 locked.subscriptions.start_after(slot);
             }
-            // A partition with data stays pending, so that each round counts all available bytes.
-            if read_bytes > 0 {
-                locked.subscriptions.add_pending(slot);
-            } else if read.error.is_none() && request.offset < readable_end(&read, request) {
+            // The available bytes may be unlimited, which would overflow their sum.
+            let counted = (read_bytes > 0).then_some(available.min(limits.min_bytes));
+            locked.subscriptions.set_collected(slot, counted);
+            if read_bytes == 0 && read.error.is_none() && request.offset < readable_end(&read, request) {
                 // The partition has data, but it is still loading, or this response has no space for it.
                 locked.subscriptions.add_pending(slot);
                 if self.bytes > 0 {
-                    let unread = bytes_left.min(request.max_bytes);
-                    round.available_bytes = round.available_bytes.saturating_add(unread);
+                    round.unread_bytes += bytes_left.min(request.max_bytes);
                 }
             }
         }

@@ -264,6 +264,7 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
 
 /// Reads until the response has enough data or the deadline passes.
 async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) -> Collector {
+    lock(&active.session).subscriptions.begin_response();
     let ready = lock(&active.session).subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
     let (table, stopping) = (replicas.tables.clone(), replicas.stopping.clone());

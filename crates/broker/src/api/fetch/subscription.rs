@@ -97,6 +97,10 @@ pub(crate) struct Subscriptions {
     ready: Arc<ReadySet>,
     /// Slots to read next: their partition or request changed, or they may have more data.
     pending: BTreeSet<u32>,
+    /// Slots with records in the latest response, and their available bytes. While that response waits, only a change makes them pending.
+    collected: BTreeMap<u32, u64>,
+    /// The sum of those bytes.
+    available_bytes: u64,
     /// The slot with which the next response starts, so that a busy partition does not starve those after it.
     cursor: u32,
     rules: Option<Rules>,
@@ -112,6 +116,8 @@ impl Subscriptions {
             next_slot: 0,
             ready: Arc::default(),
             pending: BTreeSet::new(),
+            collected: BTreeMap::new(),
+            available_bytes: 0,
             cursor: 0,
             rules: None,
         }
@@ -265,6 +271,34 @@ impl Subscriptions {
         self.pending.insert(slot);
     }
 
+    /// Makes the slots with records in the previous response pending, whether it was sent or not.
+    pub fn begin_response(&mut self) {
+        self.pending.extend(std::mem::take(&mut self.collected).into_keys());
+        self.available_bytes = 0;
+    }
+
+    /// Notes the available bytes of a slot that was read, or `None` if the response has no records of it.
+    pub fn set_collected(&mut self, slot: u32, available: Option<u64>) {
+        let before = match available {
+            Some(bytes) => self.collected.insert(slot, bytes),
+            None => self.collected.remove(&slot),
+        };
+        self.available_bytes = self.available_bytes - before.unwrap_or(0) + available.unwrap_or(0);
+    }
+
+    /// What the client could read of the slots with records in the response.
+    pub fn available_bytes(&self) -> u64 {
+        self.available_bytes
+    }
+
+    /// Lets the next response start after the last slot with records in this one, counted from the cursor.
+    pub fn start_after_collected(&mut self) {
+        let last = self.collected.range(..self.cursor).next_back().or(self.collected.last_key_value());
+        if let Some((&slot, _)) = last {
+            self.start_after(slot);
+        }
+    }
+
     /// Lets the next response start after `slot`.
     pub fn start_after(&mut self, slot: u32) {
         self.cursor = slot + 1;
@@ -308,4 +342,44 @@ fn keys_of(partition: &Partition) -> [PartitionKey; 2] {
         PartitionKey { name: Some(partition.topic().clone()), id: TopicId::NONE, index },
         PartitionKey { name: None, id, index },
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_with_records_is_read_again_only_after_a_change_or_for_the_next_response() {
+        let mut subscriptions = Subscriptions::new(Arc::default());
+        let request = PartitionRequest {
+            offset: Offset::ZERO,
+            max_bytes: 100,
+            leader_epoch: LeaderEpoch::NONE,
+            reads_followers: false,
+            reads_committed: false,
+            reads_batches: true,
+            hides_markers: true,
+        };
+        for index in 0..4 {
+            subscriptions.set(PartitionKey { name: Some("t".into()), id: TopicId::NONE, index }, request);
+        }
+        for slot in subscriptions.take_pending() {
+            subscriptions.set_collected(slot, (slot < 3).then_some(10));
+        }
+        subscriptions.start_after(2);
+
+        subscriptions.ready().add(0);
+        assert_eq!(subscriptions.take_pending(), [0]);
+        subscriptions.set_collected(0, Some(25));
+        assert_eq!(subscriptions.available_bytes(), 45);
+
+        // This slot loses its space in the response, so the next response begins with it.
+        subscriptions.set_collected(2, None);
+        subscriptions.add_pending(2);
+        subscriptions.start_after_collected();
+        assert_eq!(subscriptions.available_bytes(), 35);
+        subscriptions.begin_response();
+        assert_eq!(subscriptions.take_pending(), [2, 0, 1]);
+        assert_eq!(subscriptions.available_bytes(), 0);
+    }
 }
