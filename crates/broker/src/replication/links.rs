@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
+    sync::{
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+    },
 };
 
 use norn_core::replica::{Body, Message};
@@ -23,6 +26,8 @@ use crate::partition::ControlMailbox;
 const QUEUE_LEN: usize = 16 * 1024;
 /// Further places for each partition that the two brokers share: after a new connection, all of them send at once.
 const QUEUE_LEN_PER_PARTITION: usize = 2;
+/// The capacity of the channels, which cannot grow with the partitions. Their unused places take no memory.
+const QUEUE_LEN_MAX: usize = 1 << 22;
 
 /// A message for the replica of a partition on another broker.
 #[derive(Debug)]
@@ -65,7 +70,14 @@ impl Links {
     /// The link to this broker. It remains the same while connections come and go.
     pub(super) fn to(&self, node: NodeId) -> Arc<Link> {
         let mut links = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Link { node, queues: RwLock::default(), watchers: Mutex::default() });
+        let new = || {
+            Arc::new(Link {
+                node,
+                queues: RwLock::default(),
+                watchers: Mutex::default(),
+                partition_count: AtomicUsize::new(0),
+            })
+        };
         links.entry(node).or_insert_with(new).clone()
     }
 
@@ -151,6 +163,8 @@ pub(super) struct Link {
     queues: RwLock<Queues>,
     /// Held while all partitions are notified, which delays no message.
     watchers: Mutex<Watchers>,
+    /// The number of partitions in `watchers`, which senders read without that lock.
+    partition_count: AtomicUsize,
 }
 
 /// Both by the index of the lane.
@@ -207,8 +221,10 @@ impl Link {
         self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn queue_len(&self) -> usize {
-        QUEUE_LEN + QUEUE_LEN_PER_PARTITION * self.watchers().partitions.len()
+    /// Queues a message, unless the queue is full for the present number of partitions.
+    fn try_send<T>(&self, queue: &mpsc::Sender<T>, message: T) -> bool {
+        let len_max = QUEUE_LEN + QUEUE_LEN_PER_PARTITION * self.partition_count.load(Relaxed);
+        queue.max_capacity() - queue.capacity() < len_max && queue.try_send(message).is_ok()
     }
 
     fn watch(&self, partition: (TopicId, i32), control: &Arc<ControlMailbox>) {
@@ -217,6 +233,7 @@ impl Link {
             watchers.partitions.retain(|(_, control)| control.strong_count() > 0);
         }
         watchers.partitions.push((partition, Arc::downgrade(control)));
+        self.partition_count.store(watchers.partitions.len(), Relaxed);
         if watchers.epoch.is_some() {
             control.connection_changed(self.node, watchers.epoch);
         }
@@ -230,17 +247,16 @@ impl Link {
         let _sent = match is_of_leader {
             true => {
                 let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
-                queue.is_some_and(|queue| queue.try_send((message, clock::now())).is_ok())
+                queue.is_some_and(|queue| self.try_send(queue, (message, clock::now())))
             }
-            false => queues.for_leader(partition).is_some_and(|queue| queue.try_send(message).is_ok()),
+            false => queues.for_leader(partition).is_some_and(|queue| self.try_send(queue, message)),
         };
     }
 
     /// So many `lanes` to the broker with this epoch are open. Returns the queues of each, one for each of so many data directories.
     pub fn connected(&self, epoch: BrokerEpoch, lanes: usize, dirs: usize) -> Vec<LaneQueues> {
-        let len = self.queue_len();
         let lane = |_| {
-            let (senders, queues) = (0..dirs).map(|_| mpsc::channel(len)).unzip();
+            let (senders, queues) = (0..dirs).map(|_| mpsc::channel(QUEUE_LEN_MAX)).unzip();
             let transit = Arc::new(Transit::default());
             (ToFollowers { queues: senders, transit: transit.clone() }, LaneQueues { queues, transit })
         };
@@ -264,12 +280,13 @@ impl Link {
             control.iter().for_each(|control| control.connection_changed(self.node, epoch));
             control.is_some()
         });
+        self.partition_count.store(watchers.partitions.len(), Relaxed);
     }
 
     /// The broker has opened a connection. It replaces an earlier one of that lane, or all if their number was another. Returns its
     /// queue.
     pub fn accepted(&self, lane: Lane) -> mpsc::Receiver<ToReplica> {
-        let (sender, queue) = mpsc::channel(self.queue_len());
+        let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
         let mut queues = self.queues_mut();
         if queues.to_leaders.len() != lane.count {
             queues.to_leaders = vec![None; lane.count];
@@ -323,6 +340,24 @@ mod tests {
                 }
             }
             assert_eq!(count, partitions.len());
+        });
+    }
+
+    #[test]
+    fn the_queues_of_open_connections_grow_with_the_partitions() {
+        run(|| async {
+            let (links, control) = (Links::default(), Arc::new(ControlMailbox::default()));
+            let link = links.to(PEER);
+            let (lanes, answers) = (link.connected(BrokerEpoch(1), 1, 1), link.accepted(Lane::ONLY));
+            for partition in 0..100 {
+                link.watch((TopicId::NONE, partition), &control);
+            }
+            let len = QUEUE_LEN + 100 * QUEUE_LEN_PER_PARTITION;
+            for _ in 0..len + 10 {
+                links.send(PEER, message(0, Body::Open { partition_epoch: PartitionEpoch(0) }));
+                links.send(PEER, message(0, Body::NotYet));
+            }
+            assert_eq!((lanes[0].queues[0].len(), answers.len()), (len, len));
         });
     }
 
