@@ -12,9 +12,9 @@ use std::{
     },
 };
 
-use norn_core::throttle::Limits;
+use norn_core::{metadata::Image, throttle::Limits};
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::types::{Offset, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
 use super::links::ToReplica;
@@ -41,6 +41,8 @@ pub(super) struct Backlogs {
     /// Parts that are not acknowledged.
     unacknowledged: usize,
     unacknowledged_max: usize,
+    /// The index of the image with which all backlogs were compared.
+    compared_with: Option<u64>,
 }
 
 struct Backlog {
@@ -73,7 +75,7 @@ impl Backlogs {
         let of_lane =
             (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / lanes).max(LANE_PARTS_MIN);
         let unacknowledged_max = (of_lane / dirs.max(1)).max(1);
-        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max }
+        Backlogs { backlogs, round_robin, paused, unacknowledged: 0, unacknowledged_max, compared_with: None }
     }
 
     /// Returns a message that can be sent now. Keeps one that follows a long Append.
@@ -101,7 +103,27 @@ impl Backlogs {
         !self.round_robin.is_empty() && !self.is_full()
     }
 
-    /// Ends the backlogs of partitions that this broker no longer leads, or that the follower has left. `delay` is the link's.
+    /// Ends the backlogs of deleted partitions and of past leader epochs, such as that of a cancelled move. Nobody acknowledges their
+    /// parts, which would keep other partitions waiting.
+    pub fn end_outdated(&mut self, image: &Image) {
+        let epoch_of =
+            |(topic, index)| Some(image.topic(topic)?.partition(PartitionIndex(index))?.leader_epoch);
+        self.end_before_epochs(image.applied(), epoch_of);
+    }
+
+    fn end_before_epochs(&mut self, applied: u64, epoch_of: impl Fn(PartitionId) -> Option<LeaderEpoch>) {
+        if self.compared_with.replace(applied) == Some(applied) {
+            return;
+        }
+        let appends = self.backlogs.values().filter_map(|backlog| backlog.rest.as_ref());
+        let outdated = appends
+            .filter(|it| epoch_of(it.partition).is_none_or(|epoch| epoch > it.message.id.leader_epoch));
+        for partition in Vec::from_iter(outdated.map(|append| append.partition)) {
+            self.remove(partition);
+        }
+    }
+
+    /// Ends the backlogs that the follower no longer acknowledges. `delay` is the link's.
     pub fn end_abandoned(&mut self, now: Instant, delay: Duration) {
         let is_abandoned = |backlog: &Backlog| {
             !backlog.unacknowledged.is_empty() && backlog.progress_at + ABANDONED_AFTER + delay <= now
@@ -128,8 +150,16 @@ impl Backlogs {
     /// Keeps an Append that could be sent now, until its limits allow that.
     pub fn pause(&mut self, append: ToReplica, limits: Limits) {
         let partition = append.partition;
-        self.backlogs.entry(partition).or_insert_with(Backlog::new).rest = Some(append);
+        self.backlog_of(partition).rest = Some(append);
         self.enqueue(partition, limits);
+    }
+
+    fn backlog_of(&mut self, partition: PartitionId) -> &mut Backlog {
+        self.backlogs.entry(partition).or_insert_with(|| {
+            // Its Append may have been queued before the latest image.
+            self.compared_with = None;
+            Backlog::new()
+        })
     }
 
     fn enqueue(&mut self, partition: PartitionId, limits: Limits) {
@@ -180,13 +210,13 @@ impl Backlogs {
         if rest.is_none() {
             return self.remove(partition);
         }
-        let backlog = self.backlogs.entry(partition).or_insert_with(Backlog::new);
+        self.unacknowledged += 1;
+        let backlog = self.backlog_of(partition);
         backlog.rest = rest;
         if backlog.unacknowledged.is_empty() {
             backlog.progress_at = clock::now();
         }
         backlog.unacknowledged.push_back(end);
-        self.unacknowledged += 1;
         if backlog.unacknowledged.len() < PARTS_MAX {
             self.round_robin.push_back(partition);
         }
@@ -352,6 +382,22 @@ mod tests {
             assert!(!backlogs.is_empty());
             backlogs.end_abandoned(clock::now() + ABANDONED_AFTER, Duration::ZERO);
             assert!(backlogs.is_empty() && backlogs.unacknowledged == 0);
+        });
+    }
+
+    #[test]
+    fn the_parts_of_a_past_epoch_or_a_deleted_partition_hold_up_no_other() {
+        run(|| async {
+            let mut backlogs = Backlogs::new(ALL_PARTS_MAX, 1);
+            let epoch_of = |(_, index): PartitionId| (index < 3).then_some(LeaderEpoch(index));
+            backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
+            for outdated in [2, 3] {
+                backlogs.sent(P(outdated), Offset(1), Some(message(outdated, 1)));
+                backlogs.acknowledged(P(1), Offset(1));
+                assert!(!backlogs.can_send());
+                backlogs.end_before_epochs(7, epoch_of);
+                assert_eq!(send(&mut backlogs, 1), [1]);
+            }
         });
     }
 

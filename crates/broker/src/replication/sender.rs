@@ -162,6 +162,10 @@ async fn send_all(
             }
         }
         acknowledgements.pass_to(&mut backlogs);
+        if backlogs.is_full() {
+            let image = context.images.borrow().clone();
+            backlogs.end_outdated(&image);
+        }
         if checked_at + IDLE_INTERVAL <= clock::now() {
             checked_at = clock::now();
             backlogs.end_abandoned(checked_at, transit.delay(checked_at));
@@ -203,7 +207,7 @@ async fn next_message(
     backlogs: &Backlogs,
 ) -> Option<Next> {
     let has_backlogs = !backlogs.is_empty();
-    let pause = if backlogs.has_paused() { REVIEW_INTERVAL } else { IDLE_INTERVAL };
+    let pause = if backlogs.has_paused() || backlogs.is_full() { REVIEW_INTERVAL } else { IDLE_INTERVAL };
     let next = async {
         select! {
             message = queue.recv() => message.map(Next::Message),
