@@ -198,7 +198,8 @@ impl Partition {
             changed.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
             changes.take();
         }
-        Ok(())
+        // The wait also ends with the leadership.
+        self.view().unavailable.map_or(Ok(()), Err)
     }
 
     /// Sends a batch to the task. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.

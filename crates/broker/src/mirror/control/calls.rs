@@ -10,7 +10,7 @@ use norn_core::{
     nodes::PartitionId,
 };
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, Offset};
 use serde::{de::DeserializeOwned, Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
@@ -53,7 +53,7 @@ impl Handler<MirrorCall> for Mirrors {
                     .ask(mirror, order)
                     .ok_or_else(|| Status::unavailable("not the supervisor"))?,
             ),
-            Call::Copied(partitions) => encoded(&self.copied_here(&partitions)),
+            Call::Copied(partitions) => encoded(&self.copied_here(&partitions).await),
             Call::Store { mark, is_last, groups } => {
                 encoded(&offsets::store_here(&self.coordinators, (mark, is_last), groups, deadline).await)
             }
@@ -73,7 +73,15 @@ impl Mirrors {
         serde_json::from_slice(&answer.json).ok()
     }
 
-    fn copied_here(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Copied)> {
+    async fn copied_here(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Copied)> {
+        // The stale high watermark of a new leader would limit the offsets of groups. After this wait it is still better than no report.
+        let until = clock::now() + REPORT_TIMEOUT / 4;
+        for (topic, index) in partitions {
+            let Ok(partition) = self.partitions.table().resolve(None, *topic, index.0) else { continue };
+            if partition.await_high_watermark(Offset::NONE, until).await.is_err() && clock::now() >= until {
+                break;
+            }
+        }
         let (led, now) = (self.partitions.table().readable_offsets(partitions), clock::now());
         let reports = led.into_iter().map(|((topic, index), readable)| {
             let progress = self.copying.progress(topic, index.0).unwrap_or_default();
