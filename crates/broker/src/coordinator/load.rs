@@ -106,7 +106,8 @@ async fn read_some<M: Machine>(
     end: Offset,
     loader: &mut M::Loader,
 ) -> Result<Offset, ErrorCode> {
-    let bytes = match view.log.read_verified(offset, READ_BYTES, view.high_watermark_at).await {
+    let limit = view.committed_limit(offset).await.map_err(|cause| storage_error::<M>(&cause))?;
+    let bytes = match view.log.read_verified(offset, READ_BYTES, limit).await {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return Ok(end),
         Err(ReadError::OutOfRange { start, .. }) if offset < start => return Ok(start),

@@ -106,11 +106,13 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
         let is_cleaning = !view.compaction.is_paused && !view.is_offline();
         return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
     }
-    let records = Records { log: view.log.clone(), limit: view.high_watermark_at, chunks: vec![] };
+    let limit =
+        view.committed_limit(offset).await.inspect_err(|cause| partition.log_read_error(cause)).ok()?;
+    let records = Records { log: view.log.clone(), limit, chunks: vec![] };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     match read_batches(&records, prev).await {
         Ok(Some((batches, _))) => Some(answer(batches)),
-        // The log has them. It was truncated meanwhile, or has just been opened and lacks the high watermark's position.
+        // The log had them, and was truncated meanwhile.
         Ok(None) if offset >= view.log.start => None,
         Ok(None) => Some(answer(Bytes::new())),
         Err(cause) => {

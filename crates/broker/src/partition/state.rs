@@ -476,6 +476,7 @@ impl PartitionState {
             has_suspects: self.appender.suspects().is_any(&self.producers),
             high_watermark: bounds.high_watermark,
             high_watermark_at: log.position_of(bounds.high_watermark),
+            is_position_exact: log.knows_position_of(bounds.high_watermark),
             log_end: bounds.end,
             record_rules: RecordRules::of(&self.context.config),
             missing: self.repairs.missing(&self.context, &self.replica),

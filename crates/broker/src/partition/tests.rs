@@ -438,3 +438,18 @@ fn a_request_waits_until_the_high_watermark_of_a_new_leader_covers_its_offset() 
         assert_eq!(futures::future::join(waiting, commit).await.0, Ok(()));
     });
 }
+
+#[test]
+fn a_reader_finds_the_high_watermark_that_the_page_cache_did_not_show() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (_setup, senders) = set_up(root.path(), 3).await;
+        // The first view has the position of the log start.
+        let view = View { high_watermark: Offset(2), ..View::clone(&senders.partition.view()) };
+        let limit = view.committed_limit(Offset(1)).await.unwrap();
+        for (offset, is_readable) in [(1, true), (2, false)] {
+            let read = view.log.read_verified(Offset(offset), 1 << 20, limit).await.unwrap();
+            assert_eq!(read.is_some(), is_readable, "offset {offset}");
+        }
+    });
+}

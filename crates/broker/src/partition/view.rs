@@ -18,7 +18,7 @@ use norn_core::{
     record_rules::RecordRules,
     replica::{Cleaned, Following, ReadReplica, Service},
 };
-use norn_log::{FilePosition, LogView, PartitionLog};
+use norn_log::{FilePosition, LogView, PartitionLog, ReadError};
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
@@ -64,8 +64,9 @@ pub(crate) struct View {
     /// Whether this leader holds a producer back, since the marker of its open transaction may be lost.
     pub has_suspects: bool,
     pub high_watermark: Offset,
-    /// The position of the high watermark in the segment files.
-    pub high_watermark_at: FilePosition,
+    /// The position of the high watermark in the segment files, or an earlier one. Readers use [`View::committed_limit`].
+    pub(super) high_watermark_at: FilePosition,
+    pub(super) is_position_exact: bool,
     pub log_end: Offset,
     /// The topic's rules for new records.
     pub record_rules: RecordRules,
@@ -122,12 +123,29 @@ impl View {
             has_suspects: false,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),
+            is_position_exact: false,
             log_end: log.end(),
             record_rules,
             missing: None,
             is_restoring: false,
             compaction: CompactionView::default(),
             log: log.view(),
+        }
+    }
+
+    /// The position of the high watermark, for a read from this offset.
+    ///
+    /// The partition's task never waits for the disk to find it. So the reader does: below `min.insync.replicas` no later view may come.
+    pub async fn committed_limit(&self, from: Offset) -> Result<FilePosition, ReadError> {
+        if self.is_position_exact || from >= self.high_watermark {
+            return Ok(self.high_watermark_at);
+        }
+        match self.log.position_of(self.high_watermark).await {
+            Ok(found) => Ok(found.max(self.high_watermark_at)),
+            // With an earlier position, the committed records would seem to end there.
+            Err(cause @ ReadError::Io { .. }) => Err(cause),
+            // The log was truncated or has begun anew, which the read itself reports.
+            Err(_) => Ok(self.high_watermark_at),
         }
     }
 

@@ -132,7 +132,8 @@ impl Reader {
         let missing = (self.plan.records_max - found.records) as u64;
         let len = missing.saturating_mul(self.bytes_per_record).min(self.want.bytes_max).max(*scanned);
         let len = (len + READ_BYTES_MIN).min(READ_BYTES_MAX);
-        let located = view.log.locate(offset, len, view.high_watermark_at, true).await;
+        let limit = view.committed_limit(offset).await.map_err(|cause| self.failed(cause))?;
+        let located = view.log.locate(offset, len, limit, true).await;
         let Some(range) = located.map_err(|cause| self.failed(cause))? else { return Ok(None) };
         let budget = self.led.context.budgets.fetch_conversion(partition.dir());
         let _memory = budget.ok_or(ErrorCode::KafkaStorageError)?.acquire(range.len as usize).await;

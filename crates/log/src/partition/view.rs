@@ -204,6 +204,11 @@ pub struct LogSnapshot {
 }
 
 impl LogSnapshot {
+    /// Whether [`LogSnapshot::position_of`] is exact for this offset, whatever the page cache has.
+    pub fn knows_position_of(&self, offset: Offset) -> bool {
+        self.boundaries.binary_search_by_key(&offset, |(at, _)| *at).is_ok()
+    }
+
     /// As [`PartitionLog::position_of`](super::PartitionLog::position_of), at the moment of the snapshot.
     pub fn position_of(&self, offset: Offset) -> FilePosition {
         match self.boundaries.binary_search_by_key(&offset, |(at, _)| *at) {

@@ -25,13 +25,14 @@ pub(super) fn readable_end(
     }
 }
 
-/// The position of `end` in the log's files.
-pub(super) async fn limit(view: &View, end: Offset) -> Result<FilePosition, ReadError> {
+/// The position of `end` in the log's files, for a read that begins at `from`.
+pub(super) async fn limit(view: &View, from: Offset, end: Offset) -> Result<FilePosition, ReadError> {
+    let committed = view.committed_limit(from).await?;
     if end >= view.high_watermark {
-        return Ok(view.high_watermark_at);
+        return Ok(committed);
     }
     norn_env::sometimes!("fetch held back by an open transaction");
-    Ok(view.log.position_of(end).await?.min(view.high_watermark_at))
+    Ok(view.log.position_of(end).await?.min(committed))
 }
 
 /// The aborted transactions among `records`, which were read at `offset` and lie below `end`. May name some after them.

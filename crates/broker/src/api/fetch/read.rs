@@ -134,7 +134,7 @@ async fn records(
     end: Offset,
     space: Space,
 ) -> Result<(Option<Batches>, FilePosition), ReadError> {
-    let (offset, limit) = (request.offset, isolation::limit(view, end).await?);
+    let (offset, limit) = (request.offset, isolation::limit(view, request.offset, end).await?);
     let (log, hides_markers) = (&view.log, request.hides_markers);
     let sparse_end = view.compaction.cleaned.sparse_end.max(log.cleaning.reach);
     // The source of a mirror may have cleaned beyond that.
