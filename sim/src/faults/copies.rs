@@ -66,7 +66,7 @@ impl FaultInjector {
             let Ok(host) =
                 BrokerHost::build(index, BrokerNode { config, ..BrokerNode::clone(&original.spec) })
             else {
-                continue;
+                break;
             };
             dirs.into_iter().for_each(|(copy, dir)| DiskCtl::current().restore(host.key, &dir, copy));
             self.log(|log| log.copies.push(host.key));
@@ -85,10 +85,18 @@ impl FaultInjector {
                 clock::sleep(PAUSE).await;
             }
         };
-        on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
+        let drill = on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
             _ = clock::timeout_at(until, produce).await
-        })
-        .await;
+        });
+        // The manual demands that the originals run until their copies have started. If another fault ends one, its copy ends too.
+        let guards = originals.iter().zip(&hosts).map(|(original, copy)| async move {
+            original.ended().await;
+            if !copy.served() {
+                copy.kill();
+            }
+            std::future::pending::<()>().await
+        });
+        futures::future::select(Box::pin(drill), join_all(Vec::from_iter(guards))).await;
         hosts.iter().for_each(BrokerHost::kill);
     }
 }

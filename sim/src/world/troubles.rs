@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use norn_broker::Observation;
+use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::{Course, Subject, Troubles, OUTAGE};
 use norn_core::metadata::{Departure, Image, Partition, Topic};
 use norn_env::clock;
 use norn_env::sim::{probes, world, NetCtl};
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionEpoch, TopicId};
 
 use super::recovery::COORDINATOR_GIVES_UP;
 use super::{stability, tier, BrokerHost};
@@ -54,6 +54,9 @@ pub struct TroubleLog {
     pub is_calm: bool,
     /// The controller elections since the last sample.
     elections: u32,
+    /// The ISR that each leader has asked for last, unless it was rejected. While that partition epoch lasts, the leader must also
+    /// wait for these replicas (KIP-497).
+    requested: BTreeMap<(TopicId, i32), (PartitionEpoch, Vec<NodeId>)>,
 }
 
 impl TroubleLog {
@@ -122,6 +125,23 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
     super::observe(&hosts, move |value| match value.downcast_ref() {
         Some(Observation::ControllerElected { .. }) => {
             shared.lock().expect("no holder panics").troubles.elections += 1
+        }
+        Some(Observation::Replica(log, ReplicaObservation::IsrRequested { partition_epoch, isr, .. })) => {
+            let request = (*partition_epoch, isr.iter().map(|(node, _)| *node).collect());
+            shared
+                .lock()
+                .expect("no holder panics")
+                .troubles
+                .requested
+                .insert((log.topic_id, log.partition), request);
+        }
+        Some(Observation::Replica(log, ReplicaObservation::IsrRejected { .. })) => {
+            shared
+                .lock()
+                .expect("no holder panics")
+                .troubles
+                .requested
+                .remove(&(log.topic_id, log.partition));
         }
         Some(Observation::CallExpired { node, method, timeout }) if *timeout >= CALL_TIMEOUT_MIN => {
             let mut log = shared.lock().expect("no holder panics");
@@ -377,9 +397,12 @@ impl Sampler {
         let mut spread = vec![(Subject::Metadata, slowest(&mut unfenced.iter()))];
         let of_topic = |topic: &Topic| {
             Vec::from_iter(topic.partitions().map(|(index, it)| {
+                let requested = log.troubles.requested.get(&(topic.id, index.0));
+                let requested = requested.filter(|(epoch, _)| *epoch == it.partition_epoch);
+                let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|(_, isr)| isr));
                 // Corrupt records are met whenever they are read.
                 let delay =
-                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut it.isr.iter()) };
+                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut awaited) };
                 (Subject::Partition(topic.name.to_string(), index.0), delay)
             }))
         };
