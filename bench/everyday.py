@@ -80,15 +80,15 @@ def measure(binary: Path | None, folder: Path, options: argparse.Namespace) -> d
 
 
 @contextlib.contextmanager
-def slow_syncs(ms: int, folder: Path) -> Iterator[None]:
-    """Slows down the syncs of the processes that start within the block."""
+def slow_syncs(ms: int, folder: Path) -> Iterator[Callable[[bool], object]]:
+    """Slows down the syncs of the processes that start within the block. Gives a function that switches the delay off and on."""
     library, control, before = folder / "slow_disk.so", folder / "delay", dict(os.environ)
     if ms:
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "cluster/slow_disk.c"], check=True)
         control.write_text(str(-ms))
         os.environ.update(LD_PRELOAD=str(library), NORN_TEST_SLOW_DISK=str(control))
     try:
-        yield
+        yield lambda is_on: control.write_text(str(-ms if is_on else 1))
     finally:
         os.environ.clear()
         os.environ.update(before)

@@ -25,7 +25,7 @@ from beside_kafka import MB, STALLED_S, cell, write_records
 from broker import BINARY, ROOT
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
-from replication import CLIENT, RECORD_BYTES
+from replication import CLIENT, RECORD_BYTES, SETTLE_S
 
 sys.path.append(str(ROOT / "cluster"))
 from s3_server import BUCKET, KEY_ID, REGION, SECRET, S3Server  # noqa: E402
@@ -65,7 +65,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--minio", required=True, metavar="PROGRAM", help="`tests/minio.sh target/minio` prints one")
     parser.add_argument("--norn", type=Path, default=BINARY, metavar="PROGRAM")
     parser.add_argument("--mb", type=int, default=1200, help="the size of the partition; a round of producing has a quarter of it")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
     parser.add_argument("--store-data", type=Path, help="the same for MinIO, at best on another disk")
     return parser.parse_args()
@@ -121,6 +121,8 @@ class Run:
         self.cluster.admin.delete_topics([topic])[topic].result(STALLED_S)
         if topic.startswith("tiered"):
             wait_until("the deletion", lambda: not self.store.records())
+        # The brokers remove their files after they have responded, which must not fall into the next round.
+        time.sleep(SETTLE_S)
 
     def produce(self, topic: str) -> int:
         """Returns the bytes. kcat fails if a record is not acknowledged."""
