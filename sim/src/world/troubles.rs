@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::{Course, Subject, Troubles, OUTAGE};
-use norn_core::metadata::{Departure, Image, Partition, Topic};
+use norn_core::metadata::{Departure, Image, Partition, PartitionEpoch, Topic};
 use norn_env::clock;
 use norn_env::sim::{probes, world, NetCtl};
-use norn_protocol::types::{NodeId, PartitionEpoch, TopicId};
+use norn_protocol::types::{NodeId, TopicId};
 
 use super::recovery::COORDINATOR_GIVES_UP;
 use super::{stability, tier, BrokerHost};
