@@ -11,6 +11,7 @@ mod logging;
 mod node;
 mod owner;
 mod panics;
+mod runtime;
 mod signals;
 mod status_page;
 
@@ -31,7 +32,7 @@ use crate::settings::{self, SettingsError};
 /// The exit status for an invalid configuration. A failure of the broker has the status 1.
 const INVALID_CONFIG: u8 = 2;
 
-/// How long threads that wait for the operating system may take to end.
+/// How long the tasks of a node that has stopped may take to end.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads the settings and runs a broker until a signal stops it.
@@ -90,16 +91,8 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
             task::threads()
         );
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
-    let ended = match runtime {
-        Ok(runtime) => {
-            let ended = runtime.block_on(task::supervised("node", node::run(config, loggers)));
-            // A name that is still being looked up must not delay the end.
-            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-            ended
-        }
-        Err(source) => Err(NodeError::Runtime(source)),
-    };
+    let node = task::supervised("node", node::run(config, loggers));
+    let ended = runtime::run(threads, SHUTDOWN_TIMEOUT, node).map_err(NodeError::Runtime).flatten();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
