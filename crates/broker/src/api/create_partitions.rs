@@ -67,7 +67,7 @@ pub(super) async fn handle(
     if !request.validate_only {
         let deadline = open_deadline(deadline, request.topics.len() as i32);
         for (topic, _) in request.topics.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
-            creator.wait_until_usable(topic.name.as_str(), deadline).await;
+            creator.wait_until_created(topic.name.as_str(), deadline).await;
         }
     }
     let results = request.topics.iter().zip(results).map(|(topic, result)| {

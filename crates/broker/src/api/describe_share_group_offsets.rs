@@ -41,7 +41,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LAG_SINCE: i16 = 1;
 /// How long the leaders may take for one group. The lag of a partition without an answer stays unknown.
-const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 /// The whole states that are read at once. Each may have a megabyte.
 const STATES_AT_ONCE: usize = 16;
 
@@ -201,8 +201,7 @@ async fn fill_lags(
         }
     }
     let keys = Vec::from_iter(started.keys().copied());
-    let mut readable =
-        readable_offsets(controller, &keys, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
+    let mut readable = readable_offsets(controller, &keys, deadline.min(clock::now() + LAG_TIMEOUT)).await;
     // Only the whole state says which records behind the start offset are finished.
     let mut behind = vec![];
     for (key, described) in started {

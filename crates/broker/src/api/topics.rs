@@ -119,7 +119,7 @@ impl TopicCreator {
         let mut failed = vec![];
         for (name, created) in results {
             match created {
-                Ok(()) | Err(ErrorCode::TopicAlreadyExists) => self.wait_until_usable(&name, deadline).await,
+                Ok(()) | Err(ErrorCode::TopicAlreadyExists) => self.wait_until_created(&name, deadline).await,
                 // Clients retry after this error.
                 Err(
                     ErrorCode::RequestTimedOut
@@ -227,7 +227,7 @@ impl TopicCreator {
         let created = self.create_topics(vec![topic], None, CreateOptions::for_broker(deadline)).await;
         let failure = match created.map(|mut created| created.pop()) {
             Ok(None | Some(Ok(_))) => {
-                self.wait_until_usable(&name, deadline).await;
+                self.wait_until_created(&name, deadline).await;
                 return Ok(());
             }
             Ok(Some(Err(failure))) if failure.code == ErrorCode::TopicAlreadyExists => return Ok(()),
@@ -288,8 +288,9 @@ impl TopicCreator {
         }
     }
 
-    /// Waits until all partitions of a new topic lead, on this broker and on others, or until the deadline.
-    pub(super) async fn wait_until_usable(&self, name: &str, deadline: Instant) {
+    /// Waits until this broker's replicas of a new topic are open, also its followers, and then until other brokers lead their partitions.
+    /// Returns at the deadline at the latest.
+    pub(super) async fn wait_until_created(&self, name: &str, deadline: Instant) {
         self.wait_until_topic_open(name, deadline).await;
         let id = self.controller.image().topic_by_name(name).map(|topic| topic.id);
         self.controller.await_leaders(id.as_slice(), deadline).await;

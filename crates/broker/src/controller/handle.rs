@@ -39,8 +39,9 @@ use crate::{peers::PeerReport, rpc::Calls};
 
 /// The timeout of each attempt, for requests that are repeated until the controller has decided.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the answer to a creation, or a shutdown, may wait for other brokers to know their partitions.
-const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the answer to a change, or a shutdown, may wait for brokers to know their partitions. A broker that hangs must not keep
+/// the client from the result.
+pub(crate) const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an answer may wait for the latest metadata.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long other members of the quorum may take to say where their logs end.

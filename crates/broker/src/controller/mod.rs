@@ -17,7 +17,7 @@ mod stored;
 mod unanswered;
 
 pub(crate) use actor::{start, ControllerSetup};
-pub(crate) use handle::Controller;
+pub(crate) use handle::{Controller, LEADERS_TIMEOUT};
 pub(crate) use metadata_machine::{MetadataMachine, PublishedMetadata};
 pub(crate) use request::{Remote, RequestError, RequestSender};
 pub use stored::{StoredBatch, StoredMetadata, StoredMetadataError};

@@ -11,7 +11,7 @@ use norn_core::{
     },
 };
 use norn_env::{
-    clock::{self, Duration, Instant},
+    clock::{self, Instant},
     rand,
 };
 use norn_protocol::{types::Offset, ErrorCode};
@@ -23,9 +23,7 @@ use super::{
     probe::Probed,
     Mirrors,
 };
-
-/// How long a promotion waits for leaders. One that hangs must not keep the operator from the result.
-const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
+use crate::controller::LEADERS_TIMEOUT;
 
 /// The outcome of a command.
 pub(crate) struct Executed {
