@@ -11,7 +11,7 @@ use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::{Course, Subject, Troubles, OUTAGE};
 use norn_core::metadata::{Departure, Image, Partition, PartitionEpoch, Topic};
 use norn_env::clock;
-use norn_env::sim::{probes, world, NetCtl};
+use norn_env::sim::{node, probes, world, NetCtl};
 use norn_protocol::types::{NodeId, TopicId};
 
 use super::recovery::COORDINATOR_GIVES_UP;
@@ -56,7 +56,15 @@ pub struct TroubleLog {
     elections: u32,
     /// The ISR that each leader has asked for last, unless it was rejected. While that partition epoch lasts, the leader must also
     /// wait for these replicas (KIP-497).
-    requested: BTreeMap<(TopicId, i32), (PartitionEpoch, Vec<NodeId>)>,
+    requested: BTreeMap<(TopicId, i32), IsrRequest>,
+}
+
+#[derive(Clone, Debug)]
+struct IsrRequest {
+    /// The simulated node and the request's number, since each replica numbers its own requests.
+    id: (u64, u64),
+    partition_epoch: PartitionEpoch,
+    isr: Vec<NodeId>,
 }
 
 impl TroubleLog {
@@ -126,22 +134,22 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
         Some(Observation::ControllerElected { .. }) => {
             shared.lock().expect("no holder panics").troubles.elections += 1
         }
-        Some(Observation::Replica(log, ReplicaObservation::IsrRequested { partition_epoch, isr, .. })) => {
-            let request = (*partition_epoch, isr.iter().map(|(node, _)| *node).collect());
-            shared
-                .lock()
-                .expect("no holder panics")
-                .troubles
-                .requested
-                .insert((log.topic_id, log.partition), request);
+        Some(Observation::Replica(
+            log,
+            ReplicaObservation::IsrRequested { request, partition_epoch, isr },
+        )) => {
+            let isr = isr.iter().map(|(node, _)| *node).collect();
+            let request =
+                IsrRequest { id: (node::current(), *request), partition_epoch: *partition_epoch, isr };
+            let mut faults = shared.lock().expect("no holder panics");
+            faults.troubles.requested.insert((log.topic_id, log.partition), request);
         }
-        Some(Observation::Replica(log, ReplicaObservation::IsrRejected { .. })) => {
-            shared
-                .lock()
-                .expect("no holder panics")
-                .troubles
-                .requested
-                .remove(&(log.topic_id, log.partition));
+        Some(Observation::Replica(log, ReplicaObservation::IsrRejected { request })) => {
+            let mut faults = shared.lock().expect("no holder panics");
+            let (requested, partition) = (&mut faults.troubles.requested, (log.topic_id, log.partition));
+            if requested.get(&partition).is_some_and(|last| last.id == (node::current(), *request)) {
+                requested.remove(&partition);
+            }
         }
         Some(Observation::CallExpired { node, method, timeout }) if *timeout >= CALL_TIMEOUT_MIN => {
             let mut log = shared.lock().expect("no holder panics");
@@ -398,8 +406,8 @@ impl Sampler {
         let of_topic = |topic: &Topic| {
             Vec::from_iter(topic.partitions().map(|(index, it)| {
                 let requested = log.troubles.requested.get(&(topic.id, index.0));
-                let requested = requested.filter(|(epoch, _)| *epoch == it.partition_epoch);
-                let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|(_, isr)| isr));
+                let requested = requested.filter(|last| last.partition_epoch == it.partition_epoch);
+                let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
                 // Corrupt records are met whenever they are read.
                 let delay =
                     if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut awaited) };
