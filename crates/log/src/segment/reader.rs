@@ -14,7 +14,7 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
 use super::index::{floor_by_offset, floor_by_position, floor_by_timestamp, Entry};
-use super::validation::{valid_prefix, Check};
+use super::validation::{confirmed_boundary, valid_prefix, Check};
 use super::{Interval, Segment};
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
@@ -282,32 +282,17 @@ impl Segment {
         Ok(Some(self.range(first, end, wanted.offset)))
     }
 
-    /// The end of the last batch before `offset`, if the page cache has what is needed to find it; else the position
-    /// of the last index entry before it.
+    /// The end of the last batch before `offset`, if the page cache has what is needed to find it and no header is corrupt; else an
+    /// earlier batch boundary.
     pub(crate) fn cached_boundary(&self, offset: Offset) -> u64 {
         if offset >= self.next_offset() {
             return self.size();
         }
         let delta = u32::try_from(offset.0.saturating_sub(self.base.0)).unwrap_or(u32::MAX);
         let Some(home) = self.interval(|entries| floor_by_offset(entries, delta)) else { return 0 };
-        let mut at = home.start;
-        while at < home.end {
-            let Some(Ok(bytes)) = self.file.read_cached(at, (home.end - at).min(CHUNK_SHORT as u64) as usize)
-            else {
-                return at;
-            };
-            let before = at;
-            while let Some(Ok(header)) = bytes.get((at - before) as usize..).map(BatchHeader::parse) {
-                if header.next_offset() > offset {
-                    return at;
-                }
-                at += header.total_len() as u64;
-            }
-            if at == before {
-                return at;
-            }
-        }
-        at
+        let read =
+            |at: u64| self.file.read_cached(at, (home.end - at).min(CHUNK_SHORT as u64) as usize)?.ok();
+        confirmed_boundary(home.start..home.end, home.first, offset, read)
     }
 
     /// The first record at or after `from` with a timestamp of at least `ts`. Corrupt batches are skipped.

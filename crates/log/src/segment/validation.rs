@@ -1,6 +1,9 @@
 //! Decides whether bytes of a segment are a valid batch in its place: neither the torn end of an interrupted write nor
 //! corruption. Pure.
 
+use std::ops::Range;
+
+use bytes::Bytes;
 use norn_protocol::batch::{verify_crc, BatchHeader, HEADER_LEN};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -81,6 +84,33 @@ pub fn valid_prefix(bytes: &[u8], expected: Offset, check: Check<'_>) -> (usize,
         }
     }
     (at, expected)
+}
+
+/// The position of the batch with `offset` among those in `range`, which begin with the offset `first`. `read` returns some bytes from
+/// a position on. If it returns none, or a header is corrupt, the result is the position of an earlier batch.
+///
+/// A corrupt length could lead past the high watermark. So a position counts only if the header there continues the offsets.
+pub(super) fn confirmed_boundary(
+    range: Range<u64>,
+    first: Offset,
+    offset: Offset,
+    read: impl Fn(u64) -> Option<Bytes>,
+) -> u64 {
+    let (mut confirmed, mut at, mut expected) = (range.start, range.start, first);
+    let mut bytes = Bytes::new();
+    while at < range.end && expected <= offset {
+        if bytes.len() < HEADER_LEN {
+            bytes = read(at).unwrap_or_default();
+        }
+        let Validity::Valid(header) = validate(&bytes, range.end - at, expected, Check::Header) else {
+            break;
+        };
+        confirmed = at;
+        at += header.total_len() as u64;
+        expected = header.next_offset();
+        bytes = bytes.slice(header.total_len().min(bytes.len())..);
+    }
+    confirmed
 }
 
 /// The first position in `bytes` at or after `from` that looks like a header with offsets above `after` and below `bound`.
@@ -189,6 +219,25 @@ mod tests {
         assert_eq!(valid_prefix(&bytes, Offset(0), Check::Crc), (bytes.len(), Offset(4)));
         *bytes.last_mut().unwrap() ^= 1;
         assert_eq!(valid_prefix(&bytes, Offset(0), Check::Crc), (first.len(), Offset(2)));
+    }
+
+    #[test]
+    fn no_flipped_bit_moves_a_boundary_forward_or_into_a_batch() {
+        let batches = [0, 2, 4, 6].map(|base| batch_at(base, 2, 0, 20));
+        let starts = [0, batches[0].len() as u64, (batches[0].len() + batches[1].len()) as u64];
+        let intact: Vec<u8> = batches.concat();
+        for chunk in [HEADER_LEN, intact.len()] {
+            let boundary = |bytes: &[u8]| {
+                let read = |at: u64| Some(Bytes::from_iter(bytes[at as usize..].iter().copied().take(chunk)));
+                confirmed_boundary(0..bytes.len() as u64, Offset(0), Offset(4), read)
+            };
+            assert_eq!(boundary(&intact), starts[2]);
+            for bit in 0..intact.len() * 8 {
+                let mut flipped = intact.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                assert!(starts.contains(&boundary(&flipped)), "bit {bit}");
+            }
+        }
     }
 
     proptest! {
