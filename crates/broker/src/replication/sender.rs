@@ -324,3 +324,98 @@ async fn next_records(
     context.metrics.replicated_out(RecordSource::Log, bytes.len());
     Ok(Some((vec![Piece::Bytes(bytes)], last)))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Arc, time::Duration};
+
+    use norn_core::replica::{LeaderCleaned, OpenId};
+    use norn_env::disk::Disk;
+    use norn_log::{
+        dir::{DirConfig, LogDir},
+        LogConfig, LogId,
+    };
+    use norn_protocol::{
+        batch::{build_batch, Batch, BatchOptions, Record},
+        types::{BrokerEpoch, LeaderEpoch, TopicId},
+    };
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{
+        config::Config, effective_config::EffectiveConfig, metrics::Metrics, replication::Identity,
+        security::tls::PeerTransport,
+    };
+
+    const EPOCH: LeaderEpoch = LeaderEpoch(1);
+    /// Two such records do not fit into one part.
+    const RECORD_BYTES: usize = 600_000;
+
+    /// A broker without topics, and with so many data directories that each may have only one unacknowledged part.
+    async fn context() -> Connections {
+        let mut config = Config::default();
+        Connections {
+            identity: Identity {
+                node: NodeId(1),
+                broker_epoch: BrokerEpoch(1),
+                incarnation: None,
+                cluster_id: String::new(),
+            },
+            links: Default::default(),
+            dirs: 1000,
+            threads: config.threads(),
+            images: watch::channel(Arc::default()).1,
+            partitions: watch::channel(Arc::default()).1,
+            effective_config: Arc::new(EffectiveConfig::new(&config)),
+            metrics: Metrics::new(&[]),
+            reachability: Default::default(),
+            transport: PeerTransport::load(&mut config).await.unwrap(),
+            named: Default::default(),
+        }
+    }
+
+    fn queued(body: Body, records: Option<Records>) -> Queued {
+        let message = Message { id: OpenId { leader_epoch: EPOCH, attempt: 1 }, body };
+        (ToReplica { partition: (TopicId::NONE, 0), message, records, pace: None }, clock::now())
+    }
+
+    #[test]
+    fn a_sender_at_its_limit_of_parts_ends_the_backlog_of_a_deleted_partition() {
+        norn_env::testing::run(|| async {
+            let root = tempfile::tempdir().unwrap();
+            let (dir, _task) =
+                LogDir::open(Disk::open(root.path()).unwrap(), DirConfig::default()).await.unwrap();
+            let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId::NONE };
+            let (mut log, _) = dir.open_log(id, LogConfig::default(), &mut |_| {}).await.unwrap();
+            for offset in 0..2 {
+                let record = Record { value: Some(Bytes::from(vec![7; RECORD_BYTES])), ..Record::default() };
+                let bytes = build_batch(&[record], BatchOptions::default()).unwrap();
+                let batch = Batch::split_all(bytes).unwrap().remove(0);
+                log.append(&[(batch, Offset(offset))], EPOCH, None).await.unwrap();
+            }
+            let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
+            let append = Append {
+                prev: EpochEnd { epoch: EPOCH, end: Offset::ZERO },
+                end: log.end(),
+                epochs: vec![],
+                high_watermark: Offset::ZERO,
+                log_start: Offset::ZERO,
+                cleaned: LeaderCleaned { sparse_end: Offset::ZERO, everywhere: Offset::ZERO },
+                others_disk_time: None,
+            };
+            let (leader, queue) = mpsc::channel::<Queued>(1);
+            let (writer, mut written) = mpsc::channel::<Frames>(1);
+            let (context, acks, transit) = (context().await, Acknowledgements::default(), Transit::default());
+            let sender = send_all((NodeId(2), Lane::ONLY), queue, writer, &acks, &transit, &context);
+            let exchange = async move {
+                leader.try_send(queued(Body::Append(append), Some(records))).unwrap();
+                assert_eq!(written.recv().await.unwrap().bytes / RECORD_BYTES, 1);
+                // A backlog would keep this message behind the second part.
+                leader.try_send(queued(Body::NotYet, None)).unwrap();
+                assert!(written.recv().await.unwrap().bytes < RECORD_BYTES);
+            };
+            let both = futures::future::join(sender, exchange);
+            clock::timeout_at(clock::now() + Duration::from_secs(60), both).await.unwrap();
+        });
+    }
+}
