@@ -234,3 +234,42 @@ fn a_session_with_names_continues_with_the_recreated_topic() {
         node.stop().await;
     });
 }
+
+#[test]
+fn a_waiting_fetch_reads_only_the_partition_that_has_changed() {
+    const PARTITIONS: i32 = 20;
+    const WAKE_UPS: i32 = 40;
+    run(|path| async move {
+        // With so few open files, nearly each read of another partition opens its segment again, which a metric counts.
+        let node = Node::start(&path, &[("internal.log.dir.open.files.max", "4")]).await;
+        let reopens = || -> i32 {
+            let text = node.monitor.metrics();
+            let line = text.lines().find(|line| line.starts_with("norn_log_file_reopens_total")).unwrap();
+            line.rsplit_once(' ').unwrap().1.parse().unwrap()
+        };
+        let (mut consumer, mut producer) = (node.connect().await, node.connect().await);
+        producer.create_topic("t", PARTITIONS, &[]).await;
+        for index in 0..PARTITIONS {
+            producer.produce("t", index, batch(&["a", "b"])).await;
+        }
+        let before = reopens();
+        // The index alone finds offset 0. Offset 1 needs a read.
+        let partitions = Vec::from_iter((0..PARTITIONS).map(|index| (Topic::Name("t"), index, 1)));
+        consumer.send(12, &fetch(LONG, &partitions).with_min_bytes(50_000)).await;
+        let deadline = clock::now() + AT_ONCE;
+        while reopens() - before < PARTITIONS / 2 {
+            assert!(clock::now() < deadline, "the metric does not show the first reads");
+            clock::sleep(Duration::from_millis(5)).await;
+        }
+        for _ in 0..WAKE_UPS {
+            producer.produce("t", 0, batch(&["c"])).await;
+            clock::sleep(Duration::from_millis(5)).await;
+        }
+        let reads = reopens() - before;
+        assert!(reads < 4 * PARTITIONS, "{reads} segments were opened again");
+        producer.produce("t", 0, batch(&["d".repeat(50_000).as_str()])).await;
+        let response = consumer.receive::<FetchRequest>(12).await.unwrap();
+        assert_eq!(errors(&response), [0; PARTITIONS as usize]);
+        node.stop().await;
+    });
+}
