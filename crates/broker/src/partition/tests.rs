@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use norn_core::{
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
@@ -40,7 +41,7 @@ use super::{
     settings::{log_config, ReplicaLimits},
     state::{PartitionState, StateSetup},
     view::{PublishedView, View},
-    Acks, Partition,
+    Acks, Partition, PartitionService, PartitionTable,
 };
 use crate::{
     config::{effective_edits, BROKER_CONFIGS},
@@ -436,6 +437,38 @@ fn a_request_waits_until_the_high_watermark_of_a_new_leader_covers_its_offset() 
         let commit = async { published.publish(View { high_watermark: Offset(2), ..leading }) };
         let waiting = partition.await_high_watermark(Offset::NONE, soon());
         assert_eq!(futures::future::join(waiting, commit).await.0, Ok(()));
+    });
+}
+
+#[test]
+fn the_wait_for_a_high_watermark_fails_if_the_leadership_ends() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (_setup, senders) = set_up(root.path(), 2).await;
+        let following = View::clone(&senders.partition.view());
+        senders.published.publish(View { unavailable: None, epoch_start: Offset(2), ..following.clone() });
+        let waiting = senders.partition.await_high_watermark(Offset::NONE, soon());
+        let resign = async { senders.published.publish(following) };
+        assert_eq!(futures::future::join(waiting, resign).await.0, Err(ErrorCode::NotLeaderOrFollower));
+    });
+}
+
+#[test]
+fn a_topic_is_usable_once_its_local_partitions_lead_in_the_epoch_of_the_image() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, senders) = set_up(root.path(), 0).await;
+        let (topics, deadline) = ([senders.partition.topic_id()], soon());
+        let mut table = PartitionTable::default();
+        table.insert(Arc::new(senders.partition));
+        let (_manager, tables) = watch::channel(Arc::new(table));
+        let service = PartitionService { controller: setup.state.context.controller.clone(), tables };
+        let mut usable = Box::pin(service.wait_until_usable(&topics, deadline));
+        assert!(usable.as_mut().now_or_never().is_none(), "the partition is open, but does not lead");
+        let (epoch, view) = (setup.assignment.leader_epoch, View::clone(&senders.published.view()));
+        senders.published.publish(View { epoch, unavailable: None, ..view });
+        usable.await;
+        assert!(clock::now() < deadline);
     });
 }
 
