@@ -256,7 +256,9 @@ impl PartitionState {
                 warn!(
                     log = %self.context.id,
                     "the disk is slow: it flushes records in {time:?}, and those of the other replicas in {others:?}. This replica \
-                     leaves the ISR while enough others are in it; check the disk, or raise log.dir.slow.factor"
+                     leaves the ISR while enough others are in it. If norn_log_file_write_backs_total keeps rising, writes wait \
+                     because too few files may be open: raise the limit of open files (ulimit -n). Otherwise check the disk, or raise \
+                     log.dir.slow.factor"
                 );
             }
             Action::GiveUpEligibility => self.compaction.give_up_eligibility(&self.context),
