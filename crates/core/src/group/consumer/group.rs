@@ -1,6 +1,6 @@
 //! One consumer group: its staged state, and the timers and requests of its members. Both protocols use these operations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,9 @@ pub(in crate::group) struct ConsumerGroup {
     pub(super) held: HeldRequests,
     /// Since when members have lacked their target.
     pub(super) waiting_since: BTreeMap<Arc<str>, Instant>,
+    /// The members whose assignment has changed within their epoch, and that have not claimed it since. Only that claim shows
+    /// that the response has arrived: librdkafka sends no full heartbeat after one that has timed out.
+    pub(super) unconfirmed: BTreeSet<Arc<str>>,
     pub(super) origin: Origin,
     pub(super) closing: Option<Closing>,
     /// The records of a downgrade did not fit into a batch. It is tried again once a member is gone.
@@ -69,6 +72,7 @@ impl ConsumerGroup {
             id,
             held: HeldRequests::default(),
             waiting_since: BTreeMap::new(),
+            unconfirmed: BTreeSet::new(),
             origin,
             closing: None,
             is_too_large_to_downgrade: false,
@@ -96,6 +100,7 @@ impl ConsumerGroup {
             }
             if member.current.state == MemberState::Unrevoked {
                 self.expect_rebalance(id, member, ctx);
+                self.unconfirmed.insert(id.clone());
             }
         }
         self.planner.resume(&mut self.state, ctx.topics);
@@ -278,6 +283,7 @@ impl ConsumerGroup {
         };
         self.held.reject(id, error, ctx.actions);
         self.waiting_since.remove(id);
+        self.unconfirmed.remove(id);
         self.is_too_large_to_downgrade = false;
         ctx.cancel_session(&self.id, id);
         ctx.timers.cancel(&self.rebalance_timer(id));
@@ -334,6 +340,7 @@ impl ConsumerGroup {
         };
         let is_reassigned =
             next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
+        let former_epoch = member.current.epoch;
         if let Some(next) = next {
             member.current = Arc::new(next);
             self.stage(id, [ConsumerRecord::Current(id.clone(), Some(member.current.clone()))]);
@@ -344,7 +351,13 @@ impl ConsumerGroup {
                 if member.current.state == MemberState::Unrevoked {
                     self.expect_rebalance(id, &member, ctx);
                 }
-                let sends = needs_assignment || is_reassigned;
+                let assigned = member.current.assigned.keys().copied();
+                if asked.claimed.as_ref().is_some_and(|claimed| reconcile::partitions(claimed).eq(assigned)) {
+                    self.unconfirmed.remove(id);
+                } else if is_reassigned && member.current.epoch == former_epoch {
+                    self.unconfirmed.insert(id.clone());
+                }
+                let sends = needs_assignment || is_reassigned || self.unconfirmed.contains(id);
                 Response::ConsumerHeartbeat(Ok(HeartbeatAnswer {
                     member_id: id.clone(),
                     member_epoch: member.current.epoch,

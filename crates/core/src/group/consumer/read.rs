@@ -123,6 +123,7 @@ impl ConsumerGroup {
             planner: _,
             held: _,
             waiting_since: _,
+            unconfirmed: _,
             origin: _,
             closing: _,
             is_too_large_to_downgrade: _,
