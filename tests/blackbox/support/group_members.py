@@ -55,6 +55,9 @@ class Librdkafka(Member):
             return lambda _, partitions: self.changes.extend((time.monotonic_ns(), (it.topic, it.partition), is_owned) for it in partitions)
 
         with contextlib.closing(Consumer(self.settings)) as consumer:
+            # While librdkafka looks up the topic ids of its first assignment, its heartbeats say that it owns nothing. The
+            # coordinator, like Kafka's, may then pass those partitions on, and the member still takes them. So it learns the ids first.
+            consumer.list_topics(timeout=TIMEOUT_S)
             consumer.subscribe([self.subscription], on_assign=note(True), on_revoke=note(False), on_lost=note(False))
             while not self.leaving.is_set():
                 if (message := consumer.poll(0.05)) is not None:
