@@ -34,17 +34,23 @@ def test_a_follower_behind_a_slow_link_gets_each_record_once(brokers, partitions
     assert follower.relay.passed - before < 1.5 * partitions * sum(sizes)
 
 
-def test_a_node_behind_a_slow_link_gets_a_long_entry_of_the_metadata(brokers):
-    first, _, slow = brokers
-    slow.stop()
-    admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
-    config = {"leader.replication.throttled.replicas": ",".join(["0:1"] * 7_500)}
-    topics = [NewTopic(f"t{n}", 1, replica_assignment=[[1]], config=config) for n in range(30)]
-    for created in admin.create_topics(topics).values():
-        created.result(60)
-    slow.relay.rate, before = 200_000, slow.relay.passed
-    slow.start(60)
-    assert 900_000 < slow.relay.passed - before < 4_000_000
+def test_a_node_behind_a_slow_link_gets_a_long_entry_of_the_metadata(tmp_path):
+    with linked_cluster(tmp_path) as brokers:
+        first, second, slow = brokers
+        # The majority needs both of them, so on a busy machine a short pause of either would end the term. Each new leader
+        # sends the entry again. The slow node keeps its short timeout, and campaigns while the entry is on its way.
+        for broker in (first, second):
+            broker.settings["controller.quorum.fetch.timeout.ms"] = "4000"
+        start_all(brokers)
+        slow.stop()
+        admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
+        config = {"leader.replication.throttled.replicas": ",".join(["0:1"] * 7_500)}
+        topics = [NewTopic(f"t{n}", 1, replica_assignment=[[1]], config=config) for n in range(30)]
+        for created in admin.create_topics(topics).values():
+            created.result(60)
+        slow.relay.rate, before = 200_000, slow.relay.passed
+        slow.start(60)
+        assert 900_000 < slow.relay.passed - before < 4_000_000
 
 
 def test_corrupt_records_are_replaced_over_a_slow_link(brokers):
