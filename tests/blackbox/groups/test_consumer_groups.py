@@ -12,8 +12,9 @@ from broker import Broker, get, wait_until_healthy
 from cluster import wait_for
 from commands import Commands, numbers
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from false_source import FalseSource, framed
 from group_members import TIMEOUT_S, Group, Java, Librdkafka
-from group_wire import LEAVING, NO_TAGS, NULL, description, heartbeat, heartbeat_answer, text, texts
+from group_wire import KEYS, LEAVING, NO_TAGS, NULL, description, heartbeat, heartbeat_answer, text, texts
 from secured_broker import SecuredBroker
 from voters import bootstrap, three_voters
 
@@ -367,3 +368,27 @@ def test_kafkas_tools_list_describe_configure_reset_and_delete(node, cli, raw):
     consumer_groups("--reset-offsets", "--topic", "tooled", "--to-latest", "--execute")
     assert cli.committed("tooled", "tooled", 2) == [5, 0]
     assert "successful" in consumer_groups("--delete") and "tooled" not in types(cli)
+
+
+def test_a_rebalance_ends_although_responses_with_assignments_are_lost(tmp_path):
+    latest, lost = {}, []
+
+    def lose_changes_within_an_epoch(correlation_id, rest):
+        answer = heartbeat_answer(correlation_id + rest)
+        member, epoch, assignment = answer["member_id"], answer["member_epoch"], answer["assignment"]
+        if assignment is not None and latest.setdefault((member, epoch), assignment) != assignment:
+            latest[member, epoch] = assignment
+            lost.append(answer)
+            return b""
+        return framed(correlation_id + rest)
+
+    broker = Broker(tmp_path, **QUICK)
+    with FalseSource(broker.port, client_id=b"rdkafka") as relay:
+        relay.lies[KEYS["ConsumerGroupHeartbeat"]] = lose_changes_within_an_epoch
+        broker.settings["advertised.listeners"] = f"PLAINTEXT://{relay.address}"
+        with broker, Group(relay.address, "lossy") as group:
+            Commands(relay.address).create("lossy", 6)
+            for shares in ([6], [3, 3], [2, 2, 2]):
+                group.join(Librdkafka, "lossy")
+                group.wait_for_shares(*shares)
+    assert lost

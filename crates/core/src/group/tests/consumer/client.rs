@@ -30,6 +30,11 @@ pub(super) struct Client {
     /// The next heartbeat has all fields; a classic member joins.
     pub(super) sends_all: bool,
     pub(super) has_news: bool,
+    /// Like librdkafka after a timeout, it misses a response that changes its assignment within its epoch, and does not ask again.
+    pub(super) is_impatient: bool,
+    pub(super) has_missed_assignment: bool,
+    /// Whether the last heartbeat had all fields.
+    pub(super) has_sent_all: bool,
     /// Set while a classic member has to sync: the assignments that it sends.
     pub(super) syncs_with: Option<Vec<(Arc<str>, bytes::Bytes)>>,
 }
@@ -40,6 +45,7 @@ impl Client {
         let (sends_all, has_news) = (std::mem::take(&mut self.sends_all), std::mem::take(&mut self.has_news));
         let (sends_all, generation) = (sends_all || self.epoch == 0, self.epoch);
         if !self.is_classic {
+            self.has_sent_all = sends_all;
             let request = Box::new(self.heartbeat(sends_all, has_news));
             Event::ConsumerHeartbeat { slot, request }
         } else if sends_all || has_news {
@@ -119,16 +125,20 @@ impl Client {
     pub(super) fn receive(&mut self, response: &Response, partitions: u32) {
         match response {
             Response::ConsumerHeartbeat(Ok(answer)) => {
+                let may_miss = self.is_impatient && !self.has_sent_all && self.epoch == answer.member_epoch;
                 self.epoch = answer.member_epoch;
                 assert!(self.epoch > 0, "a member gets an epoch");
                 if let Some(assignment) = &answer.assignment {
-                    self.assign(
-                        assignment
-                            .iter()
-                            .flat_map(|(id, all)| all.iter().map(move |at| (*id, *at)))
-                            .collect(),
-                    );
-                    self.has_news = true;
+                    let assigned: Partitions = assignment
+                        .iter()
+                        .flat_map(|(id, all)| all.iter().map(move |at| (*id, *at)))
+                        .collect();
+                    self.has_missed_assignment =
+                        may_miss && !self.has_missed_assignment && assigned != self.assigned;
+                    if !self.has_missed_assignment {
+                        self.assign(assigned);
+                        self.has_news = true;
+                    }
                 }
             }
             Response::ConsumerHeartbeat(Err(refusal)) => self.fail(refusal.code),
@@ -181,6 +191,8 @@ impl Client {
     }
 
     pub(super) fn lose_all(&mut self) {
+        // A response that is still on its way may give it an epoch again.
+        self.sends_all |= !self.is_classic;
         (self.epoch, self.owned, self.assigned) = (0, Partitions::new(), Partitions::new());
     }
 }

@@ -109,8 +109,11 @@ impl Run {
                 self.counter += 1;
                 let id = Arc::from(if is_classic { String::new() } else { format!("m{}", self.counter) });
                 let instance_id = is_static.then(|| Arc::from(format!("i{client}")));
-                self.clients
-                    .insert(client, Client { id, instance_id, is_classic, has_pattern, ..Client::default() });
+                let is_impatient = client < CLIENTS / 2;
+                self.clients.insert(
+                    client,
+                    Client { id, instance_id, is_classic, has_pattern, is_impatient, ..Client::default() },
+                );
             }
             Op::Send { client, is_response_lost } => self.send(client, is_response_lost),
             Op::Revoke(client) => self.clients.get_mut(&client).into_iter().for_each(Client::revoke),
@@ -149,7 +152,11 @@ impl Run {
                 let slot = self.slot(None);
                 self.step(Event::DeleteGroup { slot, group_id: GROUP.into() });
             }
-            Op::Reload => self.with(World::reload),
+            Op::Reload => {
+                self.with(World::reload);
+                // A new coordinator cannot know which assignments have arrived.
+                self.clients.values_mut().for_each(|client| client.sends_all |= client.has_missed_assignment);
+            }
             Op::Compact(kept) => self.check_compacted(kept),
         }
     }
@@ -252,7 +259,7 @@ impl Run {
     fn check_progress(&mut self) {
         (0..24).for_each(|_| self.round(Duration::from_secs(4)));
         // Only the leader of a classic group notices new partitions.
-        self.clients.values_mut().for_each(|client| client.sends_all = true);
+        self.clients.values_mut().for_each(|client| client.sends_all |= client.is_classic);
         (0..16).for_each(|_| self.round(Duration::from_secs(1)));
         self.with(World::drain);
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);

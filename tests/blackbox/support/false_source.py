@@ -1,4 +1,4 @@
-"""A source that misbehaves: a relay on loopback in front of a real broker, which can replace the responses to a mirror."""
+"""A source that misbehaves: a relay on loopback in front of a real broker, which can replace the responses to a mirror or another client."""
 
 import socket
 import socketserver
@@ -26,9 +26,9 @@ class FalseSource(socketserver.ThreadingTCPServer):
 
     daemon_threads = True
 
-    def __init__(self, broker_port):
+    def __init__(self, broker_port, client_id=b"norn-mirror"):
         super().__init__(("127.0.0.1", 0), Relay)
-        self.broker_port, self.lies = broker_port, {}
+        self.broker_port, self.client_id, self.lies = broker_port, client_id, {}
         self.address = f"127.0.0.1:{self.server_address[1]}"
 
     def __enter__(self):
@@ -48,5 +48,5 @@ class Relay(socketserver.StreamRequestHandler):
                 broker.sendall(framed(request))
                 if not (response := responses.read(int.from_bytes(responses.read(4), "big"))):
                     return
-                lie = request[10:].startswith(b"norn-mirror") and self.server.lies.get(int.from_bytes(request[:2], "big"))
+                lie = request[10:].startswith(self.server.client_id) and self.server.lies.get(int.from_bytes(request[:2], "big"))
                 self.wfile.write(lie(response[:4], response[4:]) if lie else framed(response))
