@@ -287,11 +287,19 @@ def test_a_formerly_compacted_topic_has_gaps(cluster, node):
     assert [fetch(node, {"table": 1}, version)[0][1][0][0] for version in (2, 11)] == [4, 4]
 
 
+def objects_with(store, value):
+    for path in store.objects():
+        # The broker may still be deleting those of another test.
+        with contextlib.suppress(FileNotFoundError):
+            if path.suffix == ".records" and value in path.read_bytes():
+                yield path
+
+
 def test_a_corrupt_or_missing_object_is_reported_and_keeps_no_other_records_back(cluster, node, store):
     fill(cluster, "broken", 1)
     cluster.cli.create("plain")
     cluster.cli.write("plain", numbers(1))
-    [path] = [path for path in store.objects() if path.suffix == ".records" and b"broken" in path.read_bytes()]
+    [path] = objects_with(store, b"broken")
     intact = path.read_bytes()
     path.write_bytes(intact.replace(b"broken", b"Broken"))
     wait_for(lambda: fetch(node, {"broken": 0}) == [(CORRUPT_MESSAGE, [])] and path.name in get(node.http, "/healthz")[1])
