@@ -40,12 +40,15 @@ demo: chart build-sim ## put two deadlocks back; see the simulator find, replay,
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-quick build-sim chart build-drive build-old package book
+.PHONY: build build-pgo build-quick build-sim chart build-drive build-old package book
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
 package: build ## pack it as a tarball and a .deb, in target/package
 	deploy/package.sh target/release/norn target/package
+
+build-pgo: tools kafka-libs ## build the broker with profile-guided optimisation: target/pgo/norn
+	$(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
 
 book: ## build the manual as a site with search in target/book, and check its links
 	@book/build.sh

@@ -32,7 +32,7 @@ FIGURES = {
 }
 
 
-def parse_options() -> argparse.Namespace:
+def parse_options(arguments: list[str] | None = None) -> argparse.Namespace:
     parser = contenders.parser(__doc__)
     parser.add_argument("--beside", type=Path, metavar="PROGRAM", help="another build of Norn to compare with")
     parser.add_argument("--partitions", type=int, default=100)
@@ -45,7 +45,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=int, default=6, help="length of a run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--warm-up", type=int, default=2, metavar="ROUNDS", help=f"for Norn's client; Kafka gets {KAFKA_WARM_UP}")
-    return parser.parse_args()
+    return parser.parse_args(arguments)
 
 
 def main() -> None:
