@@ -6,6 +6,7 @@ import socket
 import struct
 
 import pytest
+from acl_server import Connection, batch, codes
 from broker import get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
@@ -121,7 +122,11 @@ def test_an_isolated_node_sends_its_clients_to_the_new_leader(tmp_path):
         assert get(isolated.http, "/readyz") == (503, "isolated from the cluster\n")
         assert send(producer, "orders", b"after") is None
         wait_for(lambda: read(isolated, "orders") == [b"before", b"after"])
-        assert send(producer_at(isolated), "local", b"nobody else can lead") is None
+        # A real client might ask another node, for which this partition has no leader.
+        with Connection(isolated.port) as connection:
+            assert connection.ask("Metadata", 9, topics=[{"name": "local"}])["topics"][0]["partitions"][0]["leader_id"] == isolated.id
+            data = [{"name": "local", "partition_data": [{"index": 0, "records": batch(b"nobody else can lead")}]}]
+            assert not codes(connection.ask("Produce", 9, acks=1, timeout_ms=30_000, topic_data=data))
         cluster.is_silent = lambda *_: False
         assert_all_is_well(cluster)
         assert read(isolated, "local") == [b"nobody else can lead"]
