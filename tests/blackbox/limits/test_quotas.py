@@ -1,6 +1,7 @@
 """Client quotas with real clients. A busy machine only makes a client slower, so the tests bound rates from above, and wait for progress."""
 
 import contextlib
+import functools
 import os
 import re
 import subprocess
@@ -87,9 +88,15 @@ def test_a_throttled_producer_is_counted(node):
     wait_for(lambda: throttled(node, "producer_byte_rate") > before)
 
 
+@functools.cache
+def batch_of(size):
+    """Python's CRC is so slow that, on a busy machine, a pause could end before a test has filled the sockets."""
+    return batch(bytes(size))
+
+
 def produce(connection, name, size, acks=-1):
     """`name` is that of the client and of the topic."""
-    data = [{"name": name, "partition_data": [{"index": 0, "records": batch(bytes(size))}]}]
+    data = [{"name": name, "partition_data": [{"index": 0, "records": batch_of(size)}]}]
     connection.send("Produce", 9, name, acks=acks, timeout_ms=30_000, topic_data=data)
 
 
