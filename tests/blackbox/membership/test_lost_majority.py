@@ -92,7 +92,9 @@ def partition(node, topic):
 
 def producer_of(*nodes):
     bootstrap = ",".join(node.bootstrap for node in nodes)
-    return Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "reconnect.backoff.max.ms": 100, "log_level": 0})
+    # Even an idle producer asks for its topics when a node stops, which would create a deleted one again.
+    settings = {"enable.idempotence": True, "allow.auto.create.topics": False}
+    return Producer({"bootstrap.servers": bootstrap, **settings, "reconnect.backoff.max.ms": 100, "log_level": 0})
 
 
 def produce(producer, topic, numbers):
