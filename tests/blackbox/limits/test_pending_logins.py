@@ -10,6 +10,8 @@ from cluster import wait_for
 from sasl_clients import TIMEOUT, Bare, login_error, total
 from secured_broker import SecuredBroker
 
+pytestmark = pytest.mark.usefixtures("without_stacks")
+
 GROWTH_MAX = 100e6
 SLOTS = 512
 LARGEST_FRAME = 524288

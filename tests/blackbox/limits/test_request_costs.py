@@ -21,6 +21,8 @@ from group_wire import NO_TAGS, Reader, text
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from secured_broker import SecuredBroker
 
+pytestmark = pytest.mark.usefixtures("without_stacks")
+
 GROWTH_MAX, DELAY_MAX = 100_000_000, 1
 INVALID_REQUEST, POLICY_VIOLATION, INVALID_RECORD, INVALID_REGULAR_EXPRESSION = 42, 44, 87, 128
 NOT_FLEXIBLE = ("OffsetDelete", "SaslHandshake")

@@ -7,8 +7,11 @@ import threading
 import time
 
 import confluent_kafka
+import pytest
 from load import create_topics
 from test_bad_input import FETCH, head, sized, text
+
+pytestmark = pytest.mark.usefixtures("without_stacks")
 
 RECORDS = 300
 SLOW_READERS = 3

@@ -11,11 +11,12 @@ import pytest
 from broker import IS_OPTIMISED, Broker
 from load import create_topics
 
+pytestmark = pytest.mark.usefixtures("without_stacks")
+
 API_VERSIONS, PRODUCE, FETCH, METADATA = 18, 0, 1, 3
 UNSUPPORTED_VERSION, CORRUPT_MESSAGE, INVALID_RECORD = 35, 2, 87
 REQUEST_MAX = 1 << 20
 REQUESTS = 1_000_000
-STALLED = "a task has not yielded"
 GROWTH_MAX = 20 << 20
 
 
@@ -315,14 +316,10 @@ def test_malformed_requests_leak_no_memory(broker):
     began = time.monotonic()
     send(10_000)
     early = broker.rss()
-    late, jump, stalls = early, 0, broker.log().count(STALLED)
     for _ in range(REQUESTS // 10_000 - 1):
         send(10_000)
-        before, late = late, broker.rss()
-        jump = max(jump, late - before)
-    # The first report of a stall, as on an overloaded machine, loads the program's symbols.
-    symbols = jump if stalls == 0 and STALLED in broker.log() else 0
+    late = broker.rss()
     print(f"{REQUESTS} malformed requests in {time.monotonic() - began:.0f} s: "
           f"{early >> 10} KiB after 10,000, {late >> 10} KiB after all")
-    assert late - early - symbols <= GROWTH_MAX
+    assert late - early <= GROWTH_MAX
     assert "panicked" not in broker.log()
