@@ -55,7 +55,7 @@ def test_a_transaction_that_has_filled_its_record_can_end(node, ending):
             end = {"transactional_id": "p", "producer_id": producer, "producer_epoch": epoch, "committed": True}
             assert not codes(connection.ask("EndTxn", 1, **end))
         wait_for(lambda: stable_offset(connection) == 2)
-    assert "raise max.message.bytes of __transaction_state" in node.log()
+    node.wait_for_log("raise max.message.bytes of __transaction_state")
 
 
 def test_a_member_gets_an_assignment_that_is_larger_than_the_limit_and_keeps_it_after_a_restart(node):

@@ -187,17 +187,20 @@ def join(client, group):
                 protocol_type="other", protocols=protocols)
 
 
+def first_member(server, group):
+    """Creates a group with one member, whose id is returned."""
+    server.commit(group, topic(server, group))
+    join(server.admin, group)
+    return server.admin.receive("JoinGroup", 3)["member_id"]
+
+
 def begin_rebalance(server, client, group):
-    """Lets the client wait for a first member, whose id is returned."""
+    """Lets the client wait for the first member."""
     def state():
         return server.admin.ask("DescribeGroups", 0, groups=[group])["groups"][0]["group_state"]
 
-    server.commit(group, topic(server, group))
-    join(server.admin, group)
-    first = server.admin.receive("JoinGroup", 3)["member_id"]
     join(client, group)
     wait_for(lambda: state() == "PreparingRebalance")
-    return first
 
 
 def leave(server, group, member):
@@ -205,8 +208,10 @@ def leave(server, group, member):
 
 
 def test_a_join_ends_with_its_token_and_outlasts_a_session_that_only_needs_a_renewal(server):
+    firsts = {group: first_member(server, group) for group in ("bearer", "brief")}
     with with_token(server) as bearer, Connection(server.broker.ports["BRIEF"], "admin") as brief:
-        firsts = {group: begin_rebalance(server, client, group) for group, client in (("bearer", bearer), ("brief", brief))}
+        begin_rebalance(server, bearer, "bearer")
+        begin_rebalance(server, brief, "brief")
         time.sleep(LIFE_S)
         for group, member in firsts.items():
             leave(server, group, member)
@@ -216,7 +221,8 @@ def test_a_join_ends_with_its_token_and_outlasts_a_session_that_only_needs_a_ren
 
 def test_a_join_is_denied_if_its_acl_has_gone_meanwhile(server):
     with server.new_user(Acl(READ, GROUP, "denied")) as client:
-        first = begin_rebalance(server, client, "denied")
+        first = first_member(server, "denied")
+        begin_rebalance(server, client, "denied")
         server.revoke(client.user)
         leave(server, "denied", first)
         response = client.receive("JoinGroup", 3)

@@ -81,7 +81,7 @@ def test_a_connection_ends_when_its_authority_in_the_trust_store_is_revoked(tmp_
         assert is_served(node.port, ca, app)
         write_private(lists, revocations(ca, issuer))
         assert connection.recv(1) == b""
-        assert "is revoked" in node.log()
+        node.wait_for_log("is revoked")
 
 
 @pytest.mark.parametrize("cause", ["not from a trusted authority", "is revoked"])
