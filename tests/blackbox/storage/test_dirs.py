@@ -87,6 +87,8 @@ def test_the_start_fails_if_the_metadata_are_not_in_the_first_directory(tmp_path
     assert (names(one), names(two)) == logs
     order(broker, one, two)
     broker.start()
+    for directory in (one, two):
+        broker.wait_for_log(f"{directory}: the last shutdown was clean")
     assert broker.log().count("no log is scanned") == 2, broker.log()
     assert end(broker, "orders") == 100
     stop(broker)
@@ -105,7 +107,7 @@ def test_a_start_fails_without_changes_if_a_directory_belongs_to_another_cluster
     assert "anotherAnotherAnothe" in error_output(broker)
     properties.write_text(ours)
     broker.start()
-    assert "no log is scanned" in broker.log(), broker.log()
+    broker.wait_for_log("no log is scanned")
     assert end(broker, "orders") == 100
     stop(broker)
 

@@ -13,6 +13,8 @@ STATE = "__transaction_state"
 def cluster(tmp_path_factory):
     def prepare(_, node):
         node.settings.update({"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"})
+        # A live producer would create its deleted topic again before the test does.
+        node.settings["auto.create.topics.enable"] = "false"
 
     with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
         running = Cluster(nodes)
