@@ -179,6 +179,8 @@ def test_port_zero_selects_and_prints_a_free_port(tmp_path):
 def test_the_probes_answer(broker):
     assert ask(broker, "/healthz")[0] == 200
     assert ask(broker, "/readyz")[0] == 200
+    # Metrics are served a moment after clients, but before the addresses are printed.
+    broker.wait_for_log(f"http 127.0.0.1:{broker.http}")
     status, metrics = ask(broker, "/metrics")
     assert status == 200
     samples = [line for line in metrics.splitlines() if line and not line.startswith("#")]

@@ -6,7 +6,7 @@ import subprocess
 import time
 
 import pytest
-from broker import Broker
+from broker import Broker, norn
 from cluster import wait_for
 from commands import Commands, wait_for_lines
 from voters import bootstrap, three_voters
@@ -92,15 +92,20 @@ def test_commands_go_on_with_the_other_nodes(tmp_path):
         cli = Commands(bootstrap(nodes))
         cli.create("t", partitions=3, replicas=3)
 
-        def led_by_first():
-            return [it.id for it in cli.admin.list_topics("t", 60).topics["t"].partitions.values() if it.leader == 1]
+        led_by_first = []
 
-        wait_for(led_by_first)
+        def first_leads():
+            led_by_first.extend(it.id for it in cli.admin.list_topics("t", 60).topics["t"].partitions.values() if it.leader == 1)
+            return led_by_first
+
+        wait_for(first_leads)
+        # The answer may have come from another node.
+        wait_for(lambda: "t" in norn("topic", "list", "-b", nodes[0].bootstrap).stdout.split())
         output = stack.enter_context((tmp_path / "read").open("w"))
         # These two know the first node by another name than the cluster does.
         aliased = Commands(nodes[0].bootstrap.replace("127.0.0.1", "localhost"))
         stack.enter_context(aliased.running("topic", "consume", "t", stdout=output))
-        producer = stack.enter_context(aliased.running("topic", "produce", "t", "-p", led_by_first()[0], stdin=subprocess.PIPE))
+        producer = stack.enter_context(aliased.running("topic", "produce", "t", "-p", led_by_first[0], stdin=subprocess.PIPE))
         send(producer, "before")
         wait_for_lines(tmp_path / "read", 1)
         with frozen(nodes[0]):

@@ -2,13 +2,16 @@
 
 import os
 import re
+import select
 import signal
 import socket
 import subprocess
 import time
+from pathlib import Path
 
 import pytest
 from broker import NORN, Broker
+from cluster import wait_for
 
 MALFORMED = bytes.fromhex("00000004") + b"abcd"
 
@@ -35,6 +38,25 @@ class Logger(Broker):
                 s.settimeout(5)
                 s.sendall(MALFORMED)
                 assert s.recv(1) == b""
+
+    def wait_until_written(self):
+        """The thread that writes the log sleeps once it has written or lost each line."""
+
+        def sleeps(thread):
+            try:
+                return "(norn-log) S " in (thread / "stat").read_text()
+            except (FileNotFoundError, ProcessLookupError):
+                return False
+
+        wait_for(lambda: any(map(sleeps, Path(f"/proc/{self.process.pid}/task").iterdir())))
+
+
+def read_until(pipe, text):
+    read = b""
+    while text not in read:
+        assert select.select([pipe], [], [], 30)[0] and (more := os.read(pipe, 1 << 16)), read
+        read += more
+    return read
 
 
 @pytest.fixture
@@ -72,14 +94,15 @@ def test_the_number_of_lost_lines_is_logged_for_the_next_reader(logger, tmp_path
     logger.launch(stderr=writer)
     os.close(writer)
     time.sleep(0.3)
-    assert b"broker started" in os.read(reader, 1 << 16)
+    assert b"broker started" in read_until(reader, b"metrics and health on")
     os.close(reader)
     logger.log_lines(7)
     time.sleep(0.3)
+    logger.wait_until_written()
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     logger.log_lines(1)
     time.sleep(0.3)
-    lines = os.read(reader, 1 << 16).decode().splitlines()
+    lines = read_until(reader, b"lines were lost").decode().splitlines()
     os.close(reader)
     assert len(lines) == 2 and "connection closed" in lines[0], lines
     assert "WARN" in lines[1] and re.search(r"lines were lost.* lines=7$", lines[1]), lines

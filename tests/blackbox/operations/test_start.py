@@ -7,7 +7,7 @@ import urllib.error
 
 import confluent_kafka
 import pytest
-from broker import Broker, get
+from broker import Broker, free_port, get
 from confluent_kafka.admin import AdminClient, NewTopic
 
 
@@ -97,7 +97,7 @@ def test_a_restart_of_either_kind_serves_from_its_first_answer_on(tmp_path):
 
 def test_clients_are_told_the_endpoints_of_the_listener_that_they_came_by(tmp_path):
     broker = Broker(tmp_path)
-    inside, outside = broker.port, broker.http + 1
+    inside, outside = broker.port, free_port()
     broker.settings |= {
         "listeners": f"PLAINTEXT://127.0.0.1:{inside},OUTSIDE://127.0.0.1:{outside}",
         "advertised.listeners": f"PLAINTEXT://127.0.0.1:{inside},OUTSIDE://localhost:{outside}",
