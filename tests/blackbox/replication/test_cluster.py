@@ -287,7 +287,18 @@ def test_each_client_goes_on_when_a_node_is_killed(shared_cluster, number, clien
     victim.wait_until_served()
 
 
-def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(cluster):
+@pytest.fixture
+def patient_cluster(tmp_path):
+    """A frozen node stays in the ISR for longer than a client needs to start."""
+    cluster = Cluster(3, tmp_path)
+    for node in cluster.nodes:
+        node.settings += ["broker.session.timeout.ms=60000"]
+    with cluster:
+        yield cluster
+
+
+def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_cluster):
+    cluster = patient_cluster
     wait_until_healthy(cluster.bootstrap)
     create_topics(cluster.bootstrap, "orders")
     time.sleep(1.2)

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import time
+from contextlib import suppress
 
 import kafka
 import pytest
@@ -30,7 +31,10 @@ def test_a_copy_of_a_compacted_log_is_not_repaired_with_aborted_records(tmp_path
         assert done.returncode == 0, done.stderr
 
     def is_cleaned(node):
-        return not any(b"aborted" in path.read_bytes() for path in segments(node)[:-1] if path.exists())
+        # The cleaner may replace a segment after the directory has been listed.
+        with suppress(FileNotFoundError):
+            return not any(b"aborted" in path.read_bytes() for path in segments(node)[:-1])
+        return False
 
     def values(node):
         return [value[:7] for value in read(node, "t")]
@@ -96,11 +100,11 @@ def write(node, **record):
     assert producer.flush(TIMEOUT_S) == 0
 
 
-def producers(node):
-    """How many the leader of the partition knows."""
+def producers(node, leader=None):
+    """How many the leader of the partition knows. Without its id, the client asks any node who leads."""
     admin, partition = kafka.KafkaAdminClient(bootstrap_servers=node.bootstrap), kafka.TopicPartition("t", 0)
     try:
-        return len(admin.describe_producers([partition])[partition].active_producers)
+        return len(admin.describe_producers([partition], leader)[partition].active_producers)
     finally:
         admin.close()
 
@@ -120,8 +124,11 @@ def test_a_new_replica_forgets_expired_producers_and_keeps_one_that_writes_old_r
     with three_voters(tmp_path, with_settings(EXPIRING)) as nodes:
         create(nodes[0], "t", [1])
         expire_producers(nodes[0])
-        Cluster(nodes).move("t", [[2]])
-        becomes(lambda: producers(nodes[1]), 1)
+        cluster = Cluster(nodes)
+        cluster.move("t", [[2]])
+        # Only one of the nodes is known to have applied the end of the move.
+        wait_until(lambda: cluster.metric(2, "norn_leader_elections_total") > 0, nodes[1])
+        becomes(lambda: producers(nodes[1], leader=2), 1)
 
 
 def test_expired_producers_do_not_return_after_a_crash(tmp_path):
