@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from broker import ROOT, Broker, norn, wait_until_healthy
+from broker import ROOT, Broker, get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from kafka.protocol.api_key import ApiKey
 from mirrored import idle_mirror
@@ -117,7 +117,7 @@ def metrics(data: Path) -> dict[str, Metric]:
         text = "".join(scrape(node.http) for node in cluster.nodes)
     with SecuredBroker(data / "secured", **with_tokens(data)) as secured:
         address = f"127.0.0.1:{secured.http}"
-        wait_for(lambda: "norn_jwks_failing{" in scrape(address))
+        wait_for(lambda: "norn_jwks_failing{" in get(address, "/metrics")[1])
         with idle_mirror(data, secured, lambda: scrape(address)):
             text += scrape(address)
     found: dict[str, Metric] = {}
