@@ -1,6 +1,7 @@
 """The commands of `norn` at a frozen node, which accepts connections and never responds."""
 
 import contextlib
+import os
 import signal
 import subprocess
 import time
@@ -19,6 +20,7 @@ RESPONSE_TIMEOUT_S = 30
 def frozen(node):
     """What happens meanwhile must end before one response has timed out."""
     node.process.send_signal(signal.SIGSTOP)
+    os.waitpid(node.process.pid, os.WUNTRACED)
     try:
         began = time.monotonic()
         yield
@@ -67,6 +69,7 @@ def test_a_consumer_goes_on_after_it_was_suspended_for_longer_than_its_timeout(n
         # An idle consumer nearly always waits for a fetch.
         time.sleep(0.3)
         consumer.send_signal(signal.SIGSTOP)
+        os.waitpid(consumer.pid, os.WUNTRACED)
         cli.write("t", ["meanwhile"])
         time.sleep(4.5)
         consumer.send_signal(signal.SIGCONT)

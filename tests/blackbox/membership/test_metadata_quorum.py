@@ -1,5 +1,6 @@
 """The metadata quorum of three real processes: corrupt logs and snapshots, slow disks, and its timeouts."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -198,6 +199,7 @@ def test_a_silent_controller_stays_for_the_stated_timeout_and_an_ended_one_does_
         controller, *rest = roles(cluster.nodes)
         assert "controller.quorum" not in "".join(line for line in log(controller).splitlines() if "WARN" in line)
         controller.process.send_signal(signal.SIGSTOP)
+        os.waitpid(controller.process.pid, os.WUNTRACED)
         try:
             # Several times the default.
             time.sleep(2)

@@ -1,5 +1,6 @@
 """Three real processes as one cluster, whose nodes end and return under load."""
 
+import os
 import re
 import shutil
 import signal
@@ -312,6 +313,7 @@ def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_
     assert "waits for a message to the partition" in report(cluster.nodes[0], "--idle")
     frozen = cluster.nodes[2]
     frozen.process.send_signal(signal.SIGSTOP)
+    os.waitpid(frozen.process.pid, os.WUNTRACED)
     try:
         producer = Producer({"bootstrap.servers": cluster.nodes[0].address, "acks": "all", "log_level": 0})
         for partition in range(PARTITIONS):

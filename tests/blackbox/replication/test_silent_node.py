@@ -35,6 +35,7 @@ def test_each_frozen_node_loses_its_partitions_within_its_session_and_no_record_
             load.await_ack(60)
             other = nodes[node_id % 3]
             node.process.send_signal(signal.SIGSTOP)
+            os.waitpid(node.process.pid, os.WUNTRACED)
             try:
                 wait_for(lambda other=other: "\nnorn_fenced_brokers 1\n" in get(f"127.0.0.1:{other.http}", "/metrics")[1])
             finally:
