@@ -1,13 +1,12 @@
 """The commands of `norn` at a frozen node, which accepts connections and never responds."""
 
 import contextlib
-import os
 import signal
 import subprocess
 import time
 
 import pytest
-from broker import Broker, norn
+from broker import Broker, freeze, norn
 from cluster import wait_for
 from commands import Commands, wait_for_lines
 from voters import bootstrap, three_voters
@@ -19,8 +18,7 @@ RESPONSE_TIMEOUT_S = 30
 @contextlib.contextmanager
 def frozen(node):
     """What happens meanwhile must end before one response has timed out."""
-    node.process.send_signal(signal.SIGSTOP)
-    os.waitpid(node.process.pid, os.WUNTRACED)
+    freeze(node.process)
     try:
         began = time.monotonic()
         yield
@@ -68,8 +66,7 @@ def test_a_consumer_goes_on_after_it_was_suspended_for_longer_than_its_timeout(n
         wait_for_lines(tmp_path / "read", 1)
         # An idle consumer nearly always waits for a fetch.
         time.sleep(0.3)
-        consumer.send_signal(signal.SIGSTOP)
-        os.waitpid(consumer.pid, os.WUNTRACED)
+        freeze(consumer)
         cli.write("t", ["meanwhile"])
         time.sleep(4.5)
         consumer.send_signal(signal.SIGCONT)

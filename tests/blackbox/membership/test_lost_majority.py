@@ -1,13 +1,12 @@
 """`norn metadata recover` with real processes: one survivor, several, former voters that return, and new nodes."""
 
 import json
-import os
 import shutil
 import signal
 import subprocess
 
 import pytest
-from broker import Broker, admin_of, norn, wait_until_healthy
+from broker import Broker, admin_of, freeze, norn, wait_until_healthy
 from cluster import free_port, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
@@ -140,8 +139,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     admin.close()
     wait_for(lambda: partition(two, "moved").replicas == [2])
     two.kill()
-    three.process.send_signal(signal.SIGSTOP)
-    os.waitpid(three.process.pid, os.WUNTRACED)
+    freeze(three.process)
 
     before = one.metadata_files()
     plan = one.recovered("--dry-run")

@@ -1,13 +1,12 @@
 """The metadata quorum of three real processes: corrupt logs and snapshots, slow disks, and its timeouts."""
 
-import os
 import shutil
 import signal
 import subprocess
 import time
 
 import pytest
-from broker import ROOT, norn, wait_until_healthy
+from broker import ROOT, freeze, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -198,8 +197,7 @@ def test_a_silent_controller_stays_for_the_stated_timeout_and_an_ended_one_does_
         wait_until_healthy(cluster.bootstrap)
         controller, *rest = roles(cluster.nodes)
         assert "controller.quorum" not in "".join(line for line in log(controller).splitlines() if "WARN" in line)
-        controller.process.send_signal(signal.SIGSTOP)
-        os.waitpid(controller.process.pid, os.WUNTRACED)
+        freeze(controller.process)
         try:
             # Several times the default.
             time.sleep(2)

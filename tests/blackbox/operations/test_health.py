@@ -1,13 +1,12 @@
 """What the nodes of a cluster tell their operator, what an isolated node does, and what a planned change of leader keeps."""
 
-import os
 import signal
 import socket
 import struct
 
 import pytest
 from acl_server import Connection, batch, codes
-from broker import get, norn, wait_until_healthy
+from broker import freeze, get, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -175,8 +174,7 @@ def test_a_node_is_stoppable_only_while_the_others_can_do_without_it(tmp_path):
         first, _, third = cluster.nodes
         create(cluster, "orders", [1, 2, 3])
         wait_for(lambda: get(first.http, "/stoppablez") == (200, "stoppable\n"))
-        third.process.send_signal(signal.SIGSTOP)
-        os.waitpid(third.process.pid, os.WUNTRACED)
+        freeze(third.process)
         assert get(first.http, "/stoppablez")[0] == 503, "it is neither fenced nor out of the ISR yet"
         third.process.send_signal(signal.SIGCONT)
         third.stop()

@@ -1,6 +1,5 @@
 """Three real processes as one cluster, whose nodes end and return under load."""
 
-import os
 import re
 import shutil
 import signal
@@ -8,7 +7,7 @@ import time
 from contextlib import suppress
 
 import pytest
-from broker import free_port, norn, wait_until_healthy
+from broker import free_port, freeze, norn, wait_until_healthy
 from clients import CLIENTS
 from cluster import Cluster, Node, wait_for
 from confluent_kafka import KafkaException, Producer
@@ -312,8 +311,7 @@ def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_
         wait_for(lambda: "blocked" not in report(node))
     assert "waits for a message to the partition" in report(cluster.nodes[0], "--idle")
     frozen = cluster.nodes[2]
-    frozen.process.send_signal(signal.SIGSTOP)
-    os.waitpid(frozen.process.pid, os.WUNTRACED)
+    freeze(frozen.process)
     try:
         producer = Producer({"bootstrap.servers": cluster.nodes[0].address, "acks": "all", "log_level": 0})
         for partition in range(PARTITIONS):

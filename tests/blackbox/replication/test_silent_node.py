@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from broker import admin_of, get, wait_until_healthy
+from broker import admin_of, freeze, get, wait_until_healthy
 from load import Load, Reader, create_topics
 from voters import bootstrap, three_voters
 
@@ -34,8 +34,7 @@ def test_each_frozen_node_loses_its_partitions_within_its_session_and_no_record_
         for node_id, node in enumerate(nodes, 1):
             load.await_ack(60)
             other = nodes[node_id % 3]
-            node.process.send_signal(signal.SIGSTOP)
-            os.waitpid(node.process.pid, os.WUNTRACED)
+            freeze(node.process)
             try:
                 wait_for(lambda other=other: "\nnorn_fenced_brokers 1\n" in get(f"127.0.0.1:{other.http}", "/metrics")[1])
             finally:

@@ -37,6 +37,12 @@ def get(address, path, timeout=30):
         return error.code, error.read().decode()
 
 
+def freeze(process):
+    """Returns once all threads have stopped. On a busy machine, some still run for a while after the signal."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
+
+
 def admin_of(address):
     return AdminClient({"bootstrap.servers": address, "log_level": 0})
 
