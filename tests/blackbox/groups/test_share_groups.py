@@ -257,7 +257,8 @@ def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_repl
         with Session(node.port, without_state.name, without_state.name) as session:
             assert session.acquire(wait_ms=30_000)[0][0] == 0
         assert [group.consume()[0] for group in groups] == [0, 0, 3]
-        assert f"skipped corrupt records of {STATE_TOPIC}" in node.log() and "group metadata" not in node.log()
+        node.wait_for_log(f"skipped corrupt records of {STATE_TOPIC}")
+        assert "group metadata" not in node.log()
         assert f"1 partitions of {STATE_TOPIC} have lost records" in get(f"127.0.0.1:{node.http}", "/healthz")[1]
         assert metric(node, "norn_share_state_corrupt_partitions") == 1
 

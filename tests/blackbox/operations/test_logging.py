@@ -14,16 +14,18 @@ from broker import NORN, Broker
 from cluster import wait_for
 
 MALFORMED = bytes.fromhex("00000004") + b"abcd"
+# On a busy machine the watchdog may warn at any time, which changes the counts of lines. Its target is norn::serve, without submodules.
+WITHOUT_WATCHDOG = "info,norn::serve=error,norn::serve::=info"
 
 
 class Logger(Broker):
     """A broker with redirected standard error and output."""
 
-    def launch(self, stderr=None, stdout=subprocess.DEVNULL):
+    def launch(self, stderr=None, stdout=subprocess.DEVNULL, levels="info"):
         args = [str(NORN), "serve"]
         for key, value in self.settings.items():
             args += ["--set", f"{key}={value}"]
-        self.process = subprocess.Popen(args, stdout=stdout, stderr=stderr, env={**os.environ, "NORN_LOG": "info"})
+        self.process = subprocess.Popen(args, stdout=stdout, stderr=stderr, env={**os.environ, "NORN_LOG": levels})
         self.log_path = self.directory / "none"
         deadline = time.monotonic() + 30
         while not self.answers():
@@ -91,7 +93,7 @@ def test_the_number_of_lost_lines_is_logged_for_the_next_reader(logger, tmp_path
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     writer = os.open(path, os.O_WRONLY)
-    logger.launch(stderr=writer)
+    logger.launch(stderr=writer, levels=WITHOUT_WATCHDOG)
     os.close(writer)
     time.sleep(0.3)
     assert b"broker started" in read_until(reader, b"metrics and health on")
@@ -121,7 +123,7 @@ def test_a_blocked_log_reader_does_not_block_the_broker(logger):
 
 def test_a_slow_log_reader_gets_the_last_lines_of_a_clean_shutdown(logger):
     reader, writer = os.pipe()
-    logger.launch(stderr=writer)
+    logger.launch(stderr=writer, levels=WITHOUT_WATCHDOG)
     os.close(writer)
     logger.log_lines(1000)
     logger.process.send_signal(signal.SIGTERM)

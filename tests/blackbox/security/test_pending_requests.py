@@ -163,6 +163,8 @@ def test_a_share_fetch_ends_with_its_user(server):
 @pytest.mark.parametrize("listener", ["MUTUAL", "CONTROLLER"])
 def test_a_connection_ends_with_its_certificate(server, listener, end):
     name, issuer = topic(server, f"{listener}-{end}"), server.broker.issuer
+    reason = "certificate has expired" if end == "expired" else "certificate is revoked"
+    lines = server.broker.log().count(reason)
     store = issuer.issue("reader" if listener == "MUTUAL" else "norn-node", LIFE_S if end == "expired" else 3600)
     with with_certificate(server, store, listener) as client:
         if listener == "MUTUAL":
@@ -171,10 +173,9 @@ def test_a_connection_ends_with_its_certificate(server, listener, end):
             client.socket.sendall(RPC_PREFACE)
             # One byte has the verdict, and then HTTP/2 answers.
             assert len(client.responses.read(2)) == 2
-        lines = server.broker.log().count(end)
         if end == "revoked":
             issuer.revoke(store)
-        wait_for(lambda: server.broker.log().count(end) > lines)
+        wait_for(lambda: server.broker.log().count(reason) > lines)
         client.socket.settimeout(LIFE_S)
         append(server, name, b"late")
         with contextlib.suppress(ConnectionError):

@@ -194,6 +194,8 @@ def count_warnings(broker, *words):
     deadline = time.monotonic() + 5
     while True:
         lines = [line for line in broker.log().splitlines() if "WARN" in line or "ERROR" in line]
+        # On a busy machine the watchdog may warn at any time.
+        lines = [line for line in lines if "a task has not yielded" not in line]
         found = sum(all(str(word) in line for word in words) for line in lines)
         if found or not words or time.monotonic() > deadline:
             return found
