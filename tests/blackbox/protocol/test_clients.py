@@ -91,7 +91,9 @@ def test_each_record_of_a_rejected_batch_has_its_own_error(broker_four_partition
     bootstrap = broker_four_partitions.bootstrap
     admin = AdminClient({"bootstrap.servers": bootstrap})
     admin.create_topics([NewTopic("keyed", 1, config={"cleanup.policy": "compact"})])["keyed"].result(20)
-    producer, errors = Producer({"bootstrap.servers": bootstrap, "linger.ms": 500, "compression.type": "lz4"}), {}
+    producer, errors = Producer({"bootstrap.servers": bootstrap, "linger.ms": 60_000, "compression.type": "lz4"}), {}
+    # Records that wait for metadata reach their partition one by one, and a flush could send them in several batches.
+    producer.list_topics("keyed", 20)
     for n, key in enumerate([b"k", None, b"k", None]):
         told = lambda error, _, n=n: errors.__setitem__(n, error and error.name())
         producer.produce("keyed", b"v", key, partition=0, on_delivery=told)

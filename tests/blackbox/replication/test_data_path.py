@@ -130,10 +130,12 @@ def test_a_flipped_bit_that_no_checksum_covers_is_repaired_and_not_copied(broker
     for topic in flips:
         create(leader, topic, [1, 2, 3], **{"index.interval.bytes": "1"})
     producer = Producer({"bootstrap.servers": leader.bootstrap, "linger.ms": 1000, "log_level": 0})
+    # This request may go to any node, so it is made while all of them run.
+    for topic in flips:
+        producer.list_topics(topic, 60)
 
     def write_batches():
         for topic in flips:
-            producer.list_topics(topic, 60)
             for _ in range(10):
                 producer.produce(topic, b"x" * 100, partition=0)
         assert producer.flush(60) == 0
