@@ -265,6 +265,10 @@ impl Copier<'_> {
         let replaced = base.objects.iter().chain(&expired).map(|object| base.name_of(object));
         let replaced = replaced.chain(tier.manifest.map(|id| led.prefix.manifest(id)));
         self.garbage = task::compute(base.objects.len() > LONG_OBJECTS, || next.garbage_among(replaced));
+        // Without the former manifest, only a listing shows what this one has replaced.
+        if tier.manifest != Some(base.id) {
+            self.sweep_at = clock::now();
+        }
         self.uploads.committed();
         self.described = Some((next.partitions, next.replication_factor, next.configs));
         self.manifest_at = clock::now() + context.manifest_interval();

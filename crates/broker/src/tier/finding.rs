@@ -7,6 +7,7 @@ use norn_core::{
     tier::{newest_manifest, Manifest, ObjectName, TierChange},
 };
 use norn_log::LogView;
+use norn_protocol::types::Offset;
 use tracing::{info, warn};
 
 use super::{
@@ -19,7 +20,7 @@ use super::{
 pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
     let read = match now.tier.manifest.filter(|_| now.tier.has_records()) {
         Some(id) => led.context.store.manifest(&led.prefix, id).await,
-        None => led.context.store.obsolete_manifest(&led.prefix, now.tier.manifest).await,
+        None => obsolete_manifest(led, &now.tier).await,
     };
     match read {
         Err(cause) if cause.is_lost_object() => {
@@ -32,6 +33,21 @@ pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Re
         }
         read => read.inspect(|_| led.is_manifest_lost.store(false, Relaxed)),
     }
+}
+
+/// The manifest of a tier without records. It is empty if the store has lost it, or if the topic was switched off since.
+async fn obsolete_manifest(led: &LedPartition, tier: &Tier) -> Result<Manifest, TierError> {
+    let store = &led.context.store;
+    match tier.manifest {
+        Some(id) => match store.manifest(&led.prefix, id).await {
+            Err(error) if error.is_lost_object() => {}
+            read => return read,
+        },
+        None if tier.generation == 0 => return Ok(Manifest::new(led.prefix.clone(), Offset::ZERO)),
+        None => {}
+    }
+    let names = store.list(&led.prefix.folder()).await?;
+    store.empty_manifest(&led.prefix, &names).await
 }
 
 /// Commits the store's newest manifest, if the metadata does not know it.

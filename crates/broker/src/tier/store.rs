@@ -1,9 +1,7 @@
 //! Operations on the object store that take several requests, each with its own deadline.
 
 use bytes::Bytes;
-use norn_core::tier::{
-    newest_manifest, FormatError, Manifest, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
-};
+use norn_core::tier::{FormatError, Manifest, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX};
 use norn_env::{
     clock::{self, Duration, Instant},
     objects::ObjectStore,
@@ -85,18 +83,18 @@ impl Store {
         Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
     }
 
-    /// For a manifest whose records do not count any more. It is empty if the store has lost it.
-    pub async fn obsolete_manifest(
-        &self,
-        prefix: &Prefix,
-        id: Option<ObjectId>,
-    ) -> Result<Manifest, TierError> {
+    /// An empty manifest with the origins of the newest readable one among `names`. Nothing else knows what a restore has taken over.
+    pub async fn empty_manifest(&self, prefix: &Prefix, names: &[String]) -> Result<Manifest, TierError> {
         let empty = Manifest::new(prefix.clone(), Offset::ZERO);
-        let Some(id) = id else { return Ok(empty) };
-        match self.manifest(prefix, id).await {
-            Err(error) if error.is_lost_object() => Ok(empty),
-            read => read,
+        let mut ids = Vec::from_iter(names.iter().filter_map(|name| manifest_id(name)));
+        ids.sort_unstable();
+        while let Some(id) = ids.pop() {
+            match self.manifest(prefix, id).await {
+                Err(error) if error.is_lost_object() => {}
+                read => return Ok(Manifest { origins: read?.origins, ..empty }),
+            }
         }
+        Ok(empty)
     }
 
     /// Deletes what a committed manifest has made garbage. Returns the ids of the partition's later objects.
@@ -122,9 +120,8 @@ impl Store {
         if names.is_empty() {
             return Ok(false);
         }
-        let last = self.obsolete_manifest(prefix, newest_manifest(&names)).await?;
-        self.sweep(&Manifest { id: ObjectId { sequence, ..ObjectId::default() }, objects: vec![], ..last })
-            .await?;
+        let empty = self.empty_manifest(prefix, &names).await?;
+        self.sweep(&Manifest { id: ObjectId { sequence, ..ObjectId::default() }, ..empty }).await?;
         Ok(true)
     }
 }
