@@ -158,3 +158,110 @@ def test_namesakes_need_an_id_and_a_corrupt_manifest_stops_only_its_own_topic(tm
         restored = norn("tier", "restore", "--from", old.id, "--take-over", *new.cli.flags, "--", ids["twice"])
         assert restored.returncode == 0, restored.stderr
         assert new.cli.values("twice") == ["twice"]
+
+
+def manifests_in(store, prefix):
+    return {path for path in store.objects(prefix) if path.suffix == ".manifest"}
+
+
+def test_switching_off_and_on_at_once_deletes_what_was_taken_over_and_nothing_of_a_drill(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store) as old:
+        for topic in ("taken", "drilled"):
+            old.create(topic)
+            append(old, topic, numbers(10))
+        folders = {it["topic"]: f"{old.id}/{it['topicId']}" for it in old.cli.json("tier", "list")}
+    foreign = store.objects(folders["drilled"])
+
+    # Leaders look once a second, so they hardly ever see the topics untiered.
+    slow = {"remote.log.copy.interval.ms": 1000, "remote.log.manager.task.interval.ms": 1000}
+    with TieredCluster(1, tmp_path / "new", store, **slow) as new:
+        new.cli.done("tier", "restore", "--from", old.id, "drilled")
+        new.cli.done("tier", "restore", "--from", old.id, "taken", "--take-over")
+        wait_for(lambda: not manifests_in(store, folders["taken"]))
+        former = manifests_in(store, new.id)
+        for topic in ("taken", "drilled"):
+            for value in ("false", "true"):
+                new.cli.done("topic", "config", topic, f"remote.storage.enable={value}", "remote.log.delete.on.disable=true")
+        append(new, "taken", ["later"])
+        wait_for(lambda: not store.objects(folders["taken"]) and not former & manifests_in(store, new.id))
+        assert new.cli.values("taken") == ["later"]
+        assert store.objects(folders["drilled"]) == foreign
+
+
+def test_no_default_of_the_new_cluster_stops_a_restore(tmp_path, store):
+    paused = {"remote.log.copy.disable": "true"}
+    # The settings of each topic, and one that the restore must change.
+    topics = {
+        "plain": ({}, "cleanup.policy=delete"),
+        "paused": (paused, "local.retention.ms=-2"),
+        "week": ({**paused, "local.retention.ms": 604_800_000}, "local.retention.ms=-2"),
+        "short": ({"retention.ms": 3_600_000}, "local.retention.ms=-2"),
+        "small": ({"retention.bytes": 1_000_000}, "local.retention.bytes=-2"),
+        "async": ({"flush.mode": "async"}, "flush.mode=sync"),
+        "early": ({"max.compaction.lag.ms": 1}, "min.compaction.lag.ms=0"),
+        "late": ({"min.compaction.lag.ms": 30_000}, f"max.compaction.lag.ms={2**63 - 1}"),
+    }
+    with TieredCluster(1, tmp_path / "old", store) as old:
+        for topic, (own, _) in topics.items():
+            old.cli.create(topic, remote__storage__enable="true", **own)
+        append(old, "plain", numbers(10))
+        wait_for(lambda: len(old.cli.json("tier", "list")) == len(topics))
+
+    defaults = {
+        "log.local.retention.ms": 7_200_000,
+        "log.local.retention.bytes": 2_000_000,
+        "log.cleanup.policy": "compact",
+        "log.flush.interval.messages": 1,
+        "log.cleaner.min.compaction.lag.ms": 10_000,
+        "log.cleaner.max.compaction.lag.ms": 20_000,
+    }
+    with TieredCluster(1, tmp_path / "new", store, **defaults) as new:
+        restore = ["tier", "restore", "--from", old.id]
+        refused = new.cli.run(*restore, "paused", "--config", "local.retention.ms=5")
+        restored = new.cli.run(*restore)
+        assert restored.returncode == 0, restored.stderr
+        assert "Invalid value 5 " in refused.stderr
+        for topic, (_, changed) in topics.items():
+            assert f"topic {topic}: it gets {changed}," in restored.stderr
+        assert new.cli.values("plain") == numbers(10)
+
+
+def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store) as old:
+        old.create("t")
+        append(old, "t", numbers(10))
+    with TieredCluster(1, tmp_path / "new", store) as new:
+        new.cli.done("tier", "restore", "--from", old.id)
+    # The broker that restores cannot know the settings with which a later leader was started.
+    new.nodes[0].settings.append("log.retention.bytes=1")
+    with new:
+        append(new, "t", ["later"])
+        assert new.cli.values("t") == [*numbers(10), "later"]
+
+
+def test_a_topic_that_is_restored_twice_owns_only_the_objects_since_its_last_drill(tmp_path, store):
+    # The letters of a name tell the kinds of its two restores: drill or take-over.
+    topics, clusters, folders = ["dd", "dt", "td", "tt"], [], {}
+    for step in range(3):
+        with TieredCluster(1, tmp_path / str(step), store, **BRIEF) as cluster:
+            for topic in topics:
+                if clusters:
+                    flags = ["--take-over"] if topic[step - 1] == "t" else []
+                    restored = cluster.cli.run("tier", "restore", "--from", clusters[-1], topic, *flags)
+                    assert restored.returncode == 0, restored.stderr
+                    assert (f"{clusters[0]} are not taken over" in restored.stderr) == ((topic, step) == ("dt", 2))
+                else:
+                    cluster.create(topic)
+                append(cluster, topic, [str(step)])
+            clusters.append(cluster.id)
+            folders |= {(it["topic"], step): f"{cluster.id}/{it['topicId']}" for it in cluster.cli.json("tier", "list", "--from", cluster.id)}
+    foreign = {path for it in [("dd", 0), ("dd", 1), ("dt", 0), ("td", 0), ("td", 1)] for path in store.objects(folders[it])}
+    assert len(foreign & records_in(store)) == 5
+
+    with cluster:
+        for topic in topics:
+            assert cluster.cli.values(topic) == numbers(3)
+            cluster.cli.done("topic", "config", topic, "retention.bytes=1")
+        wait_for(lambda: records_in(store) - foreign == records_in(store, cluster.id))
+        cluster.cli.done("topic", "delete", *topics)
+        wait_for(lambda: {path for folder in folders.values() for path in store.objects(folder)} == foreign)

@@ -139,7 +139,7 @@ impl Manifest {
         moved
     }
 
-    fn origin_of(&self, entry: &ObjectEntry) -> Option<&Origin> {
+    pub(super) fn origin_of(&self, entry: &ObjectEntry) -> Option<&Origin> {
         self.origins.get((entry.origin as usize).checked_sub(1)?)
     }
 

@@ -1,10 +1,15 @@
 //! What the store alone says of a topic, and what a topic that is restored from it begins with.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use norn_protocol::types::LeaderEpoch;
 use serde::{Deserialize, Serialize};
 
-use super::{Manifest, ObjectId, ObjectKind, ObjectName, Prefix, Retention};
-use crate::metadata::ConfigMap;
+use super::{Manifest, ObjectId, ObjectKind, ObjectName, Prefix};
+use crate::metadata::{
+    check_sync_intervals, check_tier_change, ConfigError, ConfigLayers, ConfigMap, TierConfig, TopicConfig,
+    TOPIC_CONFIGS,
+};
 
 /// The manifest that counts among the objects of one partition. Committed or not, it lists only stable records.
 pub fn newest_manifest(names: &[String]) -> Option<ObjectId> {
@@ -26,6 +31,9 @@ pub struct StoredTopic {
     pub manifests: i32,
     pub offsets: u64,
     pub bytes: u64,
+    /// The clusters whose objects it reads since a restore without a take-over.
+    #[serde(skip)]
+    pub reads_from: BTreeSet<Arc<str>>,
 }
 
 impl StoredTopic {
@@ -40,19 +48,69 @@ impl StoredTopic {
         self.manifests += 1;
         self.offsets = self.offsets.saturating_add(manifest.end.0.abs_diff(manifest.start.0));
         self.bytes = self.bytes.saturating_add(manifest.bytes());
+        let origins = manifest.objects.iter().filter_map(|object| manifest.origin_of(object));
+        self.reads_from.extend(origins.filter(|it| !it.is_owned).map(|it| it.prefix.cluster.clone()));
     }
 
-    /// Lifts the limits that the topic would inherit from its new cluster, and returns their names. The old cluster's defaults are
-    /// unknown, and shorter ones would delete the records that were just restored.
-    pub fn lift_retention(&mut self, inherited: Retention) -> Vec<&'static str> {
-        let mut lifted = vec![];
-        for (name, limit) in [("retention.ms", inherited.ms), ("retention.bytes", inherited.bytes)] {
-            if limit.is_some() && !self.configs.contains_key(name) {
-                self.configs.insert(name.to_owned(), "-1".to_owned());
-                lifted.push(name);
+    /// Lifts the limits that the topic would inherit from its new cluster, and returns the changed settings. The old cluster's defaults
+    /// are unknown, and a shorter one on any broker would delete the records that were just restored.
+    pub fn lift_retention(&mut self, defaults: &ConfigLayers<'_>) -> Vec<&'static str> {
+        let local_limits = |configs: &ConfigMap| {
+            let config = TierConfig::resolve(&ConfigLayers { topic: configs, ..*defaults });
+            config.ok().filter(|config| config.copies).unwrap_or_default().local
+        };
+        let (before, mut changed) = (local_limits(&self.configs), vec!["retention.ms", "retention.bytes"]);
+        changed.retain(|name| !self.configs.contains_key(*name));
+        self.configs.extend(changed.iter().map(|name| ((*name).to_owned(), "-1".to_owned())));
+        // Local limits follow the total ones by default, but the disks still need them.
+        let after = local_limits(&self.configs);
+        for (name, before, after) in [
+            ("local.retention.ms", before.ms, after.ms),
+            ("local.retention.bytes", before.bytes, after.bytes),
+        ] {
+            if let (Some(limit), None) = (before, after) {
+                self.configs.insert(name.to_owned(), limit.to_string());
+                changed.push(name);
             }
         }
-        lifted
+        changed
+    }
+
+    /// Gives Norn's default to each setting for which the new cluster would reject the topic, unless the operator has `chosen` its
+    /// value. Returns these settings, each with the value that it would have had.
+    pub fn settle_conflicts(
+        &mut self,
+        defaults: &ConfigLayers<'_>,
+        chosen: &ConfigMap,
+    ) -> Vec<(&'static str, String)> {
+        let mut changed = vec![];
+        while let Some((name, value)) = self.conflict(defaults) {
+            let default = TOPIC_CONFIGS.get(name).ok().and_then(|def| def.default);
+            let is_fixed = chosen.contains_key(name) || changed.iter().any(|(done, _)| *done == name);
+            let Some(default) = default.filter(|_| !is_fixed) else { break };
+            self.configs.insert(name.to_owned(), default.to_owned());
+            changed.push((name, value));
+        }
+        changed
+    }
+
+    /// The setting that must yield in the first conflict, and its value.
+    fn conflict(&self, defaults: &ConfigLayers<'_>) -> Option<(&'static str, String)> {
+        let layers = ConfigLayers { topic: &self.configs, ..*defaults };
+        let checked = TopicConfig::resolve(&layers)
+            .and(check_sync_intervals(defaults, &layers))
+            .and(check_tier_change(false, &layers));
+        let is_inherited = |name: &str| !self.configs.contains_key(name);
+        match checked.err()? {
+            // A stored local limit may have matched a total one that the restore has replaced.
+            ConfigError::Value { name, value, .. } if is_inherited(name) || name.starts_with("local.") => {
+                Some((name, value))
+            }
+            ConfigError::Above { name, value, .. } if is_inherited(name) => Some((name, value.to_string())),
+            ConfigError::Above { limit_name, limit, .. } => Some((limit_name, limit.to_string())),
+            ConfigError::NeverSynced { .. } => Some(("flush.mode", "async".to_owned())),
+            ConfigError::Value { .. } | ConfigError::Unknown { .. } => None,
+        }
     }
 }
 
@@ -131,7 +189,9 @@ mod tests {
                 ..Manifest::new(prefix(0), Offset::ZERO)
             });
         }
-        assert_eq!(topic.lift_retention(Retention { ms: Some(1), bytes: Some(1) }), ["retention.ms"]);
+        let none = &ConfigMap::new();
+        let defaults = ConfigLayers { topic: none, broker: none, cluster: none, file: none };
+        assert_eq!(topic.lift_retention(&defaults), ["retention.ms"]);
         assert_eq!((topic.partitions, topic.configs["retention.bytes"].as_str()), (5, "3"));
     }
 }

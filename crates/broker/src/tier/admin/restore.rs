@@ -4,10 +4,10 @@
 use futures::future::join_all;
 use norn_core::{
     controller::{CreatableTopic, Failure, Request, Response},
-    metadata::{ConfigMap, Tier, TierConfig, TopicConfig, TIERED_SETTING},
+    metadata::{Tier, TIERED_SETTING},
     tier::{
         api::{Restore, Restored},
-        topic_folder, Prefix, Retention, StoredTopic,
+        topic_folder, Prefix, StoredTopic,
     },
 };
 use norn_env::{
@@ -77,6 +77,12 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
         ));
     }
 
+    for cluster in topic.reads_from.iter().filter(|_| asked.takes_over) {
+        warnings.push(format!(
+            "it was restored without --take-over before, so its records in cluster {cluster} are not taken over: only that cluster deletes them"
+        ));
+    }
+
     let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
     if asked.replication_factor.is_none() && brokers < topic.replication_factor {
         warnings.push(format!(
@@ -90,27 +96,20 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
     topic.configs.retain(|name, _| !name.ends_with(".replication.throttled.replicas"));
     topic.configs.extend(asked.configs.clone());
     topic.configs.insert(TIERED_SETTING.to_owned(), "true".to_owned());
-    let defaults = TopicConfig::resolve(&context.effective_config.topic_layers(&image, &ConfigMap::new()));
-    let inherited = defaults.map(|it| Retention { ms: it.retention_ms, bytes: it.retention_bytes });
-    let local_limits = |configs: &ConfigMap| {
-        let config = TierConfig::resolve(&context.effective_config.topic_layers(&image, configs));
-        config.ok().filter(|config| config.copies).unwrap_or_default().local
-    };
-    let before = local_limits(&topic.configs);
-    for name in topic.lift_retention(inherited.unwrap_or_default()) {
+    let defaults = context.effective_config.broker_layers(&image);
+    let lifted = topic.lift_retention(&defaults);
+    if !lifted.is_empty() {
+        let values = Vec::from_iter(lifted.iter().map(|name| format!("{name}={}", topic.configs[*name])));
         warnings.push(format!(
-            "it gets {name}=-1, since the old cluster's default is unknown. `norn topic config {} --unset {name}` applies this cluster's",
-            topic.name
+            "it gets {}, since the old cluster's defaults are unknown. `norn topic config {} --unset {}` applies this cluster's",
+            values.join(", "), topic.name, lifted.join(" --unset ")
         ));
     }
-    // Local limits follow the total ones by default, but the disks still need them.
-    let after = local_limits(&topic.configs);
-    for (name, before, after) in
-        [("local.retention.ms", before.ms, after.ms), ("local.retention.bytes", before.bytes, after.bytes)]
-    {
-        if let (Some(limit), None) = (before, after) {
-            topic.configs.insert(name.to_owned(), limit.to_string());
-        }
+    for (name, former) in topic.settle_conflicts(&defaults, &asked.configs) {
+        warnings.push(format!(
+            "it gets {name}={}, since {former} conflicts with its other settings in this cluster",
+            topic.configs[name]
+        ));
     }
     warnings
 }
