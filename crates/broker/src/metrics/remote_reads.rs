@@ -16,6 +16,7 @@ pub(crate) struct RemoteReadMetrics {
     pub requests: Counter,
     pub bytes: Counter,
     pub errors: Counter,
+    pub reloads: Counter,
     pub queued: Gauge,
     pub cache_bytes: Gauge,
     pub cache_used_bytes: Gauge,
@@ -42,6 +43,8 @@ impl RemoteReadMetrics {
         );
         let help = "Memory in use for tiered records, in bytes";
         registry.register("norn_tier_cache_used_bytes", help, self.cache_used_bytes.clone());
+        let help = "Chunks that were loaded again because the cache was too small to keep them until their readers came";
+        registry.register("norn_tier_cache_reloads", help, self.reloads.clone());
     }
 
     fn failure(&self) -> MutexGuard<'_, Option<(Instant, String)>> {

@@ -221,7 +221,9 @@ impl Shared {
             match result {
                 Ok((value, charge)) => {
                     let bytes = charge.bytes;
-                    if state.table.loaded(key, (value, charge), bytes, now) > 0 {
+                    let history = state.table.loaded(key, (value, charge), bytes, now);
+                    metrics.reloads.inc_by(history.was_evicted_unread.into());
+                    if history.has_failed {
                         metrics.set_failure(None);
                     }
                 }

@@ -6,6 +6,7 @@
 //! | `search` | finds offsets by timestamp and by leader epoch |
 //! | `cache` | the task that starts loads, within the memory and the byte rate |
 //! | `table` | what is loaded or on its way, and what is evicted first |
+//! | `unread` | the chunks that were evicted before their readers came |
 //! | `load` | one request to the store, and the checks of its answer |
 //! | `memory` | counts bytes until their last reader drops them |
 
@@ -15,6 +16,7 @@ mod log;
 mod memory;
 mod search;
 mod table;
+mod unread;
 
 pub(crate) use self::{
     cache::RemoteCache,

@@ -1,6 +1,9 @@
 //! What the cache has, what is on its way, and what is evicted first. It has no clock and does no I/O.
 //!
 //! Entries are found by offset, and none depends on another. So a reader advances even if the cache holds only one of them at a time.
+//!
+//! Between two requests, a slow reader looks like one that has left. So a chunk is protected only briefly at first, and for long once it
+//! has to be loaded again. Readers that leave then hardly delay the others, and slow ones advance at the cost of a second load.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,9 +17,12 @@ use norn_protocol::{
     ErrorCode,
 };
 
+use super::unread::Unread;
 use crate::partition::ReadySet;
 
-/// How long a loaded entry waits for the reader that has asked for it. Other loads queue meanwhile, so a reader that has left delays them.
+/// How long a new chunk stays for the request that its load has woken.
+const OFFERED_FOR: Duration = Duration::from_millis(100);
+/// How long an entry stays for the next request of a slow reader. Other loads queue meanwhile if the cache is full.
 const PROTECTED_FOR: Duration = Duration::from_secs(10);
 /// An entry that nobody uses for so long is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -52,14 +58,16 @@ pub(super) struct Key {
     pub first: Offset,
 }
 
-/// Entries are evicted in this order, and within a rank the least recently used first.
+/// See [`Table::evict`]. Within a rank, the least recently used entry is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rank {
     /// A reader has passed its end.
     Spent,
     /// It is partly read, or was read ahead.
     Useful,
-    /// The reader that has asked for it has not got it yet.
+    /// The reader that has asked for it has not got it yet, and may have left.
+    Offered,
+    /// The same, but it was evicted unread before. Manifests and footers begin here: they are small, and a chunk's load needs both.
     Awaited,
 }
 
@@ -72,7 +80,7 @@ struct Failures {
 }
 
 enum State<V> {
-    Loading { waiters: Vec<(Weak<ReadySet>, u32)>, asked_at: Option<Instant> },
+    Loading { waiters: Vec<(Weak<ReadySet>, u32)>, asked_at: Option<Instant>, was_evicted_unread: bool },
     Loaded(V),
     Failed { error: ErrorCode, retry_at: Instant },
 }
@@ -86,6 +94,10 @@ struct Entry<V> {
 }
 
 impl<V> Entry<V> {
+    fn is_reload(&self) -> bool {
+        matches!(self.state, State::Loading { was_evicted_unread: true, .. })
+    }
+
     fn needed_bytes(&self) -> u64 {
         match self.rank {
             Some((Rank::Spent, _)) => 0,
@@ -102,16 +114,29 @@ pub(super) enum Lookup<V> {
     Missing,
 }
 
+/// What has preceded a successful load.
+#[derive(Default)]
+pub(super) struct History {
+    pub has_failed: bool,
+    pub was_evicted_unread: bool,
+}
+
 /// See the module.
 pub(super) struct Table<V> {
     entries: BTreeMap<Key, Entry<V>>,
-    by_rank: [BTreeSet<(Instant, Key)>; 3],
+    by_rank: [BTreeSet<(Instant, Key)>; 4],
+    unread: Unread<Key>,
     needed_bytes: u64,
 }
 
 impl<V: Clone> Table<V> {
     pub fn new() -> Self {
-        Table { entries: BTreeMap::new(), by_rank: Default::default(), needed_bytes: 0 }
+        Table {
+            entries: BTreeMap::new(),
+            by_rank: Default::default(),
+            unread: Unread::new(),
+            needed_bytes: 0,
+        }
     }
 
     /// The bytes of the entries that are loading, or that no reader has passed yet.
@@ -147,7 +172,10 @@ impl<V: Clone> Table<V> {
 
     /// Adds `slot` to `set` when the load of this entry ends.
     pub fn watch(&mut self, key: Key, set: &Arc<ReadySet>, slot: u32, now: Instant) {
-        if let Some(Entry { state: State::Loading { waiters, asked_at }, .. }) = self.entries.get_mut(&key) {
+        let state = self.entries.get_mut(&key).map(|entry| &mut entry.state);
+        if let Some(State::Loading { waiters, asked_at, was_evicted_unread }) = state {
+            // The load may be queued for longer than its eviction is remembered.
+            *was_evicted_unread |= self.unread.take(key, now);
             *asked_at = Some(now);
             let set = Arc::downgrade(set);
             waiters.retain(|(other, its)| other.strong_count() > 0 && !(other.ptr_eq(&set) && *its == slot));
@@ -157,33 +185,54 @@ impl<V: Clone> Table<V> {
 
     /// Adds an entry that is loading, in place of those that would hide it from a reader at `offset`.
     pub fn begin(&mut self, key: Key, offset: Offset, bytes: u64) {
+        self.drop_predecessors(key.source);
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
         let replaced = Vec::from_iter(hiding).into_iter().filter_map(|other| self.remove(other));
         let failures = replaced.map(|entry| entry.failures).max_by_key(|it| it.count).unwrap_or_default();
-        self.insert(
-            key,
-            Entry { state: State::Loading { waiters: vec![], asked_at: None }, bytes, failures, rank: None },
-        );
+        let state = State::Loading { waiters: vec![], asked_at: None, was_evicted_unread: false };
+        self.insert(key, Entry { state, bytes, failures, rank: None });
     }
 
-    /// Ends a load. Returns how many have failed before it.
-    pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> u32 {
-        let Some(before) = self.remove(key) else { return 0 };
-        let rank = Some(match &before.state {
+    /// Drops the entries of the partition's earlier epochs and generations, which no new request looks for.
+    fn drop_predecessors(&mut self, source: Source) {
+        let lowest =
+            |source| Key { source, kind: Kind::Manifest, next: Offset(i64::MIN), first: Offset::ZERO };
+        let earliest = Source { epoch: LeaderEpoch(i32::MIN), generation: 0, ..source };
+        let earlier = self.entries.range(lowest(earliest)..lowest(source));
+        // A search that began before the change still waits for its load.
+        for key in Vec::from_iter(earlier.filter(|(_, entry)| entry.rank.is_some()).map(|(key, _)| *key)) {
+            self.remove(key);
+        }
+    }
+
+    /// Ends a load.
+    pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> History {
+        let Some(before) = self.remove(key) else { return History::default() };
+        let wanted_at = match &before.state {
             State::Loading { waiters, .. } if waiters.iter().any(|(set, _)| set.strong_count() > 0) => {
-                (Rank::Awaited, now)
+                Some(now)
             }
             // Its reader may have left for good. If the protection began only now, its queued loads would fill the cache again and again.
-            State::Loading { asked_at: Some(asked_at), .. } => (Rank::Awaited, *asked_at),
-            _ => (Rank::Useful, now),
+            State::Loading { asked_at, .. } => *asked_at,
+            _ => None,
+        };
+        let was_evicted_unread = before.is_reload();
+        let rank = Some(match wanted_at {
+            Some(at) if was_evicted_unread || key.kind != Kind::Chunk => (Rank::Awaited, at),
+            Some(at) => (Rank::Offered, at),
+            None => (Rank::Useful, now),
         });
         self.insert(key, Entry { state: State::Loaded(value), bytes, failures: Failures::default(), rank });
-        before.failures.count
+        History { has_failed: before.failures.count > 0, was_evicted_unread }
     }
 
     /// Ends a load, which may have returned invalid bytes with this checksum. Returns how many have failed in a row.
     pub fn failed(&mut self, key: Key, checksum: Option<u32>, now: Instant) -> u32 {
-        let Some(Entry { mut failures, .. }) = self.remove(key) else { return 0 };
+        let Some(before) = self.remove(key) else { return 0 };
+        if before.is_reload() {
+            self.unread.add(key, now);
+        }
+        let mut failures = before.failures;
         failures.count = failures.count.saturating_add(1);
         let repeats =
             failures.invalid.filter(|(before, _)| Some(*before) == checksum).map_or(0, |(_, times)| times);
@@ -215,9 +264,17 @@ impl<V: Clone> Table<V> {
 
     /// Drops the entry that is needed least. Returns false if all are loading or protected.
     pub fn evict(&mut self, now: Instant) -> bool {
-        let [spent, useful, awaited] = self.by_rank.each_ref().map(|entries| entries.first().copied());
+        let [spent, useful, offered, awaited] =
+            self.by_rank.each_ref().map(|entries| entries.first().copied());
         let abandoned = awaited.filter(|(loaded, _)| *loaded + PROTECTED_FOR <= now);
-        spent.or(abandoned).or(useful).and_then(|(_, key)| self.remove(key)).is_some()
+        let unclaimed = offered.filter(|(loaded, _)| *loaded + OFFERED_FOR <= now);
+        let victim = spent.or(abandoned).or(useful.into_iter().chain(unclaimed).min());
+        let Some((_, key)) = victim else { return false };
+        if victim == unclaimed {
+            norn_env::sometimes!("a chunk is evicted before its reader comes");
+            self.unread.add(key, now);
+        }
+        self.remove(key).is_some()
     }
 
     /// Drops the oldest entry that a reader has passed. Returns false if there is none.
@@ -268,71 +325,4 @@ impl<V: Clone> Table<V> {
 }
 
 #[cfg(test)]
-mod tests {
-    use norn_env::clock;
-
-    use super::*;
-
-    const SOURCE: Source =
-        Source { topic_id: TopicId::NONE, partition: 0, epoch: LeaderEpoch(0), generation: 0 };
-
-    fn begin(table: &mut Table<()>, first: i64, next: i64) -> Key {
-        let key = Key { source: SOURCE, kind: Kind::Chunk, first: Offset(first), next: Offset(next) };
-        table.begin(key, key.first, 1);
-        key
-    }
-
-    #[test]
-    fn spent_chunks_are_evicted_first_and_an_awaited_one_only_once_it_is_abandoned() {
-        let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
-        let [awaited, ahead, spent, loading] = [0, 1, 2, 3].map(|first| begin(&mut table, first, first + 1));
-        table.watch(awaited, &ready, 7, now);
-        for key in [awaited, ahead, spent] {
-            table.loaded(key, (), 1, now);
-        }
-        table.spend(spent, now);
-        assert_eq!((ready.take(), table.needed_bytes()), (BTreeSet::from([7]), 3));
-        for key in [spent, ahead] {
-            assert!(table.evict(now) && !table.entries.contains_key(&key));
-        }
-        assert!(!table.evict(now) && table.evict(now + PROTECTED_FOR));
-        assert_eq!(table.expire(now + IDLE_MAX), None);
-        assert_eq!(Vec::from_iter(table.entries.into_keys()), [loading]);
-    }
-
-    #[test]
-    fn a_chunk_whose_reader_has_left_is_protected_from_its_last_request_on() {
-        let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
-        let [awaited, left] = [0, 1].map(|first| begin(&mut table, first, first + 1));
-        table.watch(awaited, &ready, 0, now);
-        table.watch(left, &Arc::default(), 0, now);
-        let loaded_at = now + PROTECTED_FOR / 2;
-        for key in [awaited, left] {
-            table.loaded(key, (), 1, loaded_at);
-        }
-        assert!(!table.evict(loaded_at));
-        while table.evict(now + PROTECTED_FOR) {}
-        assert_eq!(Vec::from_iter(table.entries.into_keys()), [awaited]);
-    }
-
-    #[test]
-    fn only_the_same_invalid_bytes_again_and_again_are_corrupt() {
-        let (mut table, now) = (Table::new(), clock::now());
-        let is_corrupt = [Some(1), Some(2), Some(2), None, Some(2), Some(2), Some(2)].map(|checksum| {
-            let key = begin(&mut table, 0, 5);
-            table.failed(key, checksum, now);
-            assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(4), now + RETRY_PAUSE_MAX), Lookup::Missing);
-            table.get(SOURCE, Kind::Chunk, Offset(4), now) == Lookup::Failed(ErrorCode::CorruptMessage)
-        });
-        assert_eq!(is_corrupt, [false, false, false, false, false, false, true]);
-    }
-
-    #[test]
-    fn a_chunk_of_an_earlier_object_does_not_hide_a_new_one() {
-        let (mut table, now) = (Table::new(), clock::now());
-        let (earlier, new) = (begin(&mut table, 3, 5), begin(&mut table, 0, 9));
-        table.loaded(earlier, (), 1, now);
-        assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(1), now), Lookup::Loading(new));
-        assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(9), now), Lookup::Missing);
-    }
-}
+mod tests;
