@@ -87,7 +87,9 @@ pub struct Filtered {
 /// Drops markers, aborted batches and records below `position`, as Kafka's Java consumer does.
 pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Filtered {
     let mut filtered = Filtered { next: position, ..Filtered::default() };
-    let mut ahead = BTreeSet::from_iter(aborted.iter().copied());
+    let mut sorted = aborted.to_vec();
+    sorted.sort_unstable();
+    let mut ahead = sorted.into_iter().peekable();
     let mut aborting = BTreeSet::new();
     let mut rest = bytes.clone();
     loop {
@@ -98,8 +100,14 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
             Some((base, Ok(batch))) => (base, batch.last_offset, batch.records),
         };
         let (producer_id, attributes) = ((&header[PRODUCER_ID_AT..]).get_i64(), header[ATTRIBUTES_AT + 1]);
-        while ahead.first().is_some_and(|next| next.first_offset <= last) {
-            aborting.extend(ahead.pop_first().map(|reached| reached.producer_id));
+        while let Some(Aborted { producer_id, .. }) = ahead.next_if(|next| next.first_offset <= last) {
+            // librdkafka ends only one of them at the marker, and then skips the producer's committed records.
+            if !aborting.insert(producer_id) {
+                let error = format!(
+                    "two aborted transactions of producer {producer_id} without a marker between them"
+                );
+                return Filtered { bad: Some(error), ..filtered };
+            }
         }
         if attributes & CONTROL != 0 {
             if records.first().is_some_and(|marker| marker.key.as_deref() == Some(ABORT_KEY)) {
@@ -168,6 +176,13 @@ mod tests {
         assert_eq!(read(0, &aborted), [(3, 2), (6, 3)]);
         assert_eq!(read(4, &aborted), [(6, 3)]);
         assert_eq!(read(0, &[]), [(0, 1), (3, 2), (4, 1), (6, 3)]);
+    }
+
+    #[test]
+    fn a_transaction_that_is_listed_twice_is_an_error() {
+        let aborted = [0, 4].map(|first_offset| Aborted { first_offset, producer_id: 7 });
+        let filtered = filter_committed(&log(), 0, &aborted);
+        assert_eq!((filtered.next, filtered.bad.is_some()), (4, true));
     }
 
     #[test]

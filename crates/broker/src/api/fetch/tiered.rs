@@ -58,6 +58,7 @@ pub(super) struct TierReader<'a> {
     end: Offset,
     space: Space,
     reads_batches: bool,
+    reads_committed: bool,
     hides_markers: bool,
     next: Offset,
     parts: Vec<Part<File>>,
@@ -82,6 +83,7 @@ impl<'a> TierReader<'a> {
             end,
             space: Space { bytes: space.bytes.min(BYTES_MAX), ..space },
             reads_batches: request.reads_batches,
+            reads_committed: request.reads_committed,
             hides_markers: request.hides_markers,
             next: request.offset,
             parts: vec![],
@@ -113,10 +115,7 @@ impl<'a> TierReader<'a> {
                 break;
             }
             self.log.passed(&records.chunk);
-            // A response that ends with a chunk frees that chunk. Old clients' messages are converted from one part.
-            let fits_another =
-                self.reads_batches && self.bytes + u64::from(records.chunk.len) <= self.space.bytes;
-            if self.next >= self.end || !(self.parts.is_empty() || fits_another) {
+            if self.next >= self.end || !(self.parts.is_empty() || self.admits_chunk_after(&records)) {
                 break;
             }
             match is_remote(self.log.view, self.next) {
@@ -134,6 +133,14 @@ impl<'a> TierReader<'a> {
         }
         let aborted = self.aborted.into_iter().map(|(first, producer)| (producer, first)).collect();
         Ok(Tiered::Batches { parts: self.parts, aborted })
+    }
+
+    fn admits_chunk_after(&self, last: &Records) -> bool {
+        // Clients would skip committed records if the lists of two objects were merged. A restore or an unclean election may have lost an
+        // abort's marker between them. And a replica that began within a transaction lists it again, with a later first offset.
+        let names_aborted = self.reads_committed && !self.aborted.is_empty();
+        // A response that ends with a chunk frees that chunk. Old clients' messages are converted from one part.
+        !names_aborted && self.reads_batches && self.bytes + u64::from(last.chunk.len) <= self.space.bytes
     }
 
     /// Adds as many batches of a chunk as fit.
@@ -164,10 +171,12 @@ impl<'a> TierReader<'a> {
             }
             self.next = header.next_offset();
         }
+        // After an unclean election, an abort may reach back to records that an earlier object has as committed.
+        let lowest = if self.parts.is_empty() { Offset::ZERO } else { records.chunk.first };
         self.parts.extend(runs.into_iter().map(|run| Part::Bytes(records.part(run))));
         if let Some(first) = first {
-            self.aborted
-                .extend(records.aborted.overlapping(first, self.next).map(|it| (it.first, it.producer_id)));
+            let aborted = records.aborted.overlapping(first, self.next);
+            self.aborted.extend(aborted.map(|it| (it.first.max(lowest), it.producer_id)));
         }
     }
 
