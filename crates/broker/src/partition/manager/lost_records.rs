@@ -65,7 +65,9 @@ impl ReplicaToOpen {
         self.metrics.log_lost_records();
         match self.is_replicated {
             true => warn!(%log, "{lost}. It is copied again from the other replicas"),
-            false => error!(%log, "{lost}. It has no other replica, and begins anew at offset 0"),
+            false => {
+                error!(%log, "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records")
+            }
         }
         if let Some(name) = dir.discard_lost(log).await? {
             let root = dir.disk().root().display();
