@@ -1,5 +1,5 @@
 //! Checks regularly that the store is this cluster's: it has the marker, and no other copy of the cluster claims it. The first broker
-//! also renews the cluster's claim. [`norn_core::tier::ClaimWatch`] decides.
+//! also renews the cluster's claim, and another stands in while it does not. [`norn_core::tier::ClaimWatch`] decides.
 
 use std::sync::Arc;
 
@@ -72,9 +72,10 @@ impl Checker {
         context.verified.send_replace(Some(self.id));
 
         let location = context.store.objects.location();
+        let renews = context.is_first_broker() || self.watch.needs_stand_in();
         match step {
             // Each start raises the claim, so that it is above that of any backup.
-            ClaimStep::Renew if self.claimed_at > 0 && !context.is_first_broker() => return Ok(()),
+            ClaimStep::Renew if self.claimed_at > 0 && !renews => return Ok(()),
             // An idle cluster writes no metadata for this: a backup of it is as new as the cluster itself.
             ClaimStep::Renew if image.applied() == self.claimed_at => {}
             ClaimStep::Renew => self.commit_claim(store, store.claim).await?,
@@ -98,11 +99,13 @@ impl Checker {
     }
 
     /// Puts the committed claim in place of the `older` ones.
-    async fn write_claim(&self, older: &[String]) -> Result<(), TierError> {
+    async fn write_claim(&mut self, older: &[String]) -> Result<(), TierError> {
         let committed = self.context.controller.image().tier_store().filter(|store| !store.is_superseded);
         let (Some(committed), store) = (committed, &self.context.store) else { return Ok(()) };
         let text = format!("broker {}\n", self.context.controller.node());
-        store.put(&committed.claim.name(&self.folder, rand::u64()), vec![Bytes::from(text)]).await?;
+        let name = committed.claim.name(&self.folder, rand::u64());
+        store.put(&name, vec![Bytes::from(text)]).await?;
+        self.watch.renewed(name);
         Ok(store.objects.delete(older, store.deadline()).await?)
     }
 }

@@ -12,6 +12,8 @@ use crate::metadata::TierStore;
 
 /// For so many checks in a row another's claim must stay as it is, before the store is taken over.
 pub const SILENT_CHECKS: u32 = 10;
+/// After so many checks in a row without a renewal, any broker renews its cluster's claim. A single check may just have missed one.
+const STAND_IN_CHECKS: u32 = 2;
 /// So many renewals show that the original runs. One or two may be puts that have outlived it.
 const RENEWALS_OF_LIVING: u32 = 3;
 
@@ -20,6 +22,9 @@ const RENEWALS_OF_LIVING: u32 = 3;
 pub struct Claim(pub u64);
 
 impl Claim {
+    /// What a probe writes and deletes to try its permissions. It is below all others, and a renewal removes one that was left behind.
+    pub const TRIAL: Claim = Claim(0);
+
     /// A higher claim.
     pub fn next(self, random: u32) -> Claim {
         Claim((self.0 | u64::from(u32::MAX)).saturating_add(1) | u64::from(random))
@@ -54,9 +59,10 @@ pub enum ClaimStep {
     TakeOver(Claim),
 }
 
-/// What one node has seen of another cluster's claims.
+/// What one node has seen of the claims in the store.
 #[derive(Debug, Default)]
 pub struct ClaimWatch {
+    is_superseded: bool,
     seen: Vec<String>,
     silent_checks: u32,
     renewals: u32,
@@ -67,20 +73,34 @@ impl ClaimWatch {
     pub fn step(&mut self, store: &TierStore, names: &[String]) -> ClaimStep {
         let higher =
             names.iter().filter_map(|name| Claim::of_name(name)).max().filter(|claim| *claim > store.claim);
-        if !store.is_superseded {
-            *self = ClaimWatch::default();
-            return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
+        if self.is_superseded != store.is_superseded {
+            *self = ClaimWatch { is_superseded: store.is_superseded, ..ClaimWatch::default() };
         }
+        let names =
+            Vec::from_iter(names.iter().filter(|name| Claim::of_name(name) != Some(Claim::TRIAL)).cloned());
         if self.seen == names {
             self.silent_checks = self.silent_checks.saturating_add(1);
         } else {
             self.renewals = self.renewals.saturating_add(u32::from(!self.seen.is_empty()));
-            (self.seen, self.silent_checks) = (names.to_vec(), 0);
+            (self.seen, self.silent_checks) = (names, 0);
+        }
+        if !store.is_superseded {
+            return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
         }
         // An original that has run beside this copy may only be restarting.
         match self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
             true => ClaimStep::TakeOver(higher.unwrap_or(store.claim)),
             false => ClaimStep::Wait,
         }
+    }
+
+    /// Whether no other broker renews the claim. The cluster would then seem to be gone, although this broker may still write.
+    pub fn needs_stand_in(&self) -> bool {
+        self.silent_checks >= STAND_IN_CHECKS
+    }
+
+    /// This broker has replaced the claims with its own, which is no sign of another broker.
+    pub fn renewed(&mut self, name: String) {
+        self.seen = vec![name];
     }
 }

@@ -227,3 +227,16 @@ fn a_copy_takes_the_store_over_only_from_an_original_that_has_been_silent_all_al
     let silence = u64::from(SILENT_CHECKS);
     assert_eq!([0, 1, 5].map(takes_over_at), [Some(silence), Some(silence + 1), None]);
 }
+
+#[test]
+fn a_broker_stands_in_as_long_as_no_other_renews_the_claim() {
+    let (claim, mut watch) = (Claim(0).next(9), ClaimWatch::default());
+    let store = TierStore { id: Uuid::nil(), claim, is_superseded: false };
+    let stands_in = |watch: &mut ClaimWatch, nonce, trial| {
+        watch.step(&store, &[Claim::TRIAL.name("f", trial), claim.name("f", nonce)]);
+        watch.needs_stand_in()
+    };
+    assert_eq!([1, 2, 3].map(|trial| stands_in(&mut watch, 1, trial)), [false, false, true]);
+    watch.renewed(claim.name("f", 2));
+    assert_eq!([2, 3].map(|nonce| stands_in(&mut watch, nonce, 0)), [true, false]);
+}
