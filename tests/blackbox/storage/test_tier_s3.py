@@ -1,9 +1,12 @@
 """Three nodes with a real S3 server. NORN_TEST_TIERED_MB is the size of their topic, of which a twentieth stays on their disks."""
 
 import contextlib
+import http.client
+import http.server
 import os
 import shutil
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -136,3 +139,47 @@ def test_the_error_names_the_wrong_setting(tmp_path, store, setting, value):
     with TieredCluster(1, tmp_path, store, **{setting: value}) as cluster:
         error = cluster.cli.failed("topic", "create", "t", "--config", "remote.storage.enable=true")
         assert setting in error and "hunter2" not in error + cluster.logs()
+
+
+class Policy(http.server.BaseHTTPRequestHandler):
+    """Passes requests on to the server's `store`, except for its `denied` operation."""
+
+    def answer(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        operation = "list" if "list-type" in self.path else {"GET": "read", "PUT": "write"}.get(self.command, "delete")
+        if operation == self.server.denied:
+            self.send_error(403)
+            return
+        with contextlib.closing(http.client.HTTPConnection(self.server.store.address, timeout=STALLED_S)) as connection:
+            connection.request(self.command, self.path, body, dict(self.headers))
+            response = connection.getresponse()
+            self.send_response_only(response.status)
+            for name, value in response.getheaders():
+                if name.lower() != "transfer-encoding":
+                    self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(response.read())
+
+    do_GET = do_PUT = do_POST = do_DELETE = answer
+
+
+@pytest.fixture
+def policy(store):
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Policy) as server:
+        server.store, server.denied = store, None
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+def test_the_error_names_the_permission_that_one_broker_lacks(tmp_path, store, policy):
+    pair = TieredCluster(2, tmp_path, store)
+    pair.nodes[1].settings = [setting.replace(f"http://{store.address}", f"http://127.0.0.1:{policy.server_port}") for setting in pair.nodes[1].settings]
+    with pair:
+        for operation in ("delete", "list", "write", "read"):
+            policy.denied = operation
+            error = pair.cli.failed("topic", "create", "t", "--config", "remote.storage.enable=true")
+            assert f"Broker 2 cannot use the remote storage: cannot {operation}" in error and "access is denied" in error
+        assert [path.parent.name for path in store.bucket.rglob("xl.meta")] == ["marker"]
+        policy.denied = None
+        pair.create("t")

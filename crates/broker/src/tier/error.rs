@@ -4,6 +4,7 @@ use norn_core::tier::FormatError;
 use norn_env::objects::{StoreError, StoreErrorKind};
 use norn_log::ReadError;
 use norn_protocol::types::Offset;
+use uuid::Uuid;
 
 use crate::controller::RequestError;
 
@@ -40,6 +41,12 @@ pub(super) enum TierError {
          directory must be shared between them"
     )]
     OtherStore { location: String, marker: String },
+    #[error(
+        "{location} lacks this cluster's marker, and formerly tiered topics still await their deletion from the store that has it: \
+         mount that store, or correct remote.log.storage.url. To give it up for good with its objects, create {marker} with the \
+         text {id} in the new one"
+    )]
+    PendingDeletions { location: String, marker: String, id: Uuid },
     #[error(
         "this cluster was started from a backup or recovered, so it only reads {0} while its original may use that. It takes the \
          store over after ten times remote.log.manager.task.interval.ms without a sign of the original. If both have run side by \

@@ -1,12 +1,12 @@
 //! Proves that all live brokers reach the same store, before a topic becomes tiered. One broker writes a marker with a random id, and
-//! each reads it back. The metadata then keeps that id.
+//! each reads it back. The metadata then keeps that id, and each broker tries the other operations.
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join3, join_all};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
     metadata::{FeatureLevel, Image, TIERED_SETTING},
-    tier::store_folder,
+    tier::{store_folder, Claim},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -14,7 +14,7 @@ use norn_env::{
     rand,
 };
 use norn_protocol::{types::NodeId, ErrorCode};
-use tracing::info;
+use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::{error::TierError, TierContext};
@@ -33,17 +33,16 @@ pub(crate) fn enables_tiering(name: &str, value: Option<&str>) -> bool {
 
 /// Runs the probe. The error is for the client that wants a tiered topic.
 pub(crate) async fn probe_store(controller: &Controller, deadline: Instant) -> Result<(), Failure> {
-    ask(controller, controller.node(), vec![], deadline).await
+    ask(controller, controller.node(), ProbeStoreRequest::default(), deadline).await
 }
 
 async fn ask(
     controller: &Controller,
     node: NodeId,
-    store: Vec<u8>,
+    request: ProbeStoreRequest,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let Some(ProbeStoreResponse { code, message }) =
-        controller.calls().ask(node, ProbeStoreRequest { store }, deadline).await
+    let Some(ProbeStoreResponse { code, message }) = controller.calls().ask(node, request, deadline).await
     else {
         let message =
             format!("Broker {node} has not said in time whether it reaches the remote storage: try again.");
@@ -57,6 +56,9 @@ impl Handler<ProbeStoreRequest> for TierContext {
         let probed = match Uuid::from_slice(&asked.store).ok() {
             _ if !self.settings.is_enabled => {
                 Err(refusal(self, &"it has remote.log.storage.system.enable=false"))
+            }
+            Some(id) if asked.tries_all => {
+                try_all(self, id, deadline).await.map_err(|error| refusal(self, &error))
             }
             Some(id) => read_marker(self, id, deadline).await.map_err(|error| refusal(self, &error)),
             None => conduct(self, deadline).await,
@@ -77,27 +79,44 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
     let image = controller.current_image(deadline).await?;
     let level = image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "remote.storage.enable=true");
     level.map_err(|too_low| Failure { code: ErrorCode::InvalidConfig, message: too_low.to_string() })?;
-    let replaces = image.tier_store().map(|store| store.id);
-    if let Some(id) = replaces {
-        let is_used = image.topics().any(|topic| topic.is_tiered());
-        match read_marker(context, id, deadline).await {
-            Ok(()) => return read_everywhere(controller, &image, id, deadline).await,
+    match image.tier_store() {
+        None => register(context, &image, deadline).await?,
+        Some(store) => match read_marker(context, store.id, deadline).await {
             // The operator has chosen another store.
-            Err(TierError::OtherStore { .. }) if !is_used => {}
-            Err(error) => return Err(refusal(context, &error)),
-        }
+            Err(TierError::OtherStore { .. }) if !image.uses_store() => {
+                register(context, &image, deadline).await?
+            }
+            read => read.map_err(|error| refusal(context, &error))?,
+        },
     }
+    // Another probe may have come first. The controller tiers no topic without a store.
+    let image = controller.image();
+    let Some(store) = image.tier_store() else { return Ok(()) };
+    // A copy from a backup must only read, and may have no other permission.
+    let request = ProbeStoreRequest { store: store.id.as_bytes().to_vec(), tries_all: !store.is_superseded };
+    ask_all(controller, &image, request, deadline).await
+}
 
+/// Makes the store at this broker's URL the cluster's, if all brokers find a new marker there.
+async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Result<(), Failure> {
+    let (controller, replaces) = (&context.controller, image.tier_store().map(|store| store.id));
     // Each attempt has its own id. Otherwise attempts on all brokers would leave the marker in each unshared directory.
     let (id, objects) = (Uuid::from_bytes(rand::uuid_bytes()), &context.store.objects);
     let marker = marker_name(context, id);
     let put = objects.put(&marker, vec![Bytes::from(id.to_string())], in_time_for(deadline)).await;
     put.map_err(|error| refusal(context, &error))?;
-    let read = read_everywhere(controller, &image, id, deadline).await;
+    let request = ProbeStoreRequest { store: id.as_bytes().to_vec(), tries_all: false };
+    let read = ask_all(controller, image, request, deadline).await;
     if read.is_ok() {
         controller.request(Request::Tier(TierRequest::RegisterStore { id, replaces }), deadline).await?;
     }
     if controller.image().tier_store().is_some_and(|store| store.id == id) {
+        if replaces.is_some() {
+            warn!(
+                "{} lacks this cluster's marker, and replaces the former remote storage, which no topic used",
+                objects.location()
+            );
+        }
         info!("tiered topics use the remote storage {}", objects.location());
     } else {
         // A marker that stays does no harm.
@@ -106,17 +125,40 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
     read
 }
 
-async fn read_everywhere(
+async fn ask_all(
     controller: &Controller,
     image: &Image,
-    id: Uuid,
+    request: ProbeStoreRequest,
     deadline: Instant,
 ) -> Result<(), Failure> {
     let mut calls = vec![];
     for broker in image.brokers().filter(|broker| broker.is_active()) {
-        calls.push(ask(controller, broker.node, id.as_bytes().to_vec(), deadline));
+        calls.push(ask(controller, broker.node, request.clone(), deadline));
     }
     join_all(calls).await.into_iter().collect()
+}
+
+/// Tries each operation that a tiered topic needs, since a store may permit them separately.
+async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
+    let (objects, folder) = (&context.store.objects, store_folder(&context.cluster, id));
+    let trial = [Claim::TRIAL.name(&folder, rand::u64())];
+    // A broker that may not delete learns so before it has put an object.
+    let (read, listed, deleted) = join3(
+        read_marker(context, id, deadline),
+        objects.list(&folder, None, 1, in_time_for(deadline)),
+        objects.delete(&trial, in_time_for(deadline)),
+    )
+    .await;
+    read?;
+    listed.and(deleted)?;
+    // The store has answered, but a put may queue behind copies.
+    let patiently = || halfway_to(deadline).min(context.store.deadline());
+    match objects.put(&trial[0], vec![Bytes::from_static(b"probe\n")], patiently()).await {
+        // In a directory, a renewal of the claim may have removed the unfinished file.
+        Err(error) if error.kind() == StoreErrorKind::NotFound => read_marker(context, id, deadline).await,
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(objects.delete(&trial, patiently()).await?),
+    }
 }
 
 /// Reads a part of the marker, since some stores fail only at ranges.
@@ -133,14 +175,20 @@ pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {
 }
 
 pub(super) fn other_store(context: &TierContext, id: Uuid) -> TierError {
-    TierError::OtherStore {
-        location: context.store.objects.location().to_owned(),
-        marker: marker_name(context, id),
+    let (location, marker) = (context.store.objects.location().to_owned(), marker_name(context, id));
+    let image = context.controller.image();
+    match image.uses_store() && !image.topics().any(|topic| topic.is_tiered()) {
+        true => TierError::PendingDeletions { location, marker, id },
+        false => TierError::OtherStore { location, marker },
     }
 }
 
 /// The deadline for one request to the store, after which the client can still learn that the store was the cause.
 fn in_time_for(deadline: Instant) -> Instant {
+    halfway_to(deadline).min(clock::now() + REQUEST_TIMEOUT)
+}
+
+fn halfway_to(deadline: Instant) -> Instant {
     let now = clock::now();
-    now + REQUEST_TIMEOUT.min(deadline.saturating_duration_since(now) / 2)
+    now + deadline.saturating_duration_since(now) / 2
 }

@@ -24,7 +24,7 @@ const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
 pub enum TierRequest {
     /// Each commit succeeds or fails by itself.
     Commit(Vec<TierCommit>),
-    /// All live brokers have read the marker with this id. A store is replaced only while no topic is tiered.
+    /// All live brokers have read the marker with this id. A store is replaced only while nothing uses it.
     RegisterStore { id: Uuid, replaces: Option<Uuid> },
     /// The sender is about to write the claim `next`.
     Claim { present: Claim, next: Claim, takes_over: bool },
@@ -55,7 +55,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
             ));
         }
         (TierRequest::RegisterStore { id, replaces }, store)
-            if replaces == store.map(|store| store.id) && !image.topics().any(|topic| topic.is_tiered()) =>
+            if replaces == store.map(|store| store.id) && !image.uses_store() =>
         {
             vec![Record::TierStore(TierStore { id, claim: Claim::default(), is_superseded: false })]
         }

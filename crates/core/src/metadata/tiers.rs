@@ -120,4 +120,9 @@ impl Image {
     pub fn deleted_tiers(&self) -> impl Iterator<Item = TopicId> + '_ {
         self.tiers.deleted.iter().copied()
     }
+
+    /// Whether the store may have objects of this cluster, including those that await their deletion.
+    pub fn uses_store(&self) -> bool {
+        self.deleted_tiers().next().is_some() || self.topics().any(|topic| topic.uses_store())
+    }
 }

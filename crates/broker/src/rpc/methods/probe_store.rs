@@ -13,6 +13,9 @@ pub(crate) struct ProbeStoreRequest {
     /// The id whose marker the broker reads. Without one, it conducts the whole probe.
     #[prost(bytes = "vec", tag = "1")]
     pub store: Vec<u8>,
+    /// Whether it also lists, puts and deletes.
+    #[prost(bool, tag = "2")]
+    pub tries_all: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -86,7 +86,14 @@ fn a_deleted_topic_is_remembered_until_it_is_purged() {
     let mut cluster = tiered();
     cluster.item(delete(1)).unwrap();
     assert_eq!(Vec::from_iter(cluster.image().deleted_tiers()), [id(1)]);
+    let is_replaced = |cluster: &mut Cluster| {
+        let (id, replaces) = (Uuid::from_u128(6), Some(Uuid::from_u128(5)));
+        cluster.ask(Request::Tier(TierRequest::RegisterStore { id, replaces }));
+        cluster.image().tier_store().unwrap().id == id
+    };
+    assert!(!is_replaced(&mut cluster));
     cluster.ask(Request::Tier(TierRequest::Purged(id(1))));
+    assert!(is_replaced(&mut cluster));
     assert_eq!(cluster.image().deleted_tiers().count(), 0);
 }
 

@@ -1,0 +1,70 @@
+"""A cluster's hold on its store: the claim while a broker cannot renew it, and the marker while a directory is not mounted."""
+
+import re
+
+import pytest
+from cluster import wait_for
+from commands import numbers
+from tiered import Directory, TieredCluster, exchange
+
+INTERVAL = "remote.log.manager.task.interval.ms"
+HASTY = {INTERVAL: 100, "internal.remote.log.deletion.grace.ms": 100}
+CREATE = ("topic", "create", "new", "--config", "remote.storage.enable=true")
+
+
+@pytest.fixture
+def store(tmp_path):
+    return Directory(tmp_path / "store")
+
+
+def test_a_cluster_whose_first_broker_has_lost_the_store_cannot_be_taken_over(tmp_path, store):
+    live, mount = TieredCluster(2, tmp_path / "live", store, **HASTY), tmp_path / "mount"
+    mount.symlink_to(store.path)
+    live.nodes[0].settings = [setting.replace(store.path.as_uri(), mount.as_uri()) for setting in live.nodes[0].settings]
+    with live, TieredCluster(1, tmp_path / "new", store, **{INTERVAL: 5000}) as new:
+        live.create("t")
+        live.cli.write("t", numbers(3))
+        live.wait_until_copied("t")
+        mount.unlink()
+        wait_for(lambda: "lacks this cluster's marker" in live.logs())
+        assert "still runs" in new.cli.failed("tier", "restore", "--from", live.id, "--take-over")
+
+        (folder,) = store.path.glob(f"{live.id}/store-*")
+        of_killed_probe = folder / f"claim-{0:016x}-{7:016x}"
+        of_killed_probe.touch()
+        wait_for(lambda: not of_killed_probe.exists())
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["mounted again", "lost"])
+@pytest.mark.parametrize(
+    "ending", [("delete", "t"), ("config", "t", "remote.storage.enable=false", "remote.log.delete.on.disable=true")], ids=["deleted", "off"]
+)
+def test_an_empty_directory_does_not_replace_a_store_with_pending_deletions(tmp_path, store, ending, is_lost):
+    with TieredCluster(1, tmp_path, store, **HASTY) as cluster:
+        cluster.create("t")
+        cluster.cli.write("t", numbers(3))
+        cluster.wait_until_only_tiered("t")
+        away = Directory(tmp_path / "away")
+        exchange(store.path, away.path)
+        wait_for(lambda: "lacks this cluster's marker" in cluster.cli.run("tier", "status").stdout)
+        cluster.cli.done("topic", *ending)
+        marker, text = re.search(r"create (\S+) with the text (\S+)", cluster.cli.failed(*CREATE)).groups()
+
+        if is_lost:
+            (store.path / marker).parent.mkdir(parents=True, exist_ok=True)
+            (store.path / marker).write_text(text)
+        else:
+            exchange(store.path, away.path)
+            wait_for(lambda: all(path.suffix != ".records" for path in store.objects()))
+        cluster.cli.done(*CREATE)
+        cluster.cli.write("new", numbers(3))
+        cluster.wait_until_copied("new")
+
+
+def test_an_unused_store_is_replaced_with_a_warning(tmp_path, store):
+    with TieredCluster(1, tmp_path, store) as cluster:
+        assert "cannot be compacted" in cluster.cli.failed(*CREATE, "--config", "cleanup.policy=compact")
+        assert [path.name for path in store.objects()] == ["marker"]
+        exchange(store.path, Directory(tmp_path / "away").path)
+        cluster.cli.done(*CREATE)
+        wait_for(lambda: "replaces the former remote storage" in cluster.logs())
