@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 from tiered import EARLIEST, LATEST, Directory, TieredCluster
 
 NOT_LEADER = 6
-# A take-over watches the store for twice this time.
+# A take-over watches the store for five times this time.
 BRIEF = {"remote.log.manager.task.interval.ms": 250}
 
 
