@@ -61,6 +61,25 @@ def test_an_empty_directory_does_not_replace_a_store_with_pending_deletions(tmp_
         cluster.wait_until_copied("new")
 
 
+@pytest.mark.parametrize("earlier", [[], ["earlier"]], ids=["empty tier", "with records"])
+def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier):
+    with TieredCluster(1, tmp_path, store, **{INTERVAL: 600_000}) as cluster:
+        cluster.create("t")
+        cluster.cli.write("t", earlier)
+        cluster.wait_until_only_tiered("t")
+        wait_for(lambda: any(path.suffix == ".manifest" for path in store.objects()))
+        away = Directory(tmp_path / "away")
+        exchange(store.path, away.path)
+        cluster.cli.write("t", ["unmounted"])
+        wait_for(lambda: "lacks this cluster's marker" in cluster.logs() or any(path.suffix == ".records" for path in store.objects()))
+        exchange(store.path, away.path)
+
+        assert [path for path in away.objects() if path.suffix == ".records"] == []
+        cluster.wait_until_only_tiered("t")
+        assert cluster.cli.values("t") == [*earlier, "unmounted"]
+        assert "the manifest is lost" not in cluster.logs()
+
+
 def test_an_unused_store_is_replaced_with_a_warning(tmp_path, store):
     with TieredCluster(1, tmp_path, store) as cluster:
         assert "cannot be compacted" in cluster.cli.failed(*CREATE, "--config", "cleanup.policy=compact")

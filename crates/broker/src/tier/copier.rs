@@ -18,6 +18,7 @@ use super::{
     error::TierError,
     finding::{committed_manifest, find_forgotten, find_manifest, may_have_forgotten},
     led::{spans_from, LedPartition, Snapshot},
+    probe::while_mounted,
     reporter::Reporter,
     source::Source,
     store::LONG_OBJECTS,
@@ -163,7 +164,8 @@ impl Copier<'_> {
         let entry = object.entry;
         context.pace(entry.bytes).await;
         let _permit = context.permits.acquire(1).await;
-        let put = context.store.put(&self.led.prefix.records(entry.id), object.parts).await;
+        let put =
+            while_mounted(context, context.store.put(&self.led.prefix.records(entry.id), object.parts)).await;
         put.inspect_err(|_| self.sweep_at = clock::now())?;
 
         norn_env::sometimes!("tier object put");
@@ -195,7 +197,9 @@ impl Copier<'_> {
         let (context, garbage) = (&self.led.context, std::mem::take(&mut self.garbage));
         if !garbage.is_empty() && context.may_change() {
             let _permit = context.permits.acquire(1).await;
-            context.store.delete(&garbage).await.inspect_err(|_| self.sweep_at = clock::now())?;
+            while_mounted(context, context.store.delete(&garbage))
+                .await
+                .inspect_err(|_| self.sweep_at = clock::now())?;
         }
         if clock::now() < self.sweep_at {
             return Ok(());
@@ -207,7 +211,8 @@ impl Copier<'_> {
         };
         let manifest = committed_manifest(self.led, &now).await?;
         let is_lost = now.tier.manifest != Some(manifest.id);
-        let later = if is_lost { vec![] } else { context.store.sweep(&manifest).await? };
+        let later =
+            if is_lost { vec![] } else { while_mounted(context, context.store.sweep(&manifest)).await? };
         // Orphans with later ids become garbage only through a still later manifest.
         if is_lost || later.iter().any(|id| self.uploads.passes_over(*id)) {
             self.described = None;
@@ -246,7 +251,9 @@ impl Copier<'_> {
         let expired = next.trim(start.unwrap_or_default());
         drop(now);
 
-        let put = context.store.put(&led.prefix.manifest(next.id), vec![next.encode()]).await;
+        let put =
+            while_mounted(context, context.store.put(&led.prefix.manifest(next.id), vec![next.encode()]))
+                .await;
         put.inspect_err(|_| self.sweep_at = clock::now())?;
         norn_env::sometimes!("tier manifest put");
         if let Some(delay) = norn_env::fail_point!("tier commit is late") {
@@ -284,9 +291,8 @@ impl Copier<'_> {
             return Ok(());
         }
         let _permit = context.permits.acquire(1).await;
-        if context.store.purge(&self.led.prefix, self.uploads.next_id(0).sequence).await?
-            || again_at.is_none()
-        {
+        let purge = context.store.purge(&self.led.prefix, self.uploads.next_id(0).sequence);
+        if while_mounted(context, purge).await? || again_at.is_none() {
             norn_env::sometimes!("tier emptied after it was switched off");
             info!(log = %self.led.name, "removed a partition that is no longer tiered from the remote storage");
             self.emptied = Some((tier.generation, clock::now() + context.settings.deletion_grace));

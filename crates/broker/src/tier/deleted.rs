@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::{
     error::TierError,
+    probe::while_mounted,
     reporter::{GaugePart, Reporter},
     TierContext,
 };
@@ -68,15 +69,12 @@ impl Purger {
 
     async fn purge(&mut self, topic_id: TopicId) -> Result<(), TierError> {
         let (context, mut had_objects) = (&*self.context, false);
-        let folders = context
-            .store
-            .objects
-            .folders(&topic_folder(&context.cluster, topic_id), context.store.deadline())
-            .await?;
-        for folder in folders {
+        let parent = topic_folder(&context.cluster, topic_id);
+        let folders = async { Ok(context.store.objects.folders(&parent, context.store.deadline()).await?) };
+        for folder in while_mounted(context, folders).await? {
             let Ok(partition) = folder.parse() else { continue };
             let prefix = Prefix { cluster: context.cluster.clone(), topic_id, partition };
-            had_objects |= context.store.purge(&prefix, u64::MAX).await?;
+            had_objects |= while_mounted(context, context.store.purge(&prefix, u64::MAX)).await?;
         }
         if had_objects || !self.emptied.contains_key(&topic_id) {
             info!(%topic_id, "removed a deleted topic from the remote storage");

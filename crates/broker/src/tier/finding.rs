@@ -13,14 +13,14 @@ use tracing::{info, warn};
 use super::{
     error::TierError,
     led::{LedPartition, Snapshot},
-    probe::read_marker,
+    probe::{read_marker, while_mounted},
 };
 
 /// The tier's manifest; an empty one before the first commit.
 pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
     let read = match now.tier.manifest.filter(|_| now.tier.has_records()) {
-        Some(id) => led.context.store.manifest(&led.prefix, id).await,
-        None => obsolete_manifest(led, &now.tier).await,
+        Some(id) => while_mounted(&led.context, led.context.store.manifest(&led.prefix, id)).await,
+        None => while_mounted(&led.context, obsolete_manifest(led, &now.tier)).await,
     };
     match read {
         Err(cause) if cause.is_lost_object() => {
@@ -53,7 +53,7 @@ async fn obsolete_manifest(led: &LedPartition, tier: &Tier) -> Result<Manifest, 
 /// Commits the store's newest manifest, if the metadata does not know it.
 pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
     let (store, tier) = (&led.context.store, now.tier);
-    let names = store.list(&led.prefix.folder()).await?;
+    let names = while_mounted(&led.context, store.list(&led.prefix.folder())).await?;
     let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
     let newest = match id {
         Some(id) if tier.is_outdated => Tier::of(&store.manifest(&led.prefix, id).await?),
@@ -80,7 +80,7 @@ pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<
 
 /// Commits an empty tier at the local start, so that all records on the disk stay and are copied again.
 async fn begin_anew(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
-    // A directory that was unmounted since the last check lacks the objects too.
+    // A store that has lost its marker since the last check may be another, which lacks the objects too.
     let store = now.image.tier_store().map(|store| store.id).unwrap_or_default();
     read_marker(&led.context, store, led.context.store.deadline()).await?;
     let start = now.tier.start.max(now.view.log.start);
@@ -100,7 +100,7 @@ pub(super) fn may_have_forgotten(led: &LedPartition, now: &Snapshot) -> bool {
 /// Commits those records, or that there are none.
 pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
     let (store, log) = (&led.context.store, &now.view.log);
-    let names = store.list(&led.prefix.folder()).await?;
+    let names = while_mounted(&led.context, store.list(&led.prefix.folder())).await?;
     let mut newest = now.tier;
     if let Some(id) = newest_manifest(&names) {
         let manifest = store.manifest(&led.prefix, id).await?;

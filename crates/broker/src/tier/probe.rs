@@ -1,6 +1,8 @@
 //! Proves that all live brokers reach the same store, before a topic becomes tiered. One broker writes a marker with a random id, and
 //! each reads it back. The metadata then keeps that id, and each broker tries the other operations.
 
+use std::future::Future;
+
 use bytes::Bytes;
 use futures::future::{join3, join_all};
 use norn_core::{
@@ -60,7 +62,9 @@ impl Handler<ProbeStoreRequest> for TierContext {
             Some(id) if asked.tries_all => {
                 try_all(self, id, deadline).await.map_err(|error| refusal(self, &error))
             }
-            Some(id) => read_marker(self, id, deadline).await.map_err(|error| refusal(self, &error)),
+            Some(id) => {
+                read_marker(self, id, in_time_for(deadline)).await.map_err(|error| refusal(self, &error))
+            }
             None => conduct(self, deadline).await,
         };
         let failed =
@@ -81,7 +85,7 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
     level.map_err(|too_low| Failure { code: ErrorCode::InvalidConfig, message: too_low.to_string() })?;
     match image.tier_store() {
         None => register(context, &image, deadline).await?,
-        Some(store) => match read_marker(context, store.id, deadline).await {
+        Some(store) => match read_marker(context, store.id, in_time_for(deadline)).await {
             // The operator has chosen another store.
             Err(TierError::OtherStore { .. }) if !image.uses_store() => {
                 register(context, &image, deadline).await?
@@ -144,7 +148,7 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     let trial = [Claim::TRIAL.name(&folder, rand::u64())];
     // A broker that may not delete learns so before it has put an object.
     let (read, listed, deleted) = join3(
-        read_marker(context, id, deadline),
+        read_marker(context, id, in_time_for(deadline)),
         objects.list(&folder, None, 1, in_time_for(deadline)),
         objects.delete(&trial, in_time_for(deadline)),
     )
@@ -155,7 +159,9 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     let patiently = || halfway_to(deadline).min(context.store.deadline());
     match objects.put(&trial[0], vec![Bytes::from_static(b"probe\n")], patiently()).await {
         // In a directory, a renewal of the claim may have removed the unfinished file.
-        Err(error) if error.kind() == StoreErrorKind::NotFound => read_marker(context, id, deadline).await,
+        Err(error) if error.kind() == StoreErrorKind::NotFound => {
+            read_marker(context, id, in_time_for(deadline)).await
+        }
         Err(error) => Err(error.into()),
         Ok(()) => Ok(objects.delete(&trial, patiently()).await?),
     }
@@ -163,11 +169,26 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
 
 /// Reads a part of the marker, since some stores fail only at ranges.
 pub(super) async fn read_marker(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
-    match context.store.objects.get(&marker_name(context, id), 1..9, in_time_for(deadline)).await {
+    match context.store.objects.get(&marker_name(context, id), 1..9, deadline).await {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == StoreErrorKind::NotFound => Err(other_store(context, id)),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Runs an operation whose result counts only if it came from the cluster's store. A directory that is unmounted leaves an empty one, in
+/// which puts succeed and all objects seem lost. So its marker must be there before and afterwards.
+pub(super) async fn while_mounted<T>(
+    context: &TierContext,
+    operation: impl Future<Output = Result<T, TierError>>,
+) -> Result<T, TierError> {
+    if !context.store.objects.is_directory() {
+        return operation.await;
+    }
+    let id = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
+    read_marker(context, id, context.store.deadline()).await?;
+    let result = operation.await;
+    read_marker(context, id, context.store.deadline()).await.and(result)
 }
 
 pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {

@@ -90,6 +90,7 @@ pub(crate) enum Wanted {
 #[derive(Clone)]
 pub struct ObjectStore {
     shown: Arc<str>,
+    is_directory: bool,
     backend: Result<Arc<Backend>, StoreError>,
 }
 
@@ -104,7 +105,12 @@ impl ObjectStore {
     pub fn new(url: &str, options: impl IntoIterator<Item = (String, String)>) -> ObjectStore {
         let location = Location::parse(url, options);
         let shown = location.as_ref().map_or("the object store".to_owned(), Location::shown);
-        ObjectStore { shown: shown.into(), backend: location.and_then(Backend::new).map(Arc::new) }
+        let is_directory = matches!(location, Ok(Location { place: location::Place::Directory(_), .. }));
+        ObjectStore {
+            shown: shown.into(),
+            is_directory,
+            backend: location.and_then(Backend::new).map(Arc::new),
+        }
     }
 
     /// Checks the URL and the options, without asking the store.
@@ -115,6 +121,11 @@ impl ObjectStore {
     /// The URL and the endpoint, for messages.
     pub fn location(&self) -> &str {
         &self.shown
+    }
+
+    /// Whether it is in the file system.
+    pub fn is_directory(&self) -> bool {
+        self.is_directory
     }
 
     /// Stores the concatenation of `parts`, atomically and durably.
