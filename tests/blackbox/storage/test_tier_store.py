@@ -1,6 +1,7 @@
-"""A cluster's hold on its store: the claim while a broker cannot renew it, and the marker while a directory is not mounted."""
+"""A cluster's hold on its store: while a broker cannot renew the claim, a directory is not mounted, or either side is an older copy."""
 
 import re
+import shutil
 
 import pytest
 from cluster import wait_for
@@ -87,3 +88,33 @@ def test_an_unused_store_is_replaced_with_a_warning(tmp_path, store):
         exchange(store.path, Directory(tmp_path / "away").path)
         cluster.cli.done(*CREATE)
         wait_for(lambda: "replaces the former remote storage" in cluster.logs())
+
+
+def test_local_retention_keeps_records_whose_copies_the_store_has_lost(tmp_path, store):
+    with TieredCluster(1, tmp_path, store) as cluster:
+        cluster.create("t", **{"local.retention.ms": -2})
+        cluster.cli.write("t", numbers(3))
+        cluster.wait_until_copied("t")
+        wait_for(lambda: sum(path.suffix == ".manifest" for path in store.objects()) == 1)
+        (folder,) = {path.parent for path in store.objects() if path.suffix == ".records"}
+        folder.rename(tmp_path / "lost")
+        cluster.cli.done("topic", "config", "t", "local.retention.ms=1")
+        cluster.wait_until_only_tiered("t")
+        assert any(path.suffix == ".records" for path in store.objects())
+        assert cluster.cli.values("t") == numbers(3)
+
+
+def test_a_backup_from_before_a_topic_was_tiered_cannot_delete_its_objects(tmp_path, store):
+    original, tier = TieredCluster(1, tmp_path / "original", store), ("topic", "config", "t", "remote.storage.enable=true")
+    with original:
+        original.cli.create("t")
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    with original:
+        original.cli.done(*tier)
+        original.cli.write("t", numbers(3))
+        original.wait_until_copied("t")
+    with TieredCluster(1, tmp_path / "copy", store) as copy:
+        folder = re.search(r"(\S+) has objects that this cluster does not know", copy.cli.failed(*tier))[1]
+        assert any(path.suffix == ".records" for path in store.objects(folder))
+        shutil.rmtree(store.path / folder)
+        copy.cli.done(*tier)

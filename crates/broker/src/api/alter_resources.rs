@@ -184,7 +184,8 @@ impl Resource {
             Some(known) => known,
             None => tier::probe_store(controller, call.received + REQUEST_TIMEOUT).await,
         };
-        probed.insert(result).clone()
+        probed.insert(result).clone()?;
+        tier::probe_folder(controller, &self.name, call.received + REQUEST_TIMEOUT).await
     }
 
     /// What the changes do to the mode of the authorizers, in words for the audit log.

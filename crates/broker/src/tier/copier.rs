@@ -3,6 +3,8 @@
 //! It reads the partition's view like a Fetch, so no producer waits for it. It may be dropped at any point: the next leader continues
 //! at the committed manifest, and its first sweep finds what was left.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use norn_core::{
     metadata::{ConfigMap, Tier, Topic},
     tier::{Span, TierChange, Uploads},
@@ -201,7 +203,7 @@ impl Copier<'_> {
                 .await
                 .inspect_err(|_| self.sweep_at = clock::now())?;
         }
-        if clock::now() < self.sweep_at {
+        if clock::now() < self.sweep_at && !self.led.is_manifest_in_doubt.load(Relaxed) {
             return Ok(());
         }
         let _permit = context.permits.acquire(1).await;

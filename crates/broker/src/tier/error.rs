@@ -34,6 +34,11 @@ pub(super) enum TierError {
          and then give them up here with `norn topic trim TOPIC -p PARTITION --before {0}`"
     )]
     OtherHistory(Offset),
+    #[error(
+        "{0} has objects that this cluster does not know, as after a start from an older backup, and tiering would delete them: \
+         restore them into a new cluster with `norn tier restore`, or delete that folder if nobody needs it"
+    )]
+    UnknownObjects(String),
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
     #[error(

@@ -1,8 +1,11 @@
-//! Retention of a led partition. It runs beside the copier and needs no store, so it goes on while that is down.
+//! Retention of a led partition. It runs beside the copier. Total retention needs no store, so it goes on while that is down.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use norn_core::{metadata::Partition, tier::TierChange};
+use norn_core::{
+    metadata::{Partition, Tier},
+    tier::TierChange,
+};
 use norn_env::{clock, select};
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
@@ -15,26 +18,57 @@ use super::{
 
 /// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
 pub(super) async fn run(led: &LedPartition, changed: &Notify) {
+    futures::future::join(run_total(led), run_local(led, changed)).await;
+}
+
+async fn run_total(led: &LedPartition) {
     let metrics = &led.context.metrics.tier;
     let (mut lag, mut bytes) = (GaugePart::of(&metrics.lag), GaugePart::of(&metrics.bytes));
-    let (mut expire_at, mut move_start) = (clock::now(), None);
+    let mut expire_at = clock::now();
     loop {
         if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
             let awaiting = now.view.high_watermark.0 - now.tier.end.max(now.view.log_start).0;
             lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
             bytes.set(now.tier.bytes as i64);
-            // It stays during the move, since each higher one would make the new replica begin again.
-            move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
-            discard_local(led, &now, move_start);
             if now.topic.is_tiered() && expire_at <= clock::now() {
                 Box::pin(expire(led, now)).await;
                 expire_at = clock::now() + led.context.manifest_interval();
+            }
+        }
+        led.context.tick().await;
+    }
+}
+
+async fn run_local(led: &LedPartition, changed: &Notify) {
+    let mut move_start = None;
+    loop {
+        if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
+            // It stays during the move, since each higher one would make the new replica begin again.
+            move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
+            if wanted_start(led, &now, move_start).is_some() {
+                // It keeps the files of deleted segments open.
+                drop(now);
+                Box::pin(discard_local(led, move_start)).await;
             }
         }
         select! {
             () = changed.notified() => {}
             () = led.context.tick() => {}
         }
+    }
+}
+
+/// Raises the local start if the store has the manifest now. After a wipe or a rollback, the disks may have the only copy.
+async fn discard_local(led: &LedPartition, move_start: Option<Offset>) {
+    let _permit = led.context.permits.acquire(1).await;
+    let Some(Tier { manifest: Some(id), generation, end, .. }) = led.tier() else { return };
+    if led.context.store.manifest(&led.prefix, id).await.is_err() {
+        return led.is_manifest_in_doubt.store(true, Relaxed);
+    }
+    // The settings may have changed meanwhile.
+    let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return };
+    if let Some(start) = wanted_start(led, &now, move_start) {
+        now.partition.want_local_start(led.epoch, start.min(end));
     }
 }
 
@@ -45,11 +79,11 @@ fn is_moved_from_tier(led: &LedPartition, now: &Snapshot) -> bool {
         && led.context.effective_config.follows_from_tiered_end(&now.image)
 }
 
-/// Applies local retention.
-fn discard_local(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) {
+/// A higher local start, if one is due. The replica follows the tier's start by itself.
+fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) -> Option<Offset> {
     // A store that is missing or another's may not keep these records.
-    if !led.context.may_change() || led.is_manifest_lost.load(Relaxed) {
-        return;
+    if !led.context.may_change() || led.is_manifest_in_doubt.load(Relaxed) {
+        return None;
     }
     let limit = now.tier.end.min(now.view.last_stable);
     // The store serves corrupt records that no replica could repair.
@@ -61,9 +95,7 @@ fn discard_local(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>)
     };
     let wanted =
         now.locally_expired(clock::wall_ms(), limit).max(move_start).max(is_corrupt.then_some(limit));
-    if let Some(start) = wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start) {
-        now.partition.want_local_start(led.epoch, start);
-    }
+    wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start.max(now.tier.start))
 }
 
 /// Applies total retention as far as the metadata shows it. The next manifest, which a higher start causes, does the rest.

@@ -24,14 +24,14 @@ pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Re
     };
     match read {
         Err(cause) if cause.is_lost_object() => {
-            led.is_manifest_lost.store(true, Relaxed);
+            led.is_manifest_in_doubt.store(true, Relaxed);
             match now.tier.start >= now.view.log.start {
                 true => begin_anew(led, now).await?,
                 false => find_manifest(led, now).await?,
             }
             Err(TierError::LostManifest { cause: Box::new(cause), local_start: now.view.log.start })
         }
-        read => read.inspect(|_| led.is_manifest_lost.store(false, Relaxed)),
+        read => read.inspect(|_| led.is_manifest_in_doubt.store(false, Relaxed)),
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<
             return begin_anew(led, now).await;
         }
         None => {
-            led.is_manifest_lost.store(newest_manifest(&names) < tier.manifest, Relaxed);
+            led.is_manifest_in_doubt.store(newest_manifest(&names) < tier.manifest, Relaxed);
             tier
         }
     };

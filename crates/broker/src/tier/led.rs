@@ -23,8 +23,9 @@ pub(super) struct LedPartition {
     pub prefix: Prefix,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
-    /// Set by the copier while the store lacks the committed manifest, so that the disks keep what they still have.
-    pub is_manifest_lost: AtomicBool,
+    /// Set when the committed manifest is missing or cannot be read, so that the disks keep what they still have. The copier then reads it
+    /// again, and reports why that fails.
+    pub is_manifest_in_doubt: AtomicBool,
 }
 
 /// The partition at one moment. The tier is at least as new as the view, so it has all that the log has deleted.
@@ -47,7 +48,7 @@ impl LedPartition {
             prefix,
             index,
             epoch,
-            is_manifest_lost: AtomicBool::new(false),
+            is_manifest_in_doubt: AtomicBool::new(false),
         }
     }
 

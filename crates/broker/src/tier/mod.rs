@@ -20,5 +20,5 @@ mod supervisor;
 
 pub(crate) use admin::TierAdmin;
 pub(crate) use context::TierContext;
-pub(crate) use probe::{enables_tiering, probe_store};
+pub(crate) use probe::{enables_tiering, probe_folder, probe_store};
 pub(crate) use supervisor::supervise;

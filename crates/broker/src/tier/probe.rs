@@ -8,14 +8,17 @@ use futures::future::{join3, join_all};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
     metadata::{FeatureLevel, Image, TIERED_SETTING},
-    tier::{store_folder, Claim},
+    tier::{store_folder, topic_folder, Claim, ObjectName},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
     objects::StoreErrorKind,
     rand,
 };
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{
+    types::{NodeId, TopicId},
+    ErrorCode,
+};
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -27,6 +30,8 @@ use crate::{
 
 /// A store that needs longer for a few bytes counts as unreachable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The names that show whether a folder is in use. The first few may be foreign.
+const NAMES_CHECKED: usize = 1000;
 
 /// Whether this setting of a request makes a topic tiered.
 pub(crate) fn enables_tiering(name: &str, value: Option<&str>) -> bool {
@@ -36,6 +41,20 @@ pub(crate) fn enables_tiering(name: &str, value: Option<&str>) -> bool {
 /// Runs the probe. The error is for the client that wants a tiered topic.
 pub(crate) async fn probe_store(controller: &Controller, deadline: Instant) -> Result<(), Failure> {
     ask(controller, controller.node(), ProbeStoreRequest::default(), deadline).await
+}
+
+/// Checks that an existing topic's folder is empty before the topic becomes tiered. In a cluster from a backup, the folder may have what
+/// the original has tiered since, and a first manifest would make that garbage.
+pub(crate) async fn probe_folder(
+    controller: &Controller,
+    topic: &str,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let unused = controller.image().topic_by_name(topic).filter(|it| !it.uses_store()).map(|it| it.id);
+    // After a recovery the disks lack such records, and the leaders adopt them: see `finding`.
+    let Some(id) = unused.filter(|_| controller.members().recovery() == 0) else { return Ok(()) };
+    let request = ProbeStoreRequest { topic: id.0.as_bytes().to_vec(), ..Default::default() };
+    ask(controller, controller.node(), request, deadline).await
 }
 
 async fn ask(
@@ -65,7 +84,12 @@ impl Handler<ProbeStoreRequest> for TierContext {
             Some(id) => {
                 read_marker(self, id, in_time_for(deadline)).await.map_err(|error| refusal(self, &error))
             }
-            None => conduct(self, deadline).await,
+            None => match Uuid::from_slice(&asked.topic) {
+                Ok(id) => {
+                    check_folder(self, TopicId(id), deadline).await.map_err(|error| refusal(self, &error))
+                }
+                Err(_) => conduct(self, deadline).await,
+            },
         };
         let failed =
             |Failure { code, message }: Failure| ProbeStoreResponse { code: code.code().into(), message };
@@ -97,7 +121,11 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
     let image = controller.image();
     let Some(store) = image.tier_store() else { return Ok(()) };
     // A copy from a backup must only read, and may have no other permission.
-    let request = ProbeStoreRequest { store: store.id.as_bytes().to_vec(), tries_all: !store.is_superseded };
+    let request = ProbeStoreRequest {
+        store: store.id.as_bytes().to_vec(),
+        tries_all: !store.is_superseded,
+        topic: vec![],
+    };
     ask_all(controller, &image, request, deadline).await
 }
 
@@ -109,7 +137,7 @@ async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Re
     let marker = marker_name(context, id);
     let put = objects.put(&marker, vec![Bytes::from(id.to_string())], in_time_for(deadline)).await;
     put.map_err(|error| refusal(context, &error))?;
-    let request = ProbeStoreRequest { store: id.as_bytes().to_vec(), tries_all: false };
+    let request = ProbeStoreRequest { store: id.as_bytes().to_vec(), ..Default::default() };
     let read = ask_all(controller, image, request, deadline).await;
     if read.is_ok() {
         controller.request(Request::Tier(TierRequest::RegisterStore { id, replaces }), deadline).await?;
@@ -164,6 +192,20 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
         }
         Err(error) => Err(error.into()),
         Ok(()) => Ok(objects.delete(&trial, patiently()).await?),
+    }
+}
+
+async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) -> Result<(), TierError> {
+    let folder = topic_folder(&context.cluster, topic);
+    let list =
+        async { Ok(context.store.objects.list(&folder, None, NAMES_CHECKED, in_time_for(deadline)).await?) };
+    if while_mounted(context, list).await?.iter().all(|it| ObjectName::parse(&it.name).is_none()) {
+        return Ok(());
+    }
+    // Another request may have tiered the topic meanwhile.
+    match context.controller.current_image(deadline).await?.topic(topic).is_some_and(|it| it.uses_store()) {
+        true => Ok(()),
+        false => Err(TierError::UnknownObjects(folder)),
     }
 }
 

@@ -16,6 +16,9 @@ pub(crate) struct ProbeStoreRequest {
     /// Whether it also lists, puts and deletes.
     #[prost(bool, tag = "2")]
     pub tries_all: bool,
+    /// With the id of a topic, it only checks that the store has no objects of that topic.
+    #[prost(bytes = "vec", tag = "3")]
+    pub topic: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

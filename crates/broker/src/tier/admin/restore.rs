@@ -145,8 +145,8 @@ async fn put_manifest(
     topic_id: TopicId,
     partition: i32,
 ) -> Result<Tier, Failure> {
-    let Some(old) = catalog::newest(&context.store, catalog::prefix_of(&asked.source, partition)).await?
-    else {
+    let newest = catalog::newest(&context.store, catalog::prefix_of(&asked.source, partition));
+    let Some(old) = while_mounted(context, newest).await? else {
         return Ok(Tier::default());
     };
     let new =
