@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use norn_clients::check::DeclaredLoss;
@@ -23,6 +23,8 @@ pub struct FaultLog {
     pub applied: Vec<Fault>,
     /// When unsynced bytes may have been lost, with the index of the broker.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
+    /// When the check `failover` took the power from all brokers. It has only a copy of this record.
+    pub blackout: Arc<OnceLock<Duration>>,
     pub unclean: Unclean,
     pub declared_losses: Vec<DeclaredLoss>,
     /// The nodes in `norn_env::sim` of the hosts, and those on which copies have run.

@@ -119,9 +119,8 @@ fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
 /// A leader ends a transaction by itself only if its topic may have lost the marker.
 fn of_a_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
     let is_async = fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic));
-    error.line.contains("aborted a hanging transaction")
-        && is_async
-        && fault_log.losses.iter().any(|(_, loss)| *loss.start() <= error.at)
+    let mut losses = fault_log.losses.iter().map(|(_, loss)| loss.start()).chain(fault_log.blackout.get());
+    error.line.contains("aborted a hanging transaction") && is_async && losses.any(|at| *at <= error.at)
 }
 
 /// A recovery begins an unclean epoch in all partitions, so any leader may doubt a transaction that it inherits.
@@ -238,6 +237,8 @@ mod tests {
             unexplained(&error(at_s, &line), &fault_log).is_none()
         };
         assert_eq!([(20, "txn-in"), (9, "txn-in"), (20, "txn-out")].map(explained), [true, false, false]);
+        fault_log.clone().blackout.set(Duration::from_secs(5)).unwrap();
+        assert_eq!([(9, "txn-in"), (4, "txn-in"), (9, "txn-out")].map(explained), [true, false, false]);
     }
 
     #[test]

@@ -150,6 +150,9 @@ pub async fn check(
         clock::sleep(WHOLE_FOR).await;
         let gap_max = loss.gap_max(brokers, lost, latency);
         lost_at = Some(norn_env::sim::world().elapsed());
+        if loss == Loss::LeftDark {
+            fault_log.blackout.get_or_init(|| norn_env::sim::world().elapsed());
+        }
         lose(brokers, index, loss).await;
         stage.send_replace(Stage::Lost);
         (gap_max, (&mut producers).await)
