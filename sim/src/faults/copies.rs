@@ -10,7 +10,7 @@ use norn_env::sim::DiskCtl;
 use super::injector::FaultInjector;
 use super::Fault;
 use crate::tape::{set_listeners, BrokerNode};
-use crate::world::{addresses, on_host, BrokerHost};
+use crate::world::{addresses, on_host, tier, BrokerHost};
 
 /// The index of the first copy's host.
 const FIRST_HOST: usize = 40;
@@ -70,6 +70,10 @@ impl FaultInjector {
             };
             dirs.into_iter().for_each(|(copy, dir)| DiskCtl::current().restore(host.key, &dir, copy));
             self.log(|log| log.copies.push(host.key));
+            // The manual demands this of each drill. Claims protect the store anyway if the originals have restarted since the copy.
+            if !is_stopped {
+                tier::store().make_read_only(host.key);
+            }
             hosts.push(host);
         }
         let (mut tools, until, newest) = (

@@ -65,6 +65,7 @@ struct State {
     queued: Vec<(Instant, String, Option<Bytes>)>,
     latency: Option<Range<Duration>>,
     faults: BTreeMap<Option<u64>, ObjectFaults>,
+    read_only: BTreeSet<u64>,
     changes: u64,
     overwritten: Vec<String>,
 }
@@ -94,6 +95,11 @@ impl ObjectsCtl {
             true => self.state().faults.remove(&node),
             false => self.state().faults.insert(node, faults),
         };
+    }
+
+    /// Denies the puts and deletes of the node with this key, for good.
+    pub fn make_read_only(&self, node: u64) {
+        self.state().read_only.insert(node);
     }
 
     /// Ends all faults. Late puts still arrive.
@@ -211,6 +217,16 @@ impl Request {
         Ok(Request { store, random, faults, due, answered })
     }
 
+    async fn begin_change(url: &str) -> Result<Request, StoreError> {
+        let request = Request::begin(url).await?;
+        if !request.store.state().read_only.contains(&node::current()) {
+            return Ok(request);
+        }
+        request
+            .answer(|_| Err(StoreError::new(StoreErrorKind::Denied, "the credentials only permit reads")))
+            .await?
+    }
+
     async fn answer<T>(&self, read: impl FnOnce(&ObjectsCtl) -> T) -> Result<T, StoreError> {
         clock::sleep_until(self.due).await;
         self.store.apply_due();
@@ -233,7 +249,7 @@ impl Backend {
     }
 
     pub async fn put(&self, name: &str, parts: Vec<Bytes>, deadline: Instant) -> Result<(), StoreError> {
-        let request = Request::begin(&self.url).await?;
+        let request = Request::begin_change(&self.url).await?;
         let Request { store, random, faults, due, .. } = &request;
         let content = Some(Bytes::from(parts.concat()));
         if random.chance(faults.late_puts) {
@@ -278,7 +294,7 @@ impl Backend {
     }
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
-        let request = Request::begin(&self.url).await?;
+        let request = Request::begin_change(&self.url).await?;
         names.iter().for_each(|name| request.store.queue(request.due, name, None));
         request.answer(|_| ()).await
     }
