@@ -319,5 +319,9 @@ def test_copying_goes_on_after_records_that_no_replica_has(tmp_path):
     with TieredCluster(1, tmp_path, Directory(tmp_path / "store")) as single:
         tier_corrupt_log(single, "lost")
         assert single.nodes[0].metric("norn_tier_lost_offsets_total") == 1
+        # As the oldest object, that of the lost record must not expire before its time.
+        single.cli.done("topic", "trim", "lost", "--before=1")
+        wait_for(lambda: sum(path.suffix == ".records" for path in Directory(tmp_path / "store").objects()) < 3)
+        assert single.offset("lost", EARLIEST) == 1
         single.cli.done("topic", "trim", "lost", "--before=2")
         assert single.cli.values("lost") == ["third"]

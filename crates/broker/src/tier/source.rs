@@ -19,7 +19,7 @@ use tracing::error;
 
 use super::{
     error::TierError,
-    led::{LedPartition, Snapshot, WHOLE_LOG},
+    led::{segments_from, LedPartition, Snapshot, WHOLE_LOG},
 };
 use crate::partition::View;
 
@@ -65,7 +65,10 @@ impl Source {
                         .await?
                         .filter(|range| range.next > first)
                         .ok_or(cause)?;
-                    return Ok(lost(led, view, id, first, range.next.min(limit)));
+                    let mut object = lost(led, view, id, first, range.next.min(limit));
+                    // Without a time it would expire at once, and consumers would skip the offsets without an error.
+                    object.entry.copied_ms = time_of_segment(view, object.entry.next.plus(-1));
+                    return Ok(object);
                 }
                 Err(cause) => return Err(cause.into()),
             };
@@ -126,6 +129,12 @@ fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offs
     let begun = view.log.epochs.entries().iter().filter(|it| (first..next).contains(&it.start));
     let epochs = begun.map(|it| EpochStart { epoch: it.epoch, start: it.start }).collect();
     BuiltObject { epochs, ..builder.finish(id, &Aborted::default()) }
+}
+
+/// The time by which retention judges the segment with `offset`, or the present one if that is unknown.
+fn time_of_segment(view: &View, offset: Offset) -> i64 {
+    let newest = segments_from(&view.log, offset).first().map(|segment| segment.newest_ms);
+    newest.filter(|ms| *ms > 0).unwrap_or_else(clock::wall_ms)
 }
 
 /// The verified batches from `offset` on that begin below `limit`; at least one.

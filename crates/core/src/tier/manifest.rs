@@ -34,7 +34,7 @@ pub struct ObjectEntry {
     pub footer_bytes: u32,
     /// Unix ms; -1 if no record has a timestamp.
     pub max_timestamp: i64,
-    /// When it was written (Unix ms), if a record has no timestamp; otherwise 0.
+    /// When it was written (Unix ms), if a record has no timestamp; for lost records, the time of their segment; otherwise 0.
     pub copied_ms: i64,
 }
 
