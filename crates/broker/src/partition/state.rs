@@ -467,7 +467,7 @@ impl PartitionState {
             reads: self.replication.reads().clone(),
             service: self.standing.service(),
             log_start,
-            tier: self.tiering.tier(),
+            tier: self.tiering.tier().filter(|_| !self.tiering.is_hidden),
             last_stable: before_repair
                 .map_or(stable, |bound| bound.min(stable))
                 .max(bounds.start)

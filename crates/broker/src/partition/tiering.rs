@@ -22,6 +22,8 @@ const COMMITS_MAX: usize = 64;
 pub(super) struct Tiering {
     /// `None` unless the topic is tiered.
     tier: Option<Tier>,
+    /// Whether the view lacks the tier, since a deletion that began without it is still under way.
+    pub is_hidden: bool,
     /// The local start that the leader of this epoch is asked for.
     wanted: Option<(LeaderEpoch, Offset)>,
     /// Allocated with the first request, since most partitions never have one.

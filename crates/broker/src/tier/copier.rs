@@ -132,7 +132,7 @@ impl Copier<'_> {
     async fn copy(&mut self, now: Snapshot, is_manifest_due: bool) -> Result<bool, TierError> {
         let context = &self.led.context;
         let (first, stable) = (self.uploads.next_offset(&now.tier, now.view.log.start), now.view.last_stable);
-        if !now.config.copies || first >= stable {
+        if !now.may_copy() || first >= stable {
             self.waiting_since = None;
             return Ok(false);
         }
@@ -153,7 +153,7 @@ impl Copier<'_> {
             if bytes == 0 { context.settings.object_bytes } else { bytes.min(context.settings.object_bytes) };
         drop(now);
         let _memory = context.buffer.acquire(bytes as usize).await;
-        let Some(now) = self.snapshot().filter(|now| now.config.copies && context.may_change()) else {
+        let Some(now) = self.snapshot().filter(|now| now.may_copy() && context.may_change()) else {
             return Ok(false);
         };
         let first = self.uploads.next_offset(&now.tier, now.view.log.start);

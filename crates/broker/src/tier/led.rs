@@ -84,6 +84,11 @@ impl LedPartition {
 }
 
 impl Snapshot {
+    /// Until the view has the tier, the partition may still delete records as an untiered one does.
+    pub fn may_copy(&self) -> bool {
+        self.config.copies && self.view.tier.is_some_and(|tier| tier.generation == self.tier.generation)
+    }
+
     /// The offset below which local retention wants no records, as far as they lie below `limit`.
     pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
         self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)

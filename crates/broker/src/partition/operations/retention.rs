@@ -1,5 +1,7 @@
 //! Deletes records at the start of the log: when they expire, or on a DeleteRecords request.
 
+use std::future::Future;
+
 use norn_core::Millis;
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;
@@ -57,7 +59,7 @@ async fn delete_before(
         return Err(ErrorCode::PolicyViolation);
     }
     let start = state.replica.bounds().delete_before(before)?;
-    let deleted = serve_during(state, log.delete_before(start)).await;
+    let deleted = serve_during_deletion(state, log.delete_before(start)).await;
     match deleted {
         Some(Ok(_)) => {
             state.log_start_changed(log);
@@ -69,6 +71,21 @@ async fn delete_before(
         }
         None => Err(ErrorCode::NotLeaderOrFollower),
     }
+}
+
+/// If the topic becomes tiered meanwhile, its copier learns that only afterwards. It would otherwise copy the records that are being
+/// deleted, and bring them back.
+async fn serve_during_deletion<T>(
+    state: &mut PartitionState,
+    deletion: impl Future<Output = T>,
+) -> Option<T> {
+    state.tiering.is_hidden = !state.tiering.is_on();
+    let deleted = serve_during(state, deletion).await;
+    if std::mem::take(&mut state.tiering.is_hidden) && state.tiering.is_on() {
+        norn_env::sometimes!("a topic becomes tiered during a deletion");
+        state.publisher.invalidate();
+    }
+    deleted
 }
 
 /// Deletes expired segments and the states of idle producers.
@@ -97,7 +114,7 @@ pub(in crate::partition) async fn enforce_retention(
     renew_snapshot(log, state);
     // Of a tiered partition only the leader decides what expires, in `crate::tier`.
     let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
-    let deleted = serve_during(state, log.retain(now, limit)).await;
+    let deleted = serve_during_deletion(state, log.retain(now, limit)).await;
     match deleted {
         Some(Ok(deleted)) if deleted.segments > 0 => {
             let (id, log_start) = (&state.context.id, log.start());
