@@ -131,7 +131,7 @@ fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offs
     BuiltObject { epochs, ..builder.finish(id, &Aborted::default()) }
 }
 
-/// The time by which retention judges the segment with `offset`, or the present one if that is unknown.
+/// The time of the newest record in the segment with `offset`, or the present one if that is unknown.
 fn time_of_segment(view: &View, offset: Offset) -> i64 {
     let newest = segments_from(&view.log, offset).first().map(|segment| segment.newest_ms);
     newest.filter(|ms| *ms > 0).unwrap_or_else(clock::wall_ms)

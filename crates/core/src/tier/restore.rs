@@ -78,7 +78,7 @@ impl StoredTopic {
 
     /// Gives Norn's default to each setting for which the new cluster would reject the topic, unless the operator has `chosen` its
     /// value. Returns these settings, each with the value that it would have had.
-    pub fn settle_conflicts(
+    pub fn resolve_conflicts(
         &mut self,
         defaults: &ConfigLayers<'_>,
         chosen: &ConfigMap,

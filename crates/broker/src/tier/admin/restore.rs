@@ -105,7 +105,7 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
             values.join(", "), topic.name, lifted.join(" --unset ")
         ));
     }
-    for (name, former) in topic.settle_conflicts(&defaults, &asked.configs) {
+    for (name, former) in topic.resolve_conflicts(&defaults, &asked.configs) {
         warnings.push(format!(
             "it gets {name}={}, since {former} conflicts with its other settings in this cluster",
             topic.configs[name]
