@@ -20,7 +20,7 @@ use super::{
     error::TierError,
     finding::{committed_manifest, find_forgotten, find_manifest, may_have_forgotten},
     led::{spans_from, LedPartition, Snapshot},
-    probe::while_mounted,
+    probe::{put_while_mounted, while_mounted},
     reporter::Reporter,
     source::Source,
     store::LONG_OBJECTS,
@@ -166,8 +166,7 @@ impl Copier<'_> {
         let entry = object.entry;
         context.pace(entry.bytes).await;
         let _permit = context.permits.acquire(1).await;
-        let put =
-            while_mounted(context, context.store.put(&self.led.prefix.records(entry.id), object.parts)).await;
+        let put = put_while_mounted(context, &self.led.prefix.records(entry.id), object.parts).await;
         put.inspect_err(|_| self.sweep_at = clock::now())?;
 
         norn_env::sometimes!("tier object put");
@@ -253,9 +252,7 @@ impl Copier<'_> {
         let expired = next.trim(start.unwrap_or_default());
         drop(now);
 
-        let put =
-            while_mounted(context, context.store.put(&led.prefix.manifest(next.id), vec![next.encode()]))
-                .await;
+        let put = put_while_mounted(context, &led.prefix.manifest(next.id), vec![next.encode()]).await;
         put.inspect_err(|_| self.sweep_at = clock::now())?;
         norn_env::sometimes!("tier manifest put");
         if let Some(delay) = norn_env::fail_point!("tier commit is late") {

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use super::{
     error::TierError,
     led::{LedPartition, Snapshot},
-    probe::{read_marker, while_mounted},
+    probe::{check_marker, while_mounted},
 };
 
 /// The tier's manifest; an empty one before the first commit.
@@ -81,8 +81,7 @@ pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<
 /// Commits an empty tier at the local start, so that all records on the disk stay and are copied again.
 async fn begin_anew(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
     // A store that has lost its marker since the last check may be another, which lacks the objects too.
-    let store = now.image.tier_store().map(|store| store.id).unwrap_or_default();
-    read_marker(&led.context, store, led.context.store.deadline()).await?;
+    check_marker(&led.context).await?;
     let start = now.tier.start.max(now.view.log.start);
     warn!(log = %led.name, %start, "the remote storage no longer has this partition: copying begins again at the local start");
     let newest = Tier { start, end: start, manifest: now.tier.manifest, is_trimmed: true, ..Tier::default() };

@@ -210,7 +210,7 @@ async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) 
 }
 
 /// Reads a part of the marker, since some stores fail only at ranges.
-pub(super) async fn read_marker(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
+async fn read_marker(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
     match context.store.objects.get(&marker_name(context, id), 1..9, deadline).await {
         Ok(_) => Ok(()),
         Err(error) if error.kind() == StoreErrorKind::NotFound => Err(other_store(context, id)),
@@ -227,10 +227,24 @@ pub(super) async fn while_mounted<T>(
     if !context.store.objects.is_directory() {
         return operation.await;
     }
-    let id = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
-    read_marker(context, id, context.store.deadline()).await?;
+    check_marker(context).await?;
     let result = operation.await;
-    read_marker(context, id, context.store.deadline()).await.and(result)
+    check_marker(context).await.and(result)
+}
+
+/// Puts an object that a partition is going to depend on.
+pub(super) async fn put_while_mounted(
+    context: &TierContext,
+    name: &str,
+    parts: Vec<Bytes>,
+) -> Result<(), TierError> {
+    while_mounted(context, context.store.put(name, parts)).await
+}
+
+/// Fails unless the store has the marker that the metadata names.
+pub(super) async fn check_marker(context: &TierContext) -> Result<(), TierError> {
+    let id = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
+    read_marker(context, id, context.store.deadline()).await
 }
 
 pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {

@@ -21,7 +21,11 @@ use uuid::Uuid;
 use super::catalog::{self, PARTITIONS_AT_ONCE};
 use crate::{
     controller::RequestError,
-    tier::{error::TierError, probe::while_mounted, probe_store, TierContext},
+    tier::{
+        error::TierError,
+        probe::{put_while_mounted, while_mounted},
+        probe_store, TierContext,
+    },
 };
 
 /// How long other nodes may take for each step.
@@ -157,7 +161,7 @@ async fn put_manifest(
             format!("it has records in {}, which this cluster uses or is deleting", origin.prefix.folder());
         return Err(Failure { code: ErrorCode::InvalidRequest, message });
     }
-    while_mounted(context, context.store.put(&new.prefix.manifest(new.id), vec![new.encode()])).await?;
+    put_while_mounted(context, &new.prefix.manifest(new.id), vec![new.encode()]).await?;
     Ok(Tier::of(&new))
 }
 
