@@ -1,22 +1,12 @@
 """The space of a deleted log is freed, whatever its readers do."""
 
 import contextlib
-import os
-import pathlib
 
 from broker import norn
 from cluster import wait_for
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
 SEGMENTS = 20
-
-
-def open_segments(broker, topic):
-    names = []
-    for link in pathlib.Path(f"/proc/{broker.process.pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            names.append(os.readlink(link))
-    return sum(f"/{topic}-0" in name and ".log" in name for name in names)
 
 
 def test_an_idle_fetch_session_keeps_no_segment_of_a_deleted_topic(broker):
@@ -32,6 +22,6 @@ def test_an_idle_fetch_session_keeps_no_segment_of_a_deleted_topic(broker):
     with contextlib.closing(KafkaConsumer(bootstrap_servers=broker.bootstrap, auto_offset_reset="earliest")) as consumer:
         consumer.assign([TopicPartition("gone", 0)])
         wait_for(lambda: consumer.poll(1000))
-        assert open_segments(broker, "gone") >= SEGMENTS
+        assert broker.open_segments("gone") >= SEGMENTS
         run("delete", "gone")
-        wait_for(lambda: open_segments(broker, "gone") == 0)
+        wait_for(lambda: broker.open_segments("gone") == 0)

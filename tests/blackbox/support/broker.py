@@ -1,6 +1,7 @@
 """A real `norn serve` process for one test: started on free ports, stopped or killed by pid, restarted on its data."""
 
 import atexit
+import contextlib
 import os
 import pathlib
 import re
@@ -143,6 +144,14 @@ class Broker:
         """Resident memory in bytes."""
         text = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(r"VmRSS:\s+(\d+) kB", text).group(1)) * 1024
+
+    def open_segments(self, topic):
+        """The number of this topic's segment files that the process has open, with those that are removed."""
+        names = []
+        for link in pathlib.Path(f"/proc/{self.process.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                names.append(os.readlink(link))
+        return sum(bool(re.search(rf"/{re.escape(topic)}-\d[^/]*/[^/]*\.log", name)) for name in names)
 
     def __enter__(self):
         return self.start()
