@@ -1,9 +1,10 @@
-"""Fixtures: a broker for one test, and one for a module."""
+"""Fixtures: brokers for a test or a module, and the conditions that they run under."""
 
 import signal
+import subprocess
 
 import pytest
-from broker import Broker
+from broker import ROOT, Broker
 
 
 @pytest.fixture
@@ -28,3 +29,11 @@ def without_stacks():
     before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])
     yield
     signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+@pytest.fixture(scope="session")
+def preload(tmp_path_factory):
+    """The environment of a process that can have the faults of faulty_host.c."""
+    library = tmp_path_factory.mktemp("preload") / "faulty_host.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/blackbox/support/faulty_host.c", "-ldl"], check=True)
+    return {"LD_PRELOAD": str(library)}

@@ -4,10 +4,9 @@ import fcntl
 import json
 import os
 import shutil
-import subprocess
 
 import pytest
-from broker import FULL, NORN, ROOT, Broker, norn, wait_until_healthy
+from broker import FULL, NORN, Broker, norn, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 from load import PARTITIONS, Load, Reader, create_topics
@@ -188,14 +187,12 @@ def test_a_directory_that_is_away_keeps_its_partitions_offline_and_is_migrated_w
         fixture.check()
 
 
-def test_a_migration_that_finds_the_disk_full_says_so_and_continues_at_the_next_start(tmp_path):
-    library, source = tmp_path / "faulty_host.so", ROOT / "tests/blackbox/support/faulty_host.c"
-    subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+def test_a_migration_that_finds_the_disk_full_says_so_and_continues_at_the_next_start(tmp_path, preload):
     # The last two fail after a commit. Segments and the WAL wait some seconds for space.
     suffixes = [".log", ".wal"] * FULL + [".staged.tmp", "/snapshot.tmp", "b/meta.properties.tmp", ".snapshot.tmp"]
     fixture = Fixture(f"{FIRST_RELEASE}-power-loss", tmp_path)
     for suffix in suffixes:
-        fixture.broker.env = {"LD_PRELOAD": str(library), "NORN_TEST_FULL_FOR": suffix}
+        fixture.broker.env = {**preload, "NORN_TEST_FULL_FOR": suffix}
         log = refusal(fixture.broker)
         assert "No space left on device" in log and "the migration then continues" in log, log
     fixture.broker.env = {}

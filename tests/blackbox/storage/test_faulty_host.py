@@ -2,22 +2,13 @@
 
 import pathlib
 import socket
-import subprocess
 from contextlib import ExitStack, closing, suppress
 
-import pytest
 import test_compaction as compaction
-from broker import ROOT, Broker
+from broker import Broker
 from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
 from test_descriptors import SEGMENT, idle_client, limit
-
-
-@pytest.fixture(scope="module")
-def preload(tmp_path_factory):
-    library = tmp_path_factory.mktemp("preload") / "faulty_host.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/blackbox/support/faulty_host.c", "-ldl"], check=True)
-    return {"LD_PRELOAD": str(library)}
 
 
 def assert_replicates(brokers):

@@ -18,6 +18,20 @@ def store(tmp_path):
     return Directory(tmp_path / "store")
 
 
+@pytest.fixture
+def unmount_at_put(tmp_path, store, preload, monkeypatch):
+    """Brokers that start after the call lose their store as they begin to put such an object. Returns where the store is then."""
+
+    def arm(suffix):
+        away = Directory(tmp_path / "away")
+        fault = {"NORN_TEST_UNMOUNT_AT": f"{suffix}#", "NORN_TEST_MOUNT": store.path, "NORN_TEST_AWAY": away.path}
+        for name, value in {**preload, **fault}.items():
+            monkeypatch.setenv(name, str(value))
+        return away
+
+    return arm
+
+
 def test_a_cluster_whose_first_broker_has_lost_the_store_cannot_be_taken_over(tmp_path, store):
     live, mount = TieredCluster(2, tmp_path / "live", store, **HASTY), tmp_path / "mount"
     mount.symlink_to(store.path)
@@ -79,6 +93,33 @@ def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks
         cluster.wait_until_only_tiered("t")
         assert cluster.cli.values("t") == [*earlier, "unmounted"]
         assert "the manifest is lost" not in cluster.logs()
+
+
+def test_records_are_copied_again_if_the_directory_was_unmounted_during_their_put(tmp_path, store, unmount_at_put):
+    away = unmount_at_put(".records")
+    with TieredCluster(1, tmp_path, store, **{INTERVAL: 600_000}) as cluster:
+        cluster.create("t")
+        cluster.cli.write("t", numbers(3))
+        wait_for(lambda: "lacks this cluster's marker" in cluster.logs() and any(path.suffix == ".records" for path in store.objects()))
+        exchange(store.path, away.path)
+
+        cluster.wait_until_only_tiered("t")
+        cluster.cli.done("tier", "verify")
+        assert cluster.cli.values("t") == numbers(3)
+
+
+def test_a_restore_creates_no_topic_if_the_directory_is_unmounted_meanwhile(tmp_path, store, unmount_at_put):
+    with TieredCluster(1, tmp_path / "old", store) as old:
+        old.create("t")
+        old.cli.write("t", numbers(3))
+        old.wait_until_copied("t")
+    away, restore = unmount_at_put(".manifest"), ("tier", "restore", "--from", old.id)
+    with TieredCluster(1, tmp_path / "new", store) as new:
+        assert "lacks this cluster's marker" in new.cli.failed(*restore)
+        exchange(store.path, away.path)
+
+        new.cli.done(*restore)
+        assert new.cli.values("t") == numbers(3)
 
 
 def test_an_unused_store_is_replaced_with_a_warning(tmp_path, store):

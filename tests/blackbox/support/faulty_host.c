@@ -6,12 +6,16 @@
 // NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
 // NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
+// NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <netdb.h>
+#include <stdarg.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -43,6 +47,19 @@ DIR *opendir(const char *path) {
         fclose(file);
     }
     return NEXT(opendir)(path);
+}
+
+int open64(const char *path, int flags, ...) {
+    static atomic_flag is_unmounted = ATOMIC_FLAG_INIT;
+    const char *text = getenv("NORN_TEST_UNMOUNT_AT");
+    if (text && strstr(path, text) && !atomic_flag_test_and_set(&is_unmounted)) {
+        renameat2(AT_FDCWD, getenv("NORN_TEST_MOUNT"), AT_FDCWD, getenv("NORN_TEST_AWAY"), RENAME_EXCHANGE);
+    }
+    va_list rest;
+    va_start(rest, flags);
+    int mode = flags & O_CREAT ? va_arg(rest, int) : 0;
+    va_end(rest);
+    return NEXT(open64)(path, flags, mode);
 }
 
 static int is_full_for(int fd) {
