@@ -57,7 +57,7 @@ impl TierMetrics {
             ),
             (
                 "norn_tier_unknown_topics",
-                "Folders of this cluster in the remote storage that belong to no topic",
+                "Folders of this cluster in the remote storage that belong to no topic, or have partitions that it lacks",
                 &self.unknown_topics,
             ),
         ];

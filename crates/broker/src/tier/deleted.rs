@@ -1,4 +1,4 @@
-//! The first broker removes the objects of deleted topics, and reports folders that belong to no topic.
+//! The first broker removes the objects of deleted topics, and reports folders that belong to no topic or partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,6 +8,7 @@ use std::{
 use norn_core::{
     controller::TierRequest,
     health::Partitions,
+    metadata::Image,
     tier::{cluster_folder, topic_folder, Prefix},
 };
 use norn_env::clock::{self, Instant};
@@ -112,7 +113,35 @@ impl Purger {
                  `norn tier list` shows their names"
             );
         }
-        self.unknown.set(unknown.count as i64);
+        let outgrown = self.survey_partitions(&image).await?;
+        self.unknown.set(unknown.count as i64 + outgrown);
         Ok(())
+    }
+
+    /// Reports and counts the topics to which only the original of this cluster has added partitions.
+    async fn survey_partitions(&self, image: &Image) -> Result<i64, TierError> {
+        if !image.tier_store().is_some_and(|store| store.is_inherited) {
+            return Ok(0);
+        }
+        let (context, store, mut count) = (&*self.context, &self.context.store, 0);
+        let tiered = Vec::from_iter(image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id));
+        for id in tiered {
+            let folders =
+                store.objects.folders(&topic_folder(&context.cluster, id), store.deadline()).await?;
+            let last = folders.iter().filter_map(|folder| folder.parse::<i32>().ok()).max();
+            let total = last.map_or(0, |last| last.saturating_add(1));
+            // The topic may have grown during the survey.
+            if let Some(topic) =
+                context.controller.image().topic(id).filter(|it| it.partition_count() < total)
+            {
+                warn!(
+                    "the remote storage has partitions that this cluster has lost with a backup or a recovery: \
+                     `norn topic add-partitions {} --total {total}` brings their records back",
+                    topic.name
+                );
+                count += 1;
+            }
+        }
+        Ok(count)
     }
 }

@@ -1,6 +1,6 @@
 //! Tiered storage in the controller: the commits of leaders, the store's identity, and topics that begin or cease to be tiered.
 
-use norn_protocol::types::{LeaderEpoch, TopicId};
+use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -57,12 +57,18 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::RegisterStore { id, replaces }, store)
             if replaces == store.map(|store| store.id) && !image.uses_store() =>
         {
-            vec![Record::TierStore(TierStore { id, claim: Claim::default(), is_superseded: false })]
+            vec![Record::TierStore(TierStore {
+                id,
+                claim: Claim::default(),
+                is_superseded: false,
+                is_inherited: false,
+            })]
         }
         (TierRequest::Claim { present, next, takes_over }, Some(store))
             if (store.claim, store.is_superseded) == (present, takes_over) && next > present =>
         {
-            vec![Record::TierStore(TierStore { claim: next, is_superseded: false, ..store })]
+            let is_inherited = store.is_inherited || takes_over;
+            vec![Record::TierStore(TierStore { claim: next, is_superseded: false, is_inherited, ..store })]
         }
         (TierRequest::Yield(seen), Some(store)) if seen > store.claim && !store.is_superseded => {
             superseding_records(image)
@@ -139,6 +145,17 @@ pub(crate) fn superseding_records(image: &Image) -> Vec<Record> {
         image.tier_store().map(|store| Record::TierStore(TierStore { is_superseded: true, ..store })),
     );
     records
+}
+
+/// The records that go with the growth of a topic to `total` partitions. The original of this cluster may have added them before, so
+/// their leaders must look into the store first. Their first manifests would otherwise turn its records into garbage.
+pub(super) fn growth(image: &Image, topic: &Topic, total: i32) -> Vec<Record> {
+    let is_copy = image.tier_store().is_some_and(|store| store.is_superseded || store.is_inherited);
+    if !is_copy || !topic.is_tiered() {
+        return vec![];
+    }
+    let added = (topic.partition_count()..total).map(PartitionIndex);
+    added.map(|index| Record::Tier { topic: topic.id, index, tier: Tier::default().outdated() }).collect()
 }
 
 /// Checks the settings that a new or present topic is about to get.

@@ -379,7 +379,8 @@ pub(super) fn grow(
     bounds::check_partitions(image, &assignments)?;
     check_capacity(image, capacity, &assignments)?;
     let mut placed = placement.clone();
-    let records: Vec<Record> = new_partitions(image, topic.id, first, &assignments, &mut placed).collect();
+    let mut records = Vec::from_iter(new_partitions(image, topic.id, first, &assignments, &mut placed));
+    records.extend(tiers::growth(image, topic, asked.total));
     draft.write(&records)?;
     *placement = placed;
     Ok(())

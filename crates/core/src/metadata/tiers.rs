@@ -75,6 +75,8 @@ pub struct TierStore {
     pub claim: Claim,
     /// Whether this metadata is an old copy, whose original may still use the store. No broker changes an object meanwhile.
     pub is_superseded: bool,
+    /// Whether such a copy has taken the store over. The store may then have partitions that only the original had added.
+    pub is_inherited: bool,
 }
 
 /// The part of the image that belongs to no topic.

@@ -107,3 +107,24 @@ fn old_metadata_commits_nothing_before_the_found_manifest_and_leads_above_its_ep
     assert_eq!(tier(&cluster), Tier { generation: 2, ..written(9, 5, 30) });
     assert_eq!(cluster.partition(1, 0).leader_epoch, LeaderEpoch(6));
 }
+
+#[test]
+fn only_in_a_copy_of_a_cluster_does_an_added_partition_look_into_the_store() {
+    let adds_outdated = |cluster: &mut Cluster, total| {
+        let topics = vec![PartitionsToCreate { name: "t".to_owned(), total, assignments: None }];
+        cluster.item(Request::CreatePartitions { topics, validate_only: false }).unwrap();
+        cluster.image().topic(id(1)).unwrap().tier(PartitionIndex(total - 1)).unwrap().is_outdated
+    };
+    let claim = |present, next, takes_over| {
+        Request::Tier(TierRequest::Claim { present: Claim(present), next: Claim(next), takes_over })
+    };
+    let mut cluster = tiered();
+    cluster.ask(claim(0, 1, false));
+    assert!(!adds_outdated(&mut cluster, 2));
+    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    assert!(adds_outdated(&mut cluster, 3));
+    cluster.ask(claim(1, 8, true));
+    cluster.ask(claim(8, 9, false));
+    assert!(!cluster.image().tier_store().unwrap().is_superseded);
+    assert!(adds_outdated(&mut cluster, 4));
+}

@@ -112,6 +112,8 @@ pub(super) struct TierStoreFields {
     claim: u64,
     #[prost(bool, tag = "3")]
     is_superseded: bool,
+    #[prost(bool, tag = "4")]
+    is_inherited: bool,
 }
 
 impl From<&Record> for TierStoreFields {
@@ -121,6 +123,7 @@ impl From<&Record> for TierStoreFields {
             id: store.id.as_bytes().to_vec(),
             claim: store.claim.0,
             is_superseded: store.is_superseded,
+            is_inherited: store.is_inherited,
         }
     }
 }
@@ -128,8 +131,9 @@ impl From<&Record> for TierStoreFields {
 impl TryFrom<TierStoreFields> for Record {
     type Error = Invalid;
 
-    fn try_from(TierStoreFields { id, claim, is_superseded }: TierStoreFields) -> Result<Record, Invalid> {
-        Ok(Record::TierStore(TierStore { id: uuid(&id)?, claim: Claim(claim), is_superseded }))
+    fn try_from(fields: TierStoreFields) -> Result<Record, Invalid> {
+        let TierStoreFields { id, claim, is_superseded, is_inherited } = fields;
+        Ok(Record::TierStore(TierStore { id: uuid(&id)?, claim: Claim(claim), is_superseded, is_inherited }))
     }
 }
 

@@ -33,7 +33,12 @@ fn of_tiers() -> Vec<Record> {
         ..trimmed
     };
     vec![
-        Record::TierStore(TierStore { id: Uuid::from_u128(50), claim: Claim(9), is_superseded: true }),
+        Record::TierStore(TierStore {
+            id: Uuid::from_u128(50),
+            claim: Claim(9),
+            is_superseded: true,
+            is_inherited: false,
+        }),
         Record::Tier { topic: id(1), index: PartitionIndex(0), tier: trimmed },
         Record::Tier { topic: id(1), index: PartitionIndex(1), tier: outdated },
         Record::DeletedTier { topic: id(3), is_purged: false },
