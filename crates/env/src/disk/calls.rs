@@ -128,7 +128,7 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     }
 }
 
-pub(super) fn space(root: &Path) -> io::Result<Space> {
+pub(crate) fn space(root: &Path) -> io::Result<Space> {
     use std::os::unix::ffi::OsStrExt;
     let path = std::ffi::CString::new(root.as_os_str().as_bytes())?;
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::zeroed();

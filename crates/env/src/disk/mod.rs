@@ -25,7 +25,7 @@ mod root_sync;
 #[cfg(not(madsim))]
 mod boot_id;
 #[cfg(not(madsim))]
-mod calls;
+pub(crate) mod calls;
 #[cfg(not(madsim))]
 mod open_file;
 #[cfg(not(madsim))]

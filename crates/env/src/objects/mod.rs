@@ -23,6 +23,7 @@ use self::real::Backend;
 use crate::sim::objects::Backend;
 use crate::{
     clock::{self, Instant},
+    disk::Space,
     task,
 };
 
@@ -188,6 +189,14 @@ impl ObjectStore {
     pub async fn delete(&self, names: &[String], deadline: Instant) -> Result<(), StoreError> {
         let Some(first) = names.first() else { return Ok(()) };
         self.attempt("delete", first, deadline, self.backend()?.delete(names)).await
+    }
+
+    /// The space of a directory's file system. `None` if the store states no size.
+    pub async fn space(&self, deadline: Instant) -> Result<Option<Space>, StoreError> {
+        if !self.is_directory {
+            return Ok(None);
+        }
+        self.attempt("measure", ".", deadline, self.backend()?.space()).await
     }
 
     fn backend(&self) -> Result<&Arc<Backend>, StoreError> {

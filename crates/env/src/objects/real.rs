@@ -30,7 +30,11 @@ use super::{
     location::{Location, Place},
     Listed, StoreError, StoreErrorKind, Wanted,
 };
-use crate::{clock::Instant, task};
+use crate::{
+    clock::Instant,
+    disk::{calls, Space},
+    task,
+};
 
 /// Threads that start with their first request.
 struct Pool {
@@ -208,6 +212,14 @@ impl Backend {
             Ok(())
         };
         self.run(&OTHERS, delete).await
+    }
+
+    pub async fn space(&self) -> Result<Option<Space>, StoreError> {
+        let Some(root) = self.directory() else { return Ok(None) };
+        let measure =
+            async move { Ok(task::blocking("measure the store", move || calls::space(&root)).await?) };
+        // File systems that are backed by a bucket may report zeros.
+        Ok(Some(self.run(&OTHERS, measure).await?).filter(|space| space.total > 0))
     }
 
     fn directory(&self) -> Option<PathBuf> {

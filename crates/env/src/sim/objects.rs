@@ -287,6 +287,11 @@ impl Backend {
         Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())
     }
 
+    /// The simulated store has no size.
+    pub async fn space(&self) -> Result<Option<crate::disk::Space>, StoreError> {
+        Ok(None)
+    }
+
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let all = self.list(folder, "", usize::MAX).await?;
         let names = all.iter().filter_map(|object| Some(object.name[folder.len()..].split_once('/')?.0));
