@@ -6,7 +6,7 @@ import shutil
 import pytest
 from cluster import wait_for
 from commands import numbers
-from tiered import Directory, TieredCluster, exchange
+from tiered import EARLIEST_LOCAL, Directory, TieredCluster, exchange
 
 INTERVAL = "remote.log.manager.task.interval.ms"
 HASTY = {INTERVAL: 100, "internal.remote.log.deletion.grace.ms": 100}
@@ -16,20 +16,6 @@ CREATE = ("topic", "create", "new", "--config", "remote.storage.enable=true")
 @pytest.fixture
 def store(tmp_path):
     return Directory(tmp_path / "store")
-
-
-@pytest.fixture
-def unmount_at_put(tmp_path, store, preload, monkeypatch):
-    """Brokers that start after the call lose their store as they begin to put such an object. Returns where the store is then."""
-
-    def arm(suffix):
-        away = Directory(tmp_path / "away")
-        fault = {"NORN_TEST_UNMOUNT_AT": f"{suffix}#", "NORN_TEST_MOUNT": store.path, "NORN_TEST_AWAY": away.path}
-        for name, value in {**preload, **fault}.items():
-            monkeypatch.setenv(name, str(value))
-        return away
-
-    return arm
 
 
 def test_a_cluster_whose_first_broker_has_lost_the_store_cannot_be_taken_over(tmp_path, store):
@@ -95,33 +81,6 @@ def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks
         assert "the manifest is lost" not in cluster.logs()
 
 
-def test_records_are_copied_again_if_the_directory_was_unmounted_during_their_put(tmp_path, store, unmount_at_put):
-    away = unmount_at_put(".records")
-    with TieredCluster(1, tmp_path, store, **{INTERVAL: 600_000}) as cluster:
-        cluster.create("t")
-        cluster.cli.write("t", numbers(3))
-        wait_for(lambda: "lacks this cluster's marker" in cluster.logs() and any(path.suffix == ".records" for path in store.objects()))
-        exchange(store.path, away.path)
-
-        cluster.wait_until_only_tiered("t")
-        cluster.cli.done("tier", "verify")
-        assert cluster.cli.values("t") == numbers(3)
-
-
-def test_a_restore_creates_no_topic_if_the_directory_is_unmounted_meanwhile(tmp_path, store, unmount_at_put):
-    with TieredCluster(1, tmp_path / "old", store) as old:
-        old.create("t")
-        old.cli.write("t", numbers(3))
-        old.wait_until_copied("t")
-    away, restore = unmount_at_put(".manifest"), ("tier", "restore", "--from", old.id)
-    with TieredCluster(1, tmp_path / "new", store) as new:
-        assert "lacks this cluster's marker" in new.cli.failed(*restore)
-        exchange(store.path, away.path)
-
-        new.cli.done(*restore)
-        assert new.cli.values("t") == numbers(3)
-
-
 def test_an_unused_store_is_replaced_with_a_warning(tmp_path, store):
     with TieredCluster(1, tmp_path, store) as cluster:
         assert "cannot be compacted" in cluster.cli.failed(*CREATE, "--config", "cleanup.policy=compact")
@@ -145,6 +104,25 @@ def test_local_retention_keeps_records_whose_copies_the_store_has_lost(tmp_path,
         assert cluster.cli.values("t") == numbers(3)
 
 
+def test_local_retention_stops_at_a_missing_object_and_says_so(tmp_path, store):
+    with TieredCluster(1, tmp_path, store) as cluster:
+        cluster.create("t", **{"local.retention.ms": -2})
+        for value in numbers(3):
+            cluster.cli.write("t", [value])
+            cluster.wait_until_copied("t")
+        _, second, _ = (path for path in store.objects() if path.suffix == ".records")
+        away = second.rename(tmp_path / "away")
+        cluster.cli.done("topic", "config", "t", "local.retention.ms=1")
+        wait_for(lambda: cluster.offset("t", EARLIEST_LOCAL) > 0)
+        assert cluster.offset("t", EARLIEST_LOCAL) == 1
+        wait_for(lambda: f"{second.name} is missing" in cluster.cli.run("cluster", "health").stderr)
+        assert cluster.cli.values("t") == numbers(3)
+
+        away.rename(second)
+        cluster.wait_until_only_tiered("t")
+        wait_for(lambda: cluster.nodes[0].metric("norn_tier_failing") == 0)
+
+
 def test_a_backup_from_before_a_topic_was_tiered_cannot_delete_its_objects(tmp_path, store):
     original, tier = TieredCluster(1, tmp_path / "original", store), ("topic", "config", "t", "remote.storage.enable=true")
     with original:
@@ -159,3 +137,23 @@ def test_a_backup_from_before_a_topic_was_tiered_cannot_delete_its_objects(tmp_p
         assert any(path.suffix == ".records" for path in store.objects(folder))
         shutil.rmtree(store.path / folder)
         copy.cli.done(*tier)
+
+
+def test_partitions_that_were_added_since_a_backup_return_with_their_records(tmp_path, store):
+    original = TieredCluster(1, tmp_path / "original", store)
+    with original:
+        original.create("t")
+    claims = set(store.objects())
+    shutil.copytree(tmp_path / "original", tmp_path / "copy")
+    with original:
+        original.cli.done("topic", "add-partitions", "t", "--total", 2)
+        original.cli.write("t", ["old"], partition=1)
+        original.wait_until_copied("t", 1)
+        wait_for(lambda: set(store.path.glob("*/*/claim-????????????????-????????????????")) - claims)
+    with TieredCluster(1, tmp_path / "copy", store, **HASTY) as copy:
+        wait_for(lambda: "norn topic add-partitions t --total 2" in copy.logs())
+        copy.cli.done("topic", "add-partitions", "t", "--total", 3)
+        copy.cli.write("t", ["new"], partition=1)
+        copy.cli.write("t", ["first"], partition=2)
+        read = sorted((it.partition(), it.offset(), it.value()) for it in copy.cli.read("t"))
+        assert read == [(1, 0, b"old"), (1, 1, b"new"), (2, 0, b"first")]

@@ -6,6 +6,8 @@
 // NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
 // NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
+// NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
+// NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
@@ -20,6 +22,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -60,6 +63,23 @@ int open64(const char *path, int flags, ...) {
     int mode = flags & O_CREAT ? va_arg(rest, int) : 0;
     va_end(rest);
     return NEXT(open64)(path, flags, mode);
+}
+
+int statvfs(const char *directory, struct statvfs *space) {
+    const char *name = getenv("NORN_TEST_CRAMPED");
+    int failed = NEXT(statvfs)(directory, space);
+    if (failed || !name) return failed;
+    char path[4096];
+    snprintf(path, sizeof path, "%s/%s", directory, name);
+    if (!access(path, F_OK)) space->f_bavail = 1;
+    return 0;
+}
+
+int unlink(const char *path) {
+    const char *flag = getenv("NORN_TEST_NO_UNLINK");
+    if (!flag || !strstr(path, ".manifest") || access(flag, F_OK)) return NEXT(unlink)(path);
+    errno = EACCES;
+    return -1;
 }
 
 static int is_full_for(int fd) {

@@ -110,9 +110,10 @@ impl Board {
         self.stalled_shares.subscribe()
     }
 
-    /// Why a partition that is led here is not copied to the store at present.
+    /// Why a partition that is led here is not copied to the store at present, or keeps its copied records.
     pub fn tier_error(&self, topic: TopicId, index: i32) -> Option<String> {
-        self.tier.cause(TierWork::Copy(topic, index)).or_else(|| self.tier.cause(TierWork::Check))
+        let works = [TierWork::Copy(topic, index), TierWork::Check, TierWork::Discard(topic, index)];
+        works.into_iter().find_map(|work| self.tier.cause(work))
     }
 
     pub fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {

@@ -24,6 +24,8 @@ pub(crate) enum TierWork {
     /// The removal of deleted topics.
     Purge,
     Copy(TopicId, i32),
+    /// The local retention of a partition.
+    Discard(TopicId, i32),
 }
 
 #[derive(Debug)]

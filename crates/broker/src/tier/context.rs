@@ -53,6 +53,7 @@ pub(crate) struct TierContext {
     /// For the records of objects that are being put.
     pub(super) buffer: Budget,
     pub(super) permits: Budget,
+    min_free_bytes: u64,
     // Neither is locked across an await.
     rate: Mutex<Bucket>,
     resolved: Mutex<Resolved>,
@@ -80,6 +81,7 @@ impl TierContext {
             verified: watch::Sender::new(None),
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
+            min_free_bytes: config.storage.min_free_bytes,
             resolved: Mutex::default(),
             rate: Mutex::new(Bucket::new(clock::now())),
             settings,
@@ -140,6 +142,18 @@ impl TierContext {
     pub(super) async fn request(&self, request: TierRequest) -> Result<(), TierError> {
         self.controller.request(Request::Tier(request), self.store.deadline()).await?;
         Ok(())
+    }
+
+    /// Fails if the copies under way would leave too little of a directory's volume. Logs may share that volume, and only a further
+    /// manifest lets retention delete objects.
+    pub(super) async fn require_space(&self) -> Result<(), TierError> {
+        let Some(space) = self.store.objects.space(self.store.deadline()).await? else { return Ok(()) };
+        // The setting is chosen for the data directories, which may be far larger.
+        let kept = self.min_free_bytes.min(space.total / 10);
+        match space.usable >= kept + self.buffer.in_flight() {
+            true => Ok(()),
+            false => Err(TierError::Full { location: self.store.objects.location().to_owned(), kept }),
+        }
     }
 
     /// Waits until `remote.log.manager.copy.max.bytes.per.second` allows so many more bytes.

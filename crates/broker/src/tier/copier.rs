@@ -45,6 +45,8 @@ struct Copier<'a> {
     /// When the garbage may go, and the next manifest may be written.
     manifest_at: Instant,
     sweep_at: Instant,
+    /// How often in a row the deletion of garbage has failed. The steps between two attempts do not show that it works again.
+    tidy_failures: u32,
     /// After the topic was switched off in this generation: when its emptied folder is listed again.
     emptied: Option<(u32, Instant)>,
 }
@@ -62,13 +64,18 @@ pub(super) async fn run(led: &LedPartition) {
         garbage: vec![],
         manifest_at: clock::now(),
         sweep_at: clock::now(),
+        tidy_failures: 0,
         emptied: None,
     };
     loop {
         // Boxed, so that an idle partition does not keep the memory of a step.
         match Box::pin(copier.step()).await {
             Ok(has_copied) => {
-                reporter.succeeded();
+                // Stores fail single requests now and then.
+                match copier.tidy_failures > 1 {
+                    true => reporter.partly_succeeded(),
+                    false => reporter.succeeded(),
+                }
                 if !has_copied {
                     led.context.tick().await;
                 }
@@ -96,12 +103,14 @@ impl Copier<'_> {
         }
         if !now.topic.is_tiered() {
             drop(now);
+            self.tidy_failures = 0;
             return self.clear(&tier).await.map(|()| false);
         }
         // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
         let copied = self.copy(now, is_manifest_due).await;
         if is_manifest_due {
             let tidied = self.tidy().await;
+            self.tidy_failures = if tidied.is_ok() { 0 } else { self.tidy_failures.saturating_add(1) };
             self.publish().await?;
             tidied?;
         }
@@ -153,6 +162,7 @@ impl Copier<'_> {
             if bytes == 0 { context.settings.object_bytes } else { bytes.min(context.settings.object_bytes) };
         drop(now);
         let _memory = context.buffer.acquire(bytes as usize).await;
+        context.require_space().await?;
         let Some(now) = self.snapshot().filter(|now| now.may_copy() && context.may_change()) else {
             return Ok(false);
         };

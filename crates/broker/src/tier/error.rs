@@ -1,5 +1,7 @@
 //! Why a step of tiered storage has failed. Each step is tried again.
 
+use std::ops::Range;
+
 use norn_core::tier::FormatError;
 use norn_env::objects::{StoreError, StoreErrorKind};
 use norn_log::ReadError;
@@ -39,6 +41,15 @@ pub(super) enum TierError {
          restore them into a new cluster with `norn tier restore`, or delete that folder if nobody needs it"
     )]
     UnknownObjects(String),
+    #[error(
+        "{location} is nearly full, and copies must leave {kept} bytes free (log.dir.min.free.bytes): add space, or lower the \
+         retention of tiered topics"
+    )]
+    Full { location: String, kept: u64 },
+    #[error(
+        "{name} is missing, so only the disks have the offsets {offsets:?}: put it back. To give them up, create it with any text"
+    )]
+    LostRecords { name: String, offsets: Range<i64> },
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
     #[error(

@@ -1,6 +1,6 @@
 //! Retention of a led partition. It runs beside the copier. Total retention needs no store, so it goes on while that is down.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
     metadata::{Partition, Tier},
@@ -12,9 +12,11 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::{
+    error::TierError,
     led::{segments_from, spans_from, LedPartition, Snapshot},
-    reporter::GaugePart,
+    reporter::{GaugePart, Reporter},
 };
+use crate::status::TierWork;
 
 /// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
 pub(super) async fn run(led: &LedPartition, changed: &Notify) {
@@ -40,16 +42,25 @@ async fn run_total(led: &LedPartition) {
 }
 
 async fn run_local(led: &LedPartition, changed: &Notify) {
-    let mut move_start = None;
+    let (mut move_start, mut reporter) = (None, None::<Reporter>);
+    let new_reporter = || {
+        let work = TierWork::Discard(led.prefix.topic_id, led.index.0);
+        Reporter::new(&led.context, work, format!("the local retention of {}", led.name))
+    };
     loop {
-        if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
+        let wanted = led.snapshot().filter(|now| !now.tier.is_outdated).and_then(|now| {
             // It stays during the move, since each higher one would make the new replica begin again.
             move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
-            if wanted_start(led, &now, move_start).is_some() {
-                // It keeps the files of deleted segments open.
-                drop(now);
-                Box::pin(discard_local(led, move_start)).await;
+            Some(now.view.log.start..wanted_start(led, &now, move_start)?)
+        });
+        if let Some(offsets) = wanted {
+            let reporter = reporter.get_or_insert_with(new_reporter);
+            match Box::pin(discard_local(led, offsets, move_start)).await {
+                Ok(()) => reporter.succeeded(),
+                Err(error) => reporter.failed(error).await,
             }
+        } else {
+            reporter = None;
         }
         select! {
             () = changed.notified() => {}
@@ -58,17 +69,37 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
     }
 }
 
-/// Raises the local start if the store has the manifest now. After a wipe or a rollback, the disks may have the only copy.
-async fn discard_local(led: &LedPartition, move_start: Option<Offset>) {
+/// Deletes these offsets from the disks, as far as the store has them now. After a wipe or a rollback, the disks may have the only copy.
+async fn discard_local(
+    led: &LedPartition,
+    offsets: Range<Offset>,
+    move_start: Option<Offset>,
+) -> Result<(), TierError> {
     let _permit = led.context.permits.acquire(1).await;
-    let Some(Tier { manifest: Some(id), generation, end, .. }) = led.tier() else { return };
-    if led.context.store.manifest(&led.prefix, id).await.is_err() {
-        return led.is_manifest_in_doubt.store(true, Relaxed);
+    let Some(Tier { manifest: Some(id), generation, start, end, .. }) = led.tier() else { return Ok(()) };
+    let manifest = match led.context.store.manifest(&led.prefix, id).await {
+        Err(error) if error.is_lost_object() => {
+            led.is_manifest_in_doubt.store(true, Relaxed);
+            return Ok(());
+        }
+        read => read?,
+    };
+    let offsets = offsets.start.max(start)..offsets.end.min(end);
+    let unconfirmed = led.context.store.first_unconfirmed(&manifest, &offsets).await;
+    let confirmed = unconfirmed.as_ref().map_or(offsets.end, |(object, _)| object.first);
+
+    // The settings may have changed meanwhile, and total retention may have deleted objects.
+    let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return Ok(()) };
+    if let Some(start) = wanted_start(led, &now, move_start).filter(|_| confirmed > offsets.start) {
+        now.partition.want_local_start(led.epoch, start.min(confirmed));
     }
-    // The settings may have changed meanwhile.
-    let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return };
-    if let Some(start) = wanted_start(led, &now, move_start) {
-        now.partition.want_local_start(led.epoch, start.min(end));
+    match unconfirmed.filter(|(object, _)| object.next > now.tier.start) {
+        Some((object, error)) if error.is_lost_object() => Err(TierError::LostRecords {
+            name: manifest.name_of(&object),
+            offsets: object.first.max(offsets.start).0..object.next.0,
+        }),
+        Some((_, error)) => Err(error),
+        None => Ok(()),
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct LedPartition {
     pub prefix: Prefix,
     pub index: PartitionIndex,
     pub epoch: LeaderEpoch,
-    /// Set when the committed manifest is missing or cannot be read, so that the disks keep what they still have. The copier then reads it
+    /// Set when the committed manifest is missing or corrupt, so that the disks keep what they still have. The copier then reads it
     /// again, and reports why that fails.
     pub is_manifest_in_doubt: AtomicBool,
 }

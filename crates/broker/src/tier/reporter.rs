@@ -52,6 +52,13 @@ impl Reporter {
         }
     }
 
+    /// The failure stays reported, but its pauses do not grow, since they would hold up the part that works.
+    pub fn partly_succeeded(&mut self) {
+        if let Some(backoff) = &mut self.backoff {
+            *backoff = self.context.backoff();
+        }
+    }
+
     /// Also waits until the next attempt is due.
     pub async fn failed(&mut self, error: TierError) {
         self.context.metrics.tier.errors.inc();

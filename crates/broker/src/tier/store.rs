@@ -1,7 +1,12 @@
 //! Operations on the object store that take several requests, each with its own deadline.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use norn_core::tier::{FormatError, Manifest, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX};
+use futures::future::join_all;
+use norn_core::tier::{
+    FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     objects::ObjectStore,
@@ -16,6 +21,8 @@ use crate::config::TierSettings;
 /// The names in one request, which must fit its deadline.
 const LISTED_AT_ONCE: usize = 10_000;
 const DELETED_AT_ONCE: usize = 1000;
+/// The objects of one partition that are asked for at once.
+const CONFIRMED_AT_ONCE: usize = 16;
 /// So many reads in a row must give the same wrong bytes before an object counts as corrupt.
 const READS_MAX: usize = 3;
 
@@ -81,6 +88,27 @@ impl Store {
             is_garbled |= *first.get_or_insert_with(|| bytes.clone()) != bytes;
         }
         Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
+    }
+
+    /// Reads one byte of each object with these offsets. Returns the first for which that fails.
+    pub async fn first_unconfirmed(
+        &self,
+        manifest: &Manifest,
+        offsets: &Range<Offset>,
+    ) -> Option<(ObjectEntry, TierError)> {
+        let objects = manifest.objects_from(offsets.start);
+        let objects = &objects[..objects.partition_point(|object| object.first < offsets.end)];
+        for some in objects.chunks(CONFIRMED_AT_ONCE) {
+            let names = Vec::from_iter(some.iter().map(|object| manifest.name_of(object)));
+            let reads =
+                Vec::from_iter(names.iter().map(|name| self.objects.get(name, 0..1, self.deadline())));
+            for (read, object) in join_all(reads).await.into_iter().zip(some) {
+                if let Err(error) = read {
+                    return Some((*object, error.into()));
+                }
+            }
+        }
+        None
     }
 
     /// An empty manifest with the origins of the newest readable one among `names`. Nothing else knows what a restore has taken over.
