@@ -4,10 +4,12 @@ import re
 import shutil
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka
 import kafka
 import pytest
+from acl_server import Connection
 from broker import JAVA_JAR, Broker, admin_of, get, norn, wait_until_healthy
 from cluster import wait_for
 from confluent_kafka import KafkaError, TopicPartition
@@ -244,6 +246,18 @@ def test_a_deleted_key_does_not_return_with_a_replica_that_was_away(nodes):
     wait_until_healthy(servers)
 
 
+def assert_no_early_end(connection, topic, damaged, end):
+    """A repair may make `read_committed` retry, but the partition must not seem to end at the damaged offset."""
+    topics = [{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}]
+    listed = connection.ask("ListOffsets", 2, replica_id=-1, isolation_level=1, topics=topics)["topics"][0]["partitions"][0]
+    if listed["offset"] != end:
+        topics = [{"topic": topic, "partitions": [{"partition": 0, "fetch_offset": damaged, "partition_max_bytes": 4000}]}]
+        fetched = connection.ask("Fetch", 6, replica_id=-1, isolation_level=1, max_bytes=4000, topics=topics)["responses"][0]["partitions"][0]
+        # A new leader may not know the high watermark yet.
+        assert fetched["error_code"] or fetched["records"] or fetched["high_watermark"] < end, fetched
+        assert listed["error_code"], listed
+
+
 @pytest.mark.parametrize("harm", ["flipped", pytest.param("removed", marks=pytest.mark.full)])
 def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, harm):
     servers, damaged = bootstrap(nodes), nodes[2]
@@ -262,4 +276,8 @@ def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, 
     wait_for(lambda: 3 in state(servers, harm).isrs)
     move(servers, harm, [3, 1, 2])
     wait_for(lambda: state(servers, harm).leader == 3 or elect(servers, harm))
-    assert [record for record in read(servers, harm) if record[2] is not None] == survivors(written)
+    with ThreadPoolExecutor(1) as pool, Connection(damaged.port) as connection:
+        records = pool.submit(read, servers, harm)
+        while not records.done():
+            assert_no_early_end(connection, harm, int(segment.name[:20]), written[-1][0] + 1)
+    assert [record for record in records.result() if record[2] is not None] == survivors(written)

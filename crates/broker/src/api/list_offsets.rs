@@ -206,9 +206,10 @@ impl Lookup {
                 if let Some(found) = &found {
                     self.wait_until_committed(partition, found.offset, view.epoch).await?;
                 }
-                let is_visible = |found: &TimestampedOffset| {
-                    !self.reads_committed || found.offset < partition.view().last_stable
-                };
+                let view = partition.view();
+                self.check_stable(&view)?;
+                let is_visible =
+                    |found: &TimestampedOffset| !self.reads_committed || found.offset < view.last_stable;
                 Ok(found.filter(is_visible).map_or(Found::NONE, Found::from))
             }
             timestamp if timestamp >= 0 => {
@@ -240,10 +241,19 @@ impl Lookup {
         }
     }
 
-    /// The same, once it cannot lie before the answer of an earlier leader.
+    /// The same, once it cannot lie before an earlier answer of any leader.
     fn latest(&self, view: &View) -> Result<Offset, ErrorCode> {
+        self.check_stable(view)?;
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         Ok(bounds.latest(view.epoch_start)?.min(self.end(view)))
+    }
+
+    /// Fails while a repair hides committed records from the client, which then asks again.
+    fn check_stable(&self, view: &View) -> Result<(), ErrorCode> {
+        match self.reads_committed && view.is_stable_lowered {
+            true => Err(ErrorCode::KafkaStorageError),
+            false => Ok(()),
+        }
     }
 
     /// Waits until the record at `offset` is committed. Kafka responds that there is no record. Once this broker no longer leads

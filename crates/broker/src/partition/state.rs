@@ -455,6 +455,7 @@ impl PartitionState {
             self.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
         let stable = transactions.last_stable(bounds.high_watermark);
         let log_start = self.tiering.log_start(bounds.start).min(bounds.high_watermark);
+        let last_stable = before_repair.unwrap_or(stable).min(stable).max(bounds.start).max(log_start);
         // The bounds move to the tiered end before the log has begun anew there. Readers must not get the old log meanwhile.
         let is_restarting = self.tiering.is_on() && log.view.start < bounds.start;
         View {
@@ -468,10 +469,8 @@ impl PartitionState {
             service: self.standing.service(),
             log_start,
             tier: self.tiering.tier().filter(|_| !self.tiering.is_hidden),
-            last_stable: before_repair
-                .map_or(stable, |bound| bound.min(stable))
-                .max(bounds.start)
-                .max(log_start),
+            last_stable,
+            is_stable_lowered: last_stable < stable,
             aborted: transactions.aborted().clone(),
             in_doubt: transactions.in_doubt().filter(|unread| unread.at >= bounds.start).collect(),
             oldest_open: transactions.oldest_open(),

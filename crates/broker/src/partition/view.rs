@@ -56,6 +56,8 @@ pub(crate) struct View {
     pub tier: Option<Tier>,
     /// The last stable offset: all transactions that begin below it have a committed marker.
     pub last_stable: Offset,
+    /// Whether a repair has lowered that offset. Clients must not take it for the end of the partition then.
+    pub is_stable_lowered: bool,
     pub aborted: Aborted,
     /// The records whose transactions have an unknown outcome, since their markers may be among corrupt batches.
     pub in_doubt: Vec<Unread>,
@@ -117,6 +119,7 @@ impl View {
             log_start: log.start(),
             tier: None,
             last_stable: log.start(),
+            is_stable_lowered: false,
             aborted: Aborted::default(),
             in_doubt: vec![],
             oldest_open: None,

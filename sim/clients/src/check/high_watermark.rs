@@ -1,11 +1,11 @@
 //! `hw-monotonic`: no client observes that a partition's high watermark falls. With a single broker, and in a cluster some time
 //! after all faults, this also holds between clients, if the second one asked after the first had its response. The high watermark
-//! covers each record acknowledged before, and no record above it is served.
+//! covers each record acknowledged before, and no record above it is served. Nor does the last stable offset of ListOffsets fall.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{CheckContext, Event, Log, Span, TopicPartition};
+use super::{CheckContext, Event, Log, Span, TopicPartition, TxnEvent};
 
 /// An observation of the high watermark.
 struct Observation {
@@ -16,6 +16,7 @@ struct Observation {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut observations: BTreeMap<&TopicPartition, Vec<Observation>> = BTreeMap::new();
+    let mut stable: BTreeMap<&TopicPartition, Vec<Observation>> = BTreeMap::new();
     let mut found = vec![];
     for event in log.events {
         match event {
@@ -45,8 +46,23 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let hw = base + i64::from(*count);
                 observations.entry(tp).or_default().push(Observation { client: None, hw, span: *span });
             }
+            // A lost marker opens its transaction again, however far back that began.
+            Event::Txn(TxnEvent::LastStable { client, tp, offset, span })
+                if !log.may_lose(ctx, tp, span.sent) =>
+            {
+                stable.entry(tp).or_default().push(Observation {
+                    client: Some(*client),
+                    hw: *offset,
+                    span: *span,
+                });
+            }
             _ => {}
         }
+    }
+    for (tp, observations) in stable {
+        found.extend(
+            decreases(tp, observations, ctx, log).iter().map(|it| format!("{it} (last stable offset)")),
+        );
     }
     for (tp, observations) in observations {
         found.extend(decreases(tp, observations, ctx, log));
@@ -148,5 +164,13 @@ mod tests {
         let events =
             |sync| [topic(sync, Trim::Never), bounds(1, 5, 1, 2), bounds(1, 4, 4, 5), bounds(1, 4, 6, 7)];
         assert_eq!([false, true].map(|sync| verdict_in(check, &events(sync), &power_loss(3))), [0, 2]);
+    }
+
+    #[test]
+    fn the_listed_last_stable_offset_does_not_fall() {
+        let listed = |offset, at| {
+            Event::Txn(TxnEvent::LastStable { client: 3, tp: tp(), offset, span: span(at, at + 1) })
+        };
+        assert_eq!([4, 5, 6].map(|offset| found(&[listed(5, 1), listed(offset, 3)], &ctx())), [1, 0, 0]);
     }
 }

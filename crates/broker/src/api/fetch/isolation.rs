@@ -19,9 +19,14 @@ pub(super) fn readable_end(
     view: &View,
     request: PartitionRequest,
 ) -> Result<Offset, ErrorCode> {
-    match request.reads_committed {
-        true => partition.committed_end(view, request.offset),
-        false => Ok(view.high_watermark),
+    if !request.reads_committed {
+        return Ok(view.high_watermark);
+    }
+    let end = partition.committed_end(view, request.offset)?;
+    // Upon an empty response, librdkafka would tell its application that it has read everything.
+    match view.is_stable_lowered && (view.last_stable..view.high_watermark).contains(&request.offset) {
+        true => Err(ErrorCode::KafkaStorageError),
+        false => Ok(end),
     }
 }
 
