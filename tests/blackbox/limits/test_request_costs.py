@@ -120,8 +120,10 @@ def server(tmp_path_factory):
         topics = [{"name": "t", "num_partitions": PARTITIONS, "replication_factor": 1}]
         done(server.admin, "CreateTopics", 7, timeout_ms=60_000, topics=topics)
         server.node, server.meter, server.topic_id = node, Meter(node), server.topic("t")
-        ends = [{"name": "t", "partitions": [{"partition_index": index, "timestamp": -1} for index in range(PARTITIONS)]}]
-        server.until_done("ListOffsets", 1, replica_id=-1, topics=ends)
+        # Each log takes some syncs, so a slow disk needs more than one wait for all of them.
+        for count in (PARTITIONS // 4, PARTITIONS // 2, PARTITIONS * 3 // 4, PARTITIONS):
+            ends = [{"name": "t", "partitions": [{"partition_index": index, "timestamp": -1} for index in range(count)]}]
+            server.until_done("ListOffsets", 1, replica_id=-1, topics=ends)
         for add in (add_users, add_producers, add_groups):
             add(server)
         # Without their limits some requests would take all memory of the machine.
