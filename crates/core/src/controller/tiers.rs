@@ -94,7 +94,7 @@ fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
     let mut records = vec![Record::Tier { topic: topic.id, index, tier }];
     if let TierChange::Found { is_continued, .. } = asked.change {
         // The lost commits may have later epochs than this metadata knows, and records that no replica here has.
-        let known = tier.manifest.map_or(LeaderEpoch::NONE, |id| id.epoch).max(tier.end_epoch);
+        let known = tier.manifest.map_or(LeaderEpoch::NONE, |id| id.epoch.max(tier.end_epoch));
         if known.0 == i32::MAX {
             return Err(ErrorCode::InvalidRequest);
         }

@@ -128,3 +128,12 @@ fn only_in_a_copy_of_a_cluster_does_an_added_partition_look_into_the_store() {
     assert!(!cluster.image().tier_store().unwrap().is_superseded);
     assert!(adds_outdated(&mut cluster, 4));
 }
+
+#[test]
+fn an_empty_folder_causes_no_election() {
+    let mut cluster = tiered();
+    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    commit(&mut cluster, 0, 1, TierChange::Found { newest: Tier::default(), is_continued: true }).unwrap();
+    assert!(!tier(&cluster).is_outdated);
+    assert_eq!(cluster.partition(1, 0).leader_epoch, LeaderEpoch(0));
+}
