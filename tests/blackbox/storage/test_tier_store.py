@@ -157,3 +157,16 @@ def test_partitions_that_were_added_since_a_backup_return_with_their_records(tmp
         copy.cli.write("t", ["first"], partition=2)
         read = sorted((it.partition(), it.offset(), it.value()) for it in copy.cli.read("t"))
         assert read == [(1, 0, b"old"), (1, 1, b"new"), (2, 0, b"first")]
+
+
+def test_a_manifest_that_would_outrank_the_leaders_in_a_restore_is_reported(tmp_path, store):
+    with TieredCluster(1, tmp_path, store, internal__remote__log__sweep__interval__ms=100) as cluster:
+        cluster.create("t")
+        cluster.cli.write("t", numbers(3))
+        cluster.wait_until_copied("t")
+        (folder,) = {path.parent for path in store.objects() if path.suffix == ".records"}
+        foreign = folder / f"{9 << 32:020}-9-{7:016x}.manifest"
+        foreign.touch()
+        wait_for(lambda: foreign.name in cluster.cli.run("cluster", "health").stderr)
+        foreign.unlink()
+        wait_for(lambda: cluster.nodes[0].metric("norn_tier_failing") == 0)

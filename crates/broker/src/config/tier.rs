@@ -22,6 +22,8 @@ pub struct TierSettings {
     /// `remote.log.storage.system.enable`.
     pub is_enabled: bool,
     pub url: String,
+    /// Whether the store is the default one, within a data directory.
+    pub(crate) is_default: bool,
     pub request_timeout: Duration,
     pub copy_interval: Duration,
     /// `remote.log.manager.task.interval.ms`.
@@ -54,6 +56,7 @@ impl TierSettings {
         TierSettings {
             is_enabled: values.flag("remote.log.storage.system.enable"),
             url: stated_url(values).map_or_else(in_first_dir, str::to_owned),
+            is_default: stated_url(values).is_none(),
             request_timeout: millis("remote.log.storage.timeout.ms"),
             copy_interval: millis("remote.log.copy.interval.ms"),
             task_interval: millis("remote.log.manager.task.interval.ms"),

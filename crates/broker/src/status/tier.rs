@@ -83,7 +83,7 @@ impl TierFailures {
             cause = cause.or(Some(&failure.cause));
         }
         Some(format!(
-            "tiered storage fails for {subjects}, and records stay on the disks until they are copied: {}",
+            "tiered storage fails for {subjects}, so the disks or the store may fill up: {}",
             cause?
         ))
     }

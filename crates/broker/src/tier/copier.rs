@@ -18,7 +18,7 @@ use tracing::{debug, info};
 
 use super::{
     error::TierError,
-    finding::{committed_manifest, find_forgotten, find_manifest, may_have_forgotten},
+    finding::{committed_manifest, find_forgotten, find_manifest, may_have_forgotten, reject_foreign},
     led::{spans_from, LedPartition, Snapshot},
     probe::{put_while_mounted, while_mounted},
     reporter::Reporter,
@@ -225,11 +225,12 @@ impl Copier<'_> {
         let later =
             if is_lost { vec![] } else { while_mounted(context, context.store.sweep(&manifest)).await? };
         // Orphans with later ids become garbage only through a still later manifest.
-        if is_lost || later.iter().any(|id| self.uploads.passes_over(*id)) {
+        if is_lost || later.iter().any(|name| self.uploads.passes_over(name.id)) {
             self.described = None;
             return Ok(());
         }
         self.described = Some((manifest.partitions, manifest.replication_factor, manifest.configs));
+        reject_foreign(self.led, &later).await?;
         self.sweep_at = clock::now() + context.settings.sweep_interval;
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Why a step of tiered storage has failed. Each step is tried again.
 
-use std::ops::Range;
-
 use norn_core::tier::FormatError;
 use norn_env::objects::{StoreError, StoreErrorKind};
 use norn_log::ReadError;
@@ -47,9 +45,15 @@ pub(super) enum TierError {
     )]
     Full { location: String, kept: u64 },
     #[error(
-        "{name} is missing, so only the disks have the offsets {offsets:?}: put it back. To give them up, create it with any text"
+        "{name} is missing or empty, so only the disks have the offsets {first} to {last}: put it back. To give them up, \
+         create it with any text"
     )]
-    LostRecords { name: String, offsets: Range<i64> },
+    LostRecords { name: String, first: Offset, last: Offset },
+    #[error(
+        "the original of this cluster wrote {0} after the backup, and a restore would take it for the newest manifest: copy its \
+         records out of a restore without --take-over if you need them, and then delete it"
+    )]
+    ForeignManifest(String),
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
     #[error(

@@ -6,7 +6,7 @@ use norn_core::{
     metadata::{Partition, Tier},
     tier::TierChange,
 };
-use norn_env::{clock, select};
+use norn_env::{clock, objects::StoreErrorKind, select};
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
 use tracing::info;
@@ -17,6 +17,9 @@ use super::{
     reporter::{GaugePart, Reporter},
 };
 use crate::status::TierWork;
+
+/// One deletion from the disks covers at most so many objects. Its partition then lets others use the store.
+const CONFIRMED_MAX: usize = 256;
 
 /// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
 pub(super) async fn run(led: &LedPartition, changed: &Notify) {
@@ -85,8 +88,12 @@ async fn discard_local(
         read => read?,
     };
     let offsets = offsets.start.max(start)..offsets.end.min(end);
-    let unconfirmed = led.context.store.first_unconfirmed(&manifest, &offsets).await;
-    let confirmed = unconfirmed.as_ref().map_or(offsets.end, |(object, _)| object.first);
+    let objects = manifest.objects_from(offsets.start);
+    let due = objects.partition_point(|object| object.first < offsets.end);
+    let (objects, later) = objects[..due].split_at(due.min(CONFIRMED_MAX));
+    let unconfirmed = led.context.store.first_unconfirmed(&manifest, objects).await;
+    let first_kept = unconfirmed.as_ref().map(|(object, _)| object).or(later.first());
+    let confirmed = first_kept.map_or(offsets.end, |object| object.first);
 
     // The settings may have changed meanwhile, and total retention may have deleted objects.
     let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return Ok(()) };
@@ -94,11 +101,16 @@ async fn discard_local(
         now.partition.want_local_start(led.epoch, start.min(confirmed));
     }
     match unconfirmed.filter(|(object, _)| object.next > now.tier.start) {
-        Some((object, error)) if error.is_lost_object() => Err(TierError::LostRecords {
-            name: manifest.name_of(&object),
-            offsets: object.first.max(offsets.start).0..object.next.0,
-        }),
-        Some((_, error)) => Err(error),
+        Some((object, error))
+            if matches!(error.kind(), StoreErrorKind::NotFound | StoreErrorKind::Length) =>
+        {
+            Err(TierError::LostRecords {
+                name: manifest.name_of(&object),
+                first: object.first.max(offsets.start),
+                last: object.next.plus(-1),
+            })
+        }
+        Some((_, error)) => Err(error.into()),
         None => Ok(()),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use norn_core::{
     metadata::Tier,
-    tier::{newest_manifest, Manifest, ObjectName, TierChange},
+    tier::{newest_manifest, Manifest, ObjectKind, ObjectName, TierChange},
 };
 use norn_log::LogView;
 use norn_protocol::types::Offset;
@@ -113,6 +113,15 @@ pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result
     }
     led.commit(&now.tier, TierChange::Found { newest, is_continued: true }).await;
     Ok(())
+}
+
+/// Fails if one of these objects is a manifest of a leader epoch that the partition has not reached. No manifest of this leader outranks it.
+pub(super) async fn reject_foreign(led: &LedPartition, names: &[ObjectName]) -> Result<(), TierError> {
+    let later = names.iter().rfind(|name| name.kind == ObjectKind::Manifest && name.id.epoch > led.epoch);
+    let Some(later) = later else { return Ok(()) };
+    // It may be that of a successor, of which this broker has not heard yet.
+    led.context.controller.current_image(led.context.store.deadline()).await?;
+    led.snapshot().map_or(Ok(()), |_| Err(TierError::ForeignManifest(led.prefix.manifest(later.id))))
 }
 
 fn continues(log: &LogView, tier: &Tier) -> bool {

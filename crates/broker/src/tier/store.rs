@@ -1,15 +1,12 @@
 //! Operations on the object store that take several requests, each with its own deadline.
 
-use std::ops::Range;
-
 use bytes::Bytes;
-use futures::future::join_all;
 use norn_core::tier::{
     FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    objects::ObjectStore,
+    objects::{ObjectStore, StoreError},
     task,
 };
 use norn_protocol::types::Offset;
@@ -21,8 +18,6 @@ use crate::config::TierSettings;
 /// The names in one request, which must fit its deadline.
 const LISTED_AT_ONCE: usize = 10_000;
 const DELETED_AT_ONCE: usize = 1000;
-/// The objects of one partition that are asked for at once.
-const CONFIRMED_AT_ONCE: usize = 16;
 /// So many reads in a row must give the same wrong bytes before an object counts as corrupt.
 const READS_MAX: usize = 3;
 
@@ -90,22 +85,15 @@ impl Store {
         Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
     }
 
-    /// Reads one byte of each object with these offsets. Returns the first for which that fails.
+    /// Reads one byte of each object, one at a time, since each request takes a descriptor. Returns the first for which that fails.
     pub async fn first_unconfirmed(
         &self,
         manifest: &Manifest,
-        offsets: &Range<Offset>,
-    ) -> Option<(ObjectEntry, TierError)> {
-        let objects = manifest.objects_from(offsets.start);
-        let objects = &objects[..objects.partition_point(|object| object.first < offsets.end)];
-        for some in objects.chunks(CONFIRMED_AT_ONCE) {
-            let names = Vec::from_iter(some.iter().map(|object| manifest.name_of(object)));
-            let reads =
-                Vec::from_iter(names.iter().map(|name| self.objects.get(name, 0..1, self.deadline())));
-            for (read, object) in join_all(reads).await.into_iter().zip(some) {
-                if let Err(error) = read {
-                    return Some((*object, error.into()));
-                }
+        objects: &[ObjectEntry],
+    ) -> Option<(ObjectEntry, StoreError)> {
+        for object in objects {
+            if let Err(error) = self.objects.get(&manifest.name_of(object), 0..1, self.deadline()).await {
+                return Some((*object, error));
             }
         }
         None
@@ -125,8 +113,8 @@ impl Store {
         Ok(empty)
     }
 
-    /// Deletes what a committed manifest has made garbage. Returns the ids of the partition's later objects.
-    pub async fn sweep(&self, manifest: &Manifest) -> Result<Vec<ObjectId>, TierError> {
+    /// Deletes what a committed manifest has made garbage. Returns the partition's later objects.
+    pub async fn sweep(&self, manifest: &Manifest) -> Result<Vec<ObjectName>, TierError> {
         let mut names = vec![];
         // The partition's own prefix is the last, since only its manifests know the others.
         for prefix in manifest.owned_prefixes() {
@@ -136,8 +124,8 @@ impl Store {
         }
         Ok(names
             .iter()
-            .filter_map(|name| Some(ObjectName::parse(name)?.id))
-            .filter(|id| *id > manifest.id)
+            .filter_map(|name| ObjectName::parse(name))
+            .filter(|name| name.id > manifest.id)
             .collect())
     }
 
