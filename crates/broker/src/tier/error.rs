@@ -40,8 +40,8 @@ pub(super) enum TierError {
     )]
     UnknownObjects(String),
     #[error(
-        "{location} is nearly full, and copies must leave {kept} bytes free (log.dir.min.free.bytes): add space, or lower the \
-         retention of tiered topics"
+        "{location} is nearly full, and copies must leave {kept} bytes free (derived from log.dir.min.free.bytes): add space, \
+         or lower retention.ms or retention.bytes of tiered topics"
     )]
     Full { location: String, kept: u64 },
     #[error(
