@@ -254,7 +254,7 @@ def assert_no_early_end(connection, topic, damaged, end):
         topics = [{"topic": topic, "partitions": [{"partition": 0, "fetch_offset": damaged, "partition_max_bytes": 4000}]}]
         fetched = connection.ask("Fetch", 6, replica_id=-1, isolation_level=1, max_bytes=4000, topics=topics)["responses"][0]["partitions"][0]
         # A new leader may not know the high watermark yet.
-        assert fetched["error_code"] or fetched["records"] or fetched["high_watermark"] < end, fetched
+        assert fetched["last_stable_offset"] != damaged or fetched["high_watermark"] < end, fetched
         assert listed["error_code"], listed
 
 

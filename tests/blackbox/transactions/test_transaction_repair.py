@@ -1,10 +1,16 @@
 """A replica that has to replace corrupt batches of transactions learns their outcomes from the repaired log."""
 
 import pathlib
+from contextlib import closing
 
+from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, wait_until
 from test_transactions import TIMEOUT_S, becomes, begin, producer_of, read
 from voters import three_voters
+
+
+def one_coordinator(_, node):
+    node.settings.update({"transaction.state.log.num.partitions": 1, "offsets.topic.num.partitions": 1})
 
 
 def batch_ends(segment):
@@ -15,10 +21,7 @@ def batch_ends(segment):
 
 
 def test_a_repaired_replica_hides_aborted_records_and_shows_committed_ones(tmp_path):
-    def prepare(_, node):
-        node.settings["transaction.state.log.num.partitions"] = 1
-
-    with three_voters(tmp_path, prepare) as (source, corrupt, _):
+    with three_voters(tmp_path, one_coordinator) as (source, corrupt, _):
         create(source, "t", [1, 2], **{"min.insync.replicas": "1"})
         producer = producer_of(source, "t")
         commit, abort = producer.commit_transaction, producer.abort_transaction
@@ -43,3 +46,30 @@ def test_a_repaired_replica_hides_aborted_records_and_shows_committed_ones(tmp_p
         wait_until(lambda: segment.read_bytes().startswith(whole) and in_sync(source, "t") == {1, 2}, corrupt)
         source.stop()
         becomes(lambda: read(corrupt, "t"), ["a", "c", "e"])
+
+
+def test_librdkafka_waits_for_a_repair_instead_of_reporting_the_end(tmp_path):
+    with three_voters(tmp_path, one_coordinator) as (corrupt, source, _):
+        create(corrupt, "t", [1, 2], **{"min.insync.replicas": "1"})
+        producer, values = producer_of(corrupt, "t"), ["before", "damaged", "after"]
+        for value in values:
+            begin(producer, "t", value)
+            producer.commit_transaction(TIMEOUT_S)
+        becomes(lambda: read(corrupt, "t"), values)
+        wait_until(lambda: in_sync(corrupt, "t") == {1, 2}, corrupt)
+        source.stop(60)
+        corrupt.stop(60)
+        log = pathlib.Path(corrupt.settings["log.dirs"], "t-0")
+        segment = log / f"{0:020}.log"
+        segment.write_bytes(segment.read_bytes().replace(b"damaged", b"DAMAGED"))
+        for snapshot in log.glob("*.snapshot"):
+            snapshot.unlink()
+        corrupt.start(60)
+
+        settings = {"group.id": "g", "enable.auto.commit": False, "enable.partition.eof": True, "log_level": 0}
+        with closing(Consumer({"bootstrap.servers": corrupt.bootstrap, **settings})) as consumer:
+            consumer.assign([TopicPartition("t", 0, 0)])
+            messages = consumer.consume(1, 60) + consumer.consume(1, 2)
+            source.start(60)
+            messages += consumer.consume(2, 60)
+            assert [message.error() or message.value().decode() for message in messages] == values

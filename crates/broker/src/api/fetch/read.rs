@@ -75,7 +75,8 @@ pub(super) async fn read(
     let failed = |error| (FetchedPartition { error: Some(error), ..without_records(key.index, view) }, 0);
     let end = match isolation::readable_end(partition, view, request) {
         Ok(end) => end,
-        Err(error) => return failed(error),
+        // Without offsets, since librdkafka ignores the error if the last stable offset equals its position.
+        Err(error) => return (FetchedPartition::failed(index, error), 0),
     };
     let bounds = Bounds { start: view.log_start, high_watermark: end, end: view.log_end };
     let space = Space { bytes: space.bytes.min(request.max_bytes), ..space };
