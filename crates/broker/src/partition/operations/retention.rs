@@ -8,7 +8,7 @@ use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
 use tracing::info;
 
-use super::tier::renew_snapshot;
+use super::tier::{discard, renew_snapshot};
 use crate::partition::{events::serve_during, pending_acks::DeletionReply, state::PartitionState};
 use crate::DerivedObservation;
 
@@ -111,6 +111,14 @@ pub(in crate::partition) async fn enforce_retention(
         state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
+    // A deletion from before the topic was tiered leaves the active segment, for which local retention sees no records.
+    let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
+    if state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients() {
+        let start = log.start();
+        if let Err(cause) = discard(log, state, start).await {
+            return state.log_failed(&cause);
+        }
+    }
     renew_snapshot(log, state);
     // Of a tiered partition only the leader decides what expires, in `crate::tier`.
     let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
