@@ -201,13 +201,12 @@ impl Searcher {
         let mut is_dirty = false;
         while let Some(from) = rewriter.wanted() {
             let Some((read, _permit)) = self.read(source, from, range).await else {
+                rewriter.abandon().await;
                 return Ok(Answer::Silence);
             };
-            if read.is_cleaning {
-                return Ok(Answer::Cleaning);
-            }
-            if !rewriter.add(&read.batches).await? {
-                return Ok(Answer::Others);
+            if read.is_cleaning || !rewriter.add(&read.batches).await? {
+                rewriter.abandon().await;
+                return Ok(if read.is_cleaning { Answer::Cleaning } else { Answer::Others });
             }
             sparse_end = sparse_end.max(Offset(read.sparse_end));
             is_dirty |= read.is_less_cleaned;

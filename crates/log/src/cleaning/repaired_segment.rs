@@ -140,6 +140,11 @@ impl RepairedSegment {
         ))
     }
 
+    /// Removes what has been written. It may be as large as the segment, and no later rewrite may come to remove it.
+    pub async fn abandon(self) {
+        self.temporary.remove().await;
+    }
+
     /// Copies bytes of the input, as far as its file has them.
     async fn copy(&mut self, mut bytes: Range<u64>) -> Result<(), RewriteError> {
         let file = self.input.file();
