@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from broker import ROOT, Broker
+from tiered import Directory
 
 
 @pytest.fixture
@@ -37,3 +38,9 @@ def preload(tmp_path_factory):
     library = tmp_path_factory.mktemp("preload") / "faulty_host.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/blackbox/support/faulty_host.c", "-ldl"], check=True)
     return {"LD_PRELOAD": str(library)}
+
+
+@pytest.fixture
+def store(tmp_path):
+    """An object store for tiered topics."""
+    return Directory(tmp_path / "store")

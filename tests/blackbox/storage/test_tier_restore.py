@@ -4,22 +4,16 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 from acl_server import Connection
 from broker import norn, wait_until_healthy
 from cluster import wait_for
 from commands import numbers
 from confluent_kafka import Producer
-from tiered import EARLIEST, LATEST, Directory, TieredCluster
+from tiered import EARLIEST, LATEST, TieredCluster
 
 NOT_LEADER = 6
 # A take-over watches the store for five times this time.
 BRIEF = {"remote.log.manager.task.interval.ms": 250}
-
-
-@pytest.fixture
-def store(tmp_path):
-    return Directory(tmp_path / "store")
 
 
 def content(cluster, topic):

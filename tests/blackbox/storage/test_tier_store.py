@@ -13,11 +13,6 @@ HASTY = {INTERVAL: 100, "internal.remote.log.deletion.grace.ms": 100}
 CREATE = ("topic", "create", "new", "--config", "remote.storage.enable=true")
 
 
-@pytest.fixture
-def store(tmp_path):
-    return Directory(tmp_path / "store")
-
-
 def test_a_cluster_whose_first_broker_has_lost_the_store_cannot_be_taken_over(tmp_path, store):
     live, mount = TieredCluster(2, tmp_path / "live", store, **HASTY), tmp_path / "mount"
     mount.symlink_to(store.path)

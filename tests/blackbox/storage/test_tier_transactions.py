@@ -3,20 +3,14 @@
 In each test a second transaction stays open, so that an object ends between the first one's record and its marker.
 """
 
-import pytest
 from acl_server import Connection
 from cluster import wait_for
 from commands import Commands
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
-from tiered import EARLIEST_LOCAL, LATEST, LATEST_TIERED, TIERED, Directory, TieredCluster
+from tiered import EARLIEST_LOCAL, LATEST, LATEST_TIERED, TIERED, TieredCluster
 
 SETTINGS = {"transaction.state.log.num.partitions": 1, "transaction.state.log.min.isr": 1}
-
-
-@pytest.fixture
-def store(tmp_path):
-    return Directory(tmp_path / "store")
 
 
 def create(cluster, replicas):

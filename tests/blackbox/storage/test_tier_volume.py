@@ -7,11 +7,6 @@ from tiered import LATEST_TIERED, Directory, TieredCluster, exchange
 
 
 @pytest.fixture
-def store(tmp_path):
-    return Directory(tmp_path / "store")
-
-
-@pytest.fixture
 def fault(preload, monkeypatch):
     """Gives faults of faulty_host.c to the brokers that start after the call."""
 
