@@ -165,3 +165,15 @@ def test_a_manifest_that_would_outrank_the_leaders_in_a_restore_is_reported(tmp_
         wait_for(lambda: foreign.name in cluster.cli.run("cluster", "health").stderr)
         foreign.unlink()
         wait_for(lambda: cluster.nodes[0].metric("norn_tier_failing") == 0)
+
+
+def test_a_segment_that_was_emptied_before_its_topic_was_tiered_leaves_the_disk(tmp_path, store):
+    with TieredCluster(1, tmp_path, store) as cluster:
+        cluster.cli.create("t")
+        cluster.cli.write("t", numbers(3))
+        cluster.cli.done("topic", "trim", "t", "--before", 3)
+        (segment,) = (path for directory in cluster.nodes[0].log_dirs for path in directory.glob(f"t-0/{0:020}.log"))
+        cluster.cli.done("topic", "config", "t", "remote.storage.enable=true")
+        wait_for(lambda: not segment.exists())
+        cluster.cli.write("t", ["next"])
+        assert [(it.offset(), it.value()) for it in cluster.cli.read("t")] == [(3, b"next")]

@@ -1,5 +1,7 @@
 """A store whose file system is unmounted within an operation, becomes full, or refuses deletions."""
 
+import shutil
+
 import pytest
 from cluster import wait_for
 from commands import numbers
@@ -80,3 +82,14 @@ def test_successful_copies_do_not_hide_that_deletions_fail(tmp_path, store, faul
 
         flag.unlink()
         wait_for(lambda: cluster.nodes[0].metric("norn_tier_failing") == 0)
+
+
+def test_the_default_store_stops_copying_while_producers_still_have_space(tmp_path, store):
+    minimum = shutil.disk_usage(tmp_path).free * 2 // 3
+    with TieredCluster(1, tmp_path, store, remote__log__storage__url="", log__dir__min__free__bytes=minimum) as cluster:
+        cluster.create("t")
+        cluster.cli.write("t", ["first"])
+        wait_for(lambda: f"must leave {2 * minimum} bytes" in cluster.logs() or cluster.offset("t", LATEST_TIERED) >= 0)
+        assert cluster.offset("t", LATEST_TIERED) == -1
+        cluster.cli.write("t", ["second"])
+        assert cluster.cli.values("t") == ["first", "second"]
