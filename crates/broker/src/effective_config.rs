@@ -1,15 +1,13 @@
 //! The settings in effect on this broker: those that it was started with, and the dynamic changes in the metadata image.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::metadata::{
     unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, Topic, TopicConfig, TOPIC_CONFIGS,
 };
 use norn_core::throttle::Rates;
 use norn_env::clock::Duration;
+use norn_env::sync::Mutex;
 use norn_protocol::types::{NodeId, TopicId};
 use tracing::{error, warn};
 
@@ -170,7 +168,7 @@ impl EffectiveConfig {
 
     /// Whether this problem differs from the topic's last logged one of its kind.
     fn is_new_problem(&self, topic: TopicId, kind: Problem, cause: String) -> bool {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         logged.insert((topic, kind), cause.clone()) != Some(cause)
     }
 }

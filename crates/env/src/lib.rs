@@ -21,6 +21,7 @@ pub mod rand;
 pub mod seeded;
 pub mod select;
 mod supervise;
+pub mod sync;
 pub mod task;
 pub mod testing;
 pub mod text;

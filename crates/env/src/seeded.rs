@@ -2,8 +2,10 @@
 //! [`crate::rand`].
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use crate::sync::Mutex;
 
 #[cfg(madsim)]
 use crate::sim::trace::{Event, Trace};
@@ -91,7 +93,7 @@ impl Stream {
 
     /// 64 random bits.
     pub fn u64(&self) -> u64 {
-        let value = self.0.state.lock().expect("no draw panics").next();
+        let value = self.0.state.lock().next();
         #[cfg(madsim)]
         if let Some(trace) = &self.0.trace {
             trace.fold(Event::Draw { stream: self.0.id, value });
@@ -142,7 +144,7 @@ impl Stream {
 
     #[cfg(madsim)]
     pub(crate) fn reseed(&self, seed: u64) {
-        *self.0.state.lock().expect("no draw panics") = Xoshiro::new(seed);
+        *self.0.state.lock() = Xoshiro::new(seed);
     }
 }
 

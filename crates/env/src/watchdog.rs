@@ -7,8 +7,10 @@
 use std::fmt::Write;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use crate::sync::Mutex;
 
 /// The pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -44,7 +46,7 @@ impl Thread {
         // SAFETY: a call without arguments.
         let id = unsafe { libc::gettid() };
         let thread = Arc::new(Thread { id, count: 0.into(), checked: 0.into(), unchanged: 0.into() });
-        let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = THREADS.lock();
         threads.retain(|thread| thread.strong_count() > 0);
         threads.push(Arc::downgrade(&thread));
         thread
@@ -88,7 +90,7 @@ pub fn start(report: impl Fn(Duration, String) + Send + 'static) -> io::Result<(
     let mut reported: Option<Instant> = None;
     let watch = move || loop {
         std::thread::sleep(CHECK_INTERVAL);
-        let threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let threads = THREADS.lock().clone();
         for thread in threads.iter().filter_map(Weak::upgrade) {
             let checks = thread.check();
             if checks >= CHECKS_MAX && reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {

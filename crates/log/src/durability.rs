@@ -10,12 +10,13 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
 use norn_env::disk::File;
+use norn_env::sync::Mutex;
 use norn_protocol::types::Offset;
 
 use crate::epoch_changes::EpochChange;
@@ -103,7 +104,7 @@ impl<T> Future for Ticket<T> {
     type Output = Result<T, SyncError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.0.get_mut().as_mut().poll(cx)
     }
 }
 
@@ -174,7 +175,7 @@ struct Direct {
 
 impl GroupCommit for Direct {
     fn submit(&self, request: SyncRequest) -> SyncTicket {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let previous = last.get(&request.log).cloned();
         let log = request.log;
         let outcome = async move {

@@ -3,9 +3,10 @@
 use super::*;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::Open;
+use norn_env::sync::Mutex;
 use norn_env::task;
 use norn_env::testing::{run, run_on_hanging_disk};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use uuid::Uuid;
 
 /// A state machine that stores every command, and returns its index.
@@ -16,7 +17,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn commands(&self) -> Vec<Vec<u8>> {
-        self.commands.lock().unwrap().clone()
+        self.commands.lock().clone()
     }
 }
 
@@ -25,7 +26,7 @@ impl StateMachine for Log {
         if command == b"unknown" {
             return Err(Fatal("command 99 is not known".to_owned()));
         }
-        self.commands.lock().unwrap().push(command.to_vec());
+        self.commands.lock().push(command.to_vec());
         Ok(Bytes::copy_from_slice(&index.to_be_bytes()))
     }
 
@@ -34,7 +35,7 @@ impl StateMachine for Log {
     }
 
     fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), Fatal> {
-        self.commands.lock().unwrap().push(chunk.to_vec());
+        self.commands.lock().push(chunk.to_vec());
         Ok(())
     }
 

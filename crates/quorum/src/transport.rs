@@ -6,10 +6,11 @@
 use crate::error::ProposeError;
 use crate::members::{Address, Change, Member};
 use bytes::Bytes;
+use norn_env::sync::{Mutex, MutexGuard};
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// Snapshots in transit at most.
@@ -49,7 +50,7 @@ pub struct PeerQueues(Arc<Mutex<BTreeMap<u64, mpsc::Sender<Outgoing>>>>);
 impl PeerQueues {
     // Locked only to change or read one entry, never across an await.
     fn queues(&self) -> MutexGuard<'_, BTreeMap<u64, mpsc::Sender<Outgoing>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Routes the messages for this member to the queue from now on.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use norn_clients::check::DeclaredLoss;
+use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_env::{clock, sim};
 
@@ -211,7 +212,7 @@ impl FaultInjector {
     }
 
     pub(super) fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
-        f(&mut self.fault_log.lock().expect("no holder panics"))
+        f(&mut self.fault_log.lock())
     }
 
     /// Whether all members serve, and none has trouble.
@@ -269,7 +270,7 @@ impl FaultInjector {
         for_ms: u64,
         set: impl Fn(Target, Option<u32>),
     ) {
-        let active = || self.active.lock().expect("no holder panics");
+        let active = || self.active.lock();
         for target in targets {
             let holds = active().begin(*target, strength);
             set(*target, holds);

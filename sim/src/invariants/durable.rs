@@ -205,10 +205,10 @@ fn absolute(root: &Path, path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use norn_env::disk::Disk;
     use norn_env::sim::{node, probes, simulate, Options};
+    use norn_env::sync::Mutex;
     use norn_log::dir::{DirConfig, JournalConfig, LogDir};
     use norn_log::{LogConfig, LogId, PartitionLog};
     use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
@@ -232,8 +232,8 @@ mod tests {
             let (check, found) = (Mutex::new(DurableCheck::default()), Arc::new(Mutex::new(String::new())));
             let shared = found.clone();
             probes::add_observer(move |value| {
-                let checked = check.lock().unwrap().observe(node::current(), value);
-                shared.lock().unwrap().extend(checked.err().map(|finding| finding.detail));
+                let checked = check.lock().observe(node::current(), value);
+                shared.lock().extend(checked.err().map(|finding| finding.detail));
             });
             let journal = JournalConfig { files: 2, file_bytes: 64 << 10 };
             let disk = Disk::open(Path::new("/data")).unwrap();
@@ -254,7 +254,7 @@ mod tests {
             }
             append(&mut logs[0]).await;
             last.iter().for_each(|observation| probes::observe(observation));
-            let found = found.lock().unwrap();
+            let found = found.lock();
             found.clone()
         })
     }

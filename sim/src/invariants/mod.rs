@@ -21,13 +21,14 @@ mod tier;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::{DeclaredLoss, NOTED_LAG_MIN};
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, world};
+use norn_env::sync::Mutex;
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
@@ -119,7 +120,7 @@ impl Invariants {
         }));
         let shared = cluster.clone();
         crate::world::observe(&brokers.clone(), move |value| {
-            let (key, mut cluster) = (node::current(), shared.lock().expect("no holder panics"));
+            let (key, mut cluster) = (node::current(), shared.lock());
             let checked = cluster.of_any_world(key, value, &fault_log);
             cluster.note(checked);
             let checked = cluster.tiers.as_mut().map_or(Ok(()), |tiers| tiers.observe(value, &fault_log));
@@ -134,25 +135,25 @@ impl Invariants {
 
     /// The first finding of each check, in the order of their times.
     pub fn findings(&self) -> Vec<Finding> {
-        self.0.lock().expect("no holder panics").findings.clone()
+        self.0.lock().findings.clone()
     }
 
     /// Waits for the first finding.
     pub async fn broken(&self) {
-        let broken = self.0.lock().expect("no holder panics").broken.clone();
+        let broken = self.0.lock().broken.clone();
         broken.notified().await;
     }
 
     /// The Raft terms of a cluster so far.
     pub fn terms(&self) -> Option<Terms> {
-        self.0.lock().expect("no holder panics").quorum.terms()
+        self.0.lock().quorum.terms()
     }
 }
 
 impl Cluster {
     fn of_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
         let is_damaged = |topic: &str, index| {
-            let fault_log = fault_log.lock().expect("no holder panics");
+            let fault_log = fault_log.lock();
             fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
         };
         if let Some(Refounded(node)) = value.downcast_ref() {
@@ -177,7 +178,7 @@ impl Cluster {
                 let is_intact = |incarnation| {
                     let is_clean =
                         |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();
-                    let periods = &fault_log.lock().expect("no holder panics").periods;
+                    let periods = &fault_log.lock().periods;
                     host.exits().iter().any(is_clean)
                         && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
                 };
@@ -188,10 +189,7 @@ impl Cluster {
             None => {
                 let Some(observation) = value.downcast_ref() else { return };
                 let now = world().elapsed();
-                let is_delayed = |since| {
-                    host.was_suspended()
-                        || is_delayed(&fault_log.lock().expect("no holder panics"), since, now)
-                };
+                let is_delayed = |since| host.was_suspended() || is_delayed(&fault_log.lock(), since, now);
                 self.quorum
                     .observe(process, observation, now, is_delayed)
                     .and(self.of_quorum(process.node, observation))
@@ -217,7 +215,7 @@ impl Cluster {
             _ => return,
         };
         let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
-        let mut fault_log = fault_log.lock().expect("no holder panics");
+        let mut fault_log = fault_log.lock();
         let is_damaged = || {
             let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
             fault_log.any(&DAMAGES) || fault_log.applied.iter().any(is_wipe)
@@ -277,7 +275,7 @@ impl Cluster {
         let since = since.max(host.joined_at());
         *known = index;
         if now - since >= NOTED_LAG_MIN && host.is_broker() {
-            fault_log.lock().expect("no holder panics").metadata_lags.push((host.index, since..=now));
+            fault_log.lock().metadata_lags.push((host.index, since..=now));
         }
     }
 
@@ -298,7 +296,7 @@ impl Cluster {
         fault_log: &Mutex<FaultLog>,
     ) -> Checked {
         let Observation::Image(image) = observation else { return Ok(()) };
-        if fault_log.lock().expect("no holder panics").healed.is_zero() {
+        if fault_log.lock().healed.is_zero() {
             return Ok(());
         }
         let mut own = self.groups.iter_mut().filter(|((node, ..), _)| *node == process.node);
@@ -321,7 +319,7 @@ impl Cluster {
         let session = &|| {
             Duration::from_millis(host.largest_setting("broker.session.timeout.ms", BrokerHost::SILENCE_MS))
         };
-        let fault_log = &*fault_log.lock().expect("no holder panics");
+        let fault_log = &*fault_log.lock();
         let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
         let check = self.leader_acks.entry((log.topic_id, log.partition)).or_default();
         check.observe(process, observation, &moment).map_err(|finding| of(log, finding))

@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+
+use norn_env::sync::Mutex;
 
 use super::ledger::{Outcome, Trial};
 use super::patch::Mutant;
@@ -63,7 +64,7 @@ impl Hunter {
     }
 
     fn control(&self, id: &RunId) -> Option<Report> {
-        self.controls.lock().expect("no holder panics").get(id).cloned()
+        self.controls.lock().get(id).cloned()
     }
 
     fn outcome(&self, mutant: &Mutant, id: &RunId, report: &Report) -> Outcome {
@@ -88,13 +89,13 @@ impl Hunter {
         let known = self.control(id).filter(|_| !mutant.lists(Verdict::Nondeterminism.name()));
         let control = known.unwrap_or_else(|| run(mutant, &self.job.of(id)));
         let passes = control.verdict == Verdict::Pass;
-        self.controls.lock().expect("no holder panics").entry(id.clone()).or_insert(control);
+        self.controls.lock().entry(id.clone()).or_insert(control);
         passes
     }
 
     /// Whether the broker with the mutant works without faults. One run suffices, since nondeterminism does not depend on faults.
     fn passes_calm(&self, mutant: &Mutant, seed: u64) -> bool {
-        let passed = || self.passed_calm.lock().expect("no holder panics");
+        let passed = || self.passed_calm.lock();
         let passes = |seed: u64| {
             self.job(mutant, &seed.into()).arg("--no-faults").run_confirmed().verdict == Verdict::Pass
         };

@@ -13,11 +13,11 @@ mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Result};
 use clap::Args;
+use norn_env::sync::Mutex;
 
 pub use self::hunt::Builds;
 use self::hunt::Hunter;
@@ -225,7 +225,7 @@ fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> + '
 fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>) -> Result<Vec<Search<'a>>> {
     let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let shared = Mutex::new((searches, Progress::new()));
-    let lock = || shared.lock().expect("no holder panics");
+    let lock = || shared.lock();
     pool::workers(jobs(args.jobs), || {
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
@@ -243,7 +243,7 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
         Ok(())
     })?;
     lock().1.clear();
-    Ok(shared.into_inner().expect("no holder panics").0)
+    Ok(shared.into_inner().0)
 }
 
 /// Begins the next run of the search with the lowest rank. Returns the index of the search, too.

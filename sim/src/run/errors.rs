@@ -36,7 +36,7 @@ pub fn judge_all(outcome: &mut Outcome) {
 
 fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Logged> {
     errors.iter().filter(|error| !fault_log.copies.contains(&error.node)).find(|error| {
-        let source = fault_log.source.as_ref().map(|source| source.lock().expect("no holder panics"));
+        let source = fault_log.source.as_ref().map(|source| source.lock());
         let fault_log =
             source.as_deref().filter(|it| it.host_keys.contains(&error.node)).unwrap_or(fault_log);
         ![

@@ -2,10 +2,10 @@
 //! further task would change the schedule of a seed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use norn_env::{clock, sim};
+use norn_env::{clock, sim, sync::Mutex};
 
 use super::watchdog::Pulse;
 use super::{errors, logs};
@@ -31,10 +31,10 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
         clock::sleep(BEAT).await;
         let lines = logs::errors(judged);
         judged += lines.len();
-        let found = errors::judge(&lines, &fault_log.lock().expect("no holder panics"));
+        let found = errors::judge(&lines, &fault_log.lock());
         found.iter().for_each(|finding| sim::probes::observe(finding));
         let Some(before) = before else { continue };
-        let mut moments = moments.lock().expect("no holder panics");
+        let mut moments = moments.lock();
         for (probe, hits) in sim::probes() {
             if before.get(probe) != Some(&hits) && !moments.contains_key(probe) {
                 moments.insert(probe.to_owned(), now_ms);

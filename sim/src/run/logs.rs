@@ -2,11 +2,12 @@
 
 use std::cell::RefCell;
 use std::fmt::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
 use norn_env::sim::node;
+use norn_env::sync::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{filter_fn, LevelFilter, Targets};
@@ -163,7 +164,7 @@ impl<S: Subscriber> Layer<S> for Record {
             fields: vec![],
         };
         event.record(&mut line);
-        LINES.with(|lines| lines.lock().expect("no holder panics").push(line));
+        LINES.with(|lines| lines.lock().push(line));
     }
 }
 

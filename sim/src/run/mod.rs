@@ -10,7 +10,7 @@ mod watchdog;
 
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use madsim::runtime::Runtime;
@@ -18,6 +18,7 @@ use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::History;
 use norn_clients::workload::names::with_names;
 use norn_env::sim::{self, trace, Options};
+use norn_env::sync::Mutex;
 use norn_env::task;
 
 use self::heartbeat::Moments;
@@ -101,7 +102,7 @@ fn hang(seed: u64, stack: &str, node: Option<u64>, shared: SharedWorld, run_opti
     };
     let without_world = bare("");
     let read = move |_| {
-        let started = shared.lock().expect("no holder panics").take()?;
+        let started = shared.lock().take()?;
         let node = node.map_or("the executor".to_owned(), |node| started.world.node_name(node));
         let mut report = bare(&format!(" of {node} at {:.6} s", started.world.elapsed().as_secs_f64()));
         report.findings[0].node = Some(node);
@@ -123,7 +124,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             let started = Started::now();
             let (history, faults) = (started.history.clone(), started.faults.clone());
             let heartbeat = heartbeat::run(tape.clone(), pulse, started.moments.clone(), faults.clone());
-            *keep.lock().expect("no holder panics") = Some(started);
+            *keep.lock() = Some(started);
             let heartbeat = task::spawn("watchdog's beat", heartbeat);
             let mut outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
             drop(heartbeat);
@@ -134,7 +135,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             (outcome, sim::probes(), chain, captured.collect())
         })
     }));
-    let started = shared.lock().expect("no holder panics").take();
+    let started = shared.lock().take();
     let mut report = match result {
         Ok((outcome, probes, chain, captured)) => {
             let judged = outcome.as_ref().ok().filter(|outcome| outcome.judged && run_options.exports);
@@ -214,8 +215,8 @@ impl Started {
     /// Adds what was observed to the report.
     fn complete(self, report: &mut Report, run_options: &RunOptions) {
         let Started { world, history, history_began, faults, lines, moments } = self;
-        report.moments.clone_from(&moments.lock().expect("no holder panics"));
-        let faults = &*faults.lock().unwrap_or_else(PoisonError::into_inner);
+        report.moments.clone_from(&moments.lock());
+        let faults = &*faults.lock();
         let hash = world.trace().hash();
         report.hash = format!("{:016x}", hash.hash);
         report.events = hash.events;
@@ -227,7 +228,7 @@ impl Started {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();
             report.timeline = run_options.records.then(|| {
-                let (world, lines) = (&*world, std::mem::take(&mut *lines.lock().expect("no holder panics")));
+                let (world, lines) = (&*world, std::mem::take(&mut *lines.lock()));
                 Box::new(Timeline::of(Recording { world, lines, faults, history, history_began }))
             });
         });

@@ -1,9 +1,9 @@
 //! Turns the first panic of a world into a verdict. madsim also panics when all tasks wait forever.
 
 use std::backtrace::Backtrace;
-use std::sync::Mutex;
 
 use norn_env::sim::node;
+use norn_env::sync::Mutex;
 
 use crate::functions::function_at;
 use crate::report::{Finding, Verdict};
@@ -26,7 +26,7 @@ pub fn record() {
         let message = info.payload_as_str().unwrap_or("(no message)");
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         let location = without_registry(&location).to_owned();
-        let mut first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut first = FIRST.lock();
         if first.is_none() {
             let stack = own_frames(&Backtrace::force_capture().to_string());
             let (checker, detail) = ("no-panic".to_owned(), format!("{message} at {location}\n{stack}"));
@@ -46,7 +46,7 @@ fn without_registry(location: &str) -> &str {
 
 /// The verdict and the finding for the first panic.
 pub fn last() -> (Verdict, Finding) {
-    let first = FIRST.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+    let first = FIRST.lock().take();
     let Some(finding) = first else {
         return (Verdict::Crash, Finding::new("no-panic", "a panic without a trace"));
     };
@@ -83,19 +83,27 @@ pub fn own_frames(stack: &str) -> String {
 }
 
 /// Whether a function without a location belongs to this workspace, and not to the simulator's own frames, which
-/// every stack contains.
+/// every stack contains. A lock is left out too, so that a deadlock is named after its caller.
 fn is_own_name(name: &str) -> bool {
     let name = name.trim_start_matches(['<', '&']);
-    let machinery = ["norn_sim::run::", "norn_sim::main", "norn_sim::cli", "norn_env::sim::supervise"];
+    let machinery = [
+        "norn_sim::run::",
+        "norn_sim::main",
+        "norn_sim::cli",
+        "norn_env::sim::supervise",
+        "norn_env::sync::",
+    ];
     name.starts_with("norn_") && !machinery.iter().any(|machinery| name.starts_with(machinery))
 }
 
 /// The location relative to the workspace. `None` outside the workspace, and for the simulator's own frames, which
-/// every stack contains.
+/// every stack contains. A lock is left out too, so that a deadlock is named after its caller.
 fn own_location(location: &str) -> Option<&str> {
     let at = ["crates/", "sim/src/"].iter().filter_map(|dir| location.find(dir)).min()?;
     let foreign = location.contains("/registry/") || location.starts_with("/rustc/");
-    let machinery = location.contains("sim/src/run/") || location.contains("env/src/sim/supervise.rs");
+    let machinery = ["sim/src/run/", "env/src/sim/supervise.rs", "env/src/sync.rs"]
+        .iter()
+        .any(|path| location.contains(path));
     (!foreign && !machinery).then(|| &location[at..])
 }
 

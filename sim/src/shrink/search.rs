@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{anyhow, Result};
+use norn_env::sync::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use super::ddmin;
@@ -162,7 +162,7 @@ impl Search {
 
     fn shows(&self, tape: &Tape, symptom: &Symptom) -> bool {
         let text = serde_json::to_string(tape).unwrap_or_default();
-        let known = || self.known.lock().expect("no holder panics");
+        let known = || self.known.lock();
         if let Some(shows) = known().get(&text).copied() {
             return shows;
         }
@@ -209,8 +209,8 @@ impl Search {
         self.progress().elapsed_s()
     }
 
-    fn progress(&self) -> std::sync::MutexGuard<'_, Progress> {
-        self.progress.lock().expect("no holder panics")
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock()
     }
 }
 

@@ -5,10 +5,11 @@ use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, Result};
+use norn_env::sync::{Mutex, MutexGuard};
 
 use super::interrupt;
 use crate::report::{Finding, Report, RunId, Verdict, COMMIT, REPORT_MARK};
@@ -54,7 +55,7 @@ pub struct Confirmed(Mutex<BTreeSet<(Option<String>, String)>>);
 
 impl Confirmed {
     fn set(&self) -> MutexGuard<'_, BTreeSet<(Option<String>, String)>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 

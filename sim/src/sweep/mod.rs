@@ -20,11 +20,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Result};
 use clap::Args;
+use norn_env::sync::Mutex;
 
 use self::child::Job;
 use self::guide::Guide;
@@ -220,7 +220,7 @@ fn each_run(
 ) -> Result<()> {
     let (runs, take) = (Mutex::new(runs), Mutex::new(take));
     let (stops, is_first) = (AtomicBool::new(false), AtomicBool::new(true));
-    let runs = || runs.lock().expect("no holder panics");
+    let runs = || runs.lock();
     pool::workers(jobs(args.jobs), || {
         while !stops.load(Relaxed) && until.is_none_or(|until| Instant::now() < until) {
             let Some(id) = runs().next() else { break };
@@ -229,7 +229,7 @@ fn each_run(
             let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
             runs().guide.iter_mut().for_each(|guide| guide.learn(&report));
             stops.fetch_or(args.fail_fast && report.verdict != Verdict::Pass, Relaxed);
-            let take = &mut *take.lock().expect("no holder panics");
+            let take = &mut *take.lock();
             take(report, is_twice).inspect_err(|_| stops.store(true, Relaxed))?;
         }
         Ok(())

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::Mutex;
+
+use norn_env::sync::Mutex;
 
 /// The first of `count` items for which `test` holds. Items after a known match are not tested.
 pub fn first(jobs: usize, count: usize, test: impl Fn(usize) -> bool + Sync) -> Option<usize> {
@@ -28,10 +29,10 @@ pub fn each<T: Send>(jobs: usize, count: usize, work: impl Fn(usize) -> T + Sync
     let done = Mutex::new(BTreeMap::new());
     first(jobs, count, |item| {
         let made = work(item);
-        done.lock().expect("no holder panics").insert(item, made);
+        done.lock().insert(item, made);
         false
     });
-    done.into_inner().expect("no holder panics").into_values().collect()
+    done.into_inner().into_values().collect()
 }
 
 /// Runs `work` on so many threads, and returns one of their errors.

@@ -176,7 +176,7 @@ impl Timeline {
             disks: disks::uses(&recorded, &lanes),
             ..Timeline::default()
         };
-        if let Some(Ok(source)) = faults.source.as_ref().map(|source| source.try_lock()) {
+        if let Some(source) = faults.source.as_ref().and_then(|source| source.try_lock()) {
             timeline.faults.extend(source.periods.iter().map(|FaultPeriod { fault, span }| {
                 let lane = fault.node_name().and_then(|name| lanes.named(&at_source(&name)));
                 (us(*span.start()), us(*span.end()), lane, fault.at_source())

@@ -6,7 +6,7 @@ mod process;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
@@ -14,6 +14,7 @@ use madsim::task::NodeId;
 use norn_broker::Monitor;
 use norn_env::clock;
 use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
+use norn_env::sync::Mutex;
 use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::watch;
 
@@ -141,7 +142,7 @@ impl BrokerHost {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
-        f(&mut self.state.lock().expect("no holder panics"))
+        f(&mut self.state.lock())
     }
 
     /// Whether a process is running.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_clients::check::{Event, History};
 use norn_clients::workload::{names, ClientPlan, Phase, Plan, Workload};
 use norn_env::sim::node;
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::{clock, task};
 
 use super::security::{auth, Secured};
@@ -35,7 +36,7 @@ struct FinishedClients(Arc<Mutex<BTreeSet<usize>>>);
 
 impl FinishedClients {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 

@@ -2,10 +2,10 @@
 //! `shrink` needs only the first finding of its hundreds of runs.
 
 use std::future::Future;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use norn_env::sim::world;
+use norn_env::sync::Mutex;
 use norn_env::{clock, select};
 
 use super::Outcome;
@@ -41,7 +41,7 @@ impl Ending {
         select! {
             outcome = in_time => outcome,
             () = invariants.broken(), if self.at_first_finding => {
-                Outcome { fault_log: fault_log.lock().expect("no holder panics").clone(), ..Outcome::default() }
+                Outcome { fault_log: fault_log.lock().clone(), ..Outcome::default() }
             }
         }
     }

@@ -32,7 +32,7 @@ mod troubles;
 use std::any::Any;
 use std::future::Future;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use broker::presence::{addresses, brokers, members, Presence};
@@ -46,6 +46,7 @@ use norn_clients::broker_name;
 use norn_clients::check::{self, CheckContext, Event, FaultSpan, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
 use norn_env::sim::{self, world, ClockCtl};
+use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
 use security::Secured;
@@ -97,7 +98,7 @@ pub async fn execute(
     }
     Secured::install(&tape);
     let (brokers, invariants) = start_cluster(&tape, &fault_log)?;
-    let log = || fault_log.lock().expect("no holder panics");
+    let log = || fault_log.lock();
     shares::watch(&tape.clients, brokers.clone(), history.clone(), log().newest.clone());
     tier::watch(&tape, brokers.clone(), history.clone(), log().tiers.clone());
     let mut managers = task::Tasks::new();
@@ -127,7 +128,7 @@ fn start_cluster(
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
     let brokers = Arc::new(brokers);
-    let log = || fault_log.lock().expect("no holder panics");
+    let log = || fault_log.lock();
     log().async_txn_topics = tape.clients.async_txn_topics();
     log().is_async_by_default = !tape.clients.default_sync;
     log().host_keys = brokers.iter().map(|host| host.key).collect();

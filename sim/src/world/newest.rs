@@ -2,10 +2,11 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_broker::Observation;
 use norn_core::metadata::{Departure, Image};
+use norn_env::sync::Mutex;
 use norn_protocol::types::NodeId;
 use norn_quorum::Members;
 
@@ -15,7 +16,7 @@ pub struct Newest(Arc<Mutex<(Arc<Image>, Arc<Members>)>>);
 
 impl Newest {
     pub(super) fn observe(&self, value: &dyn Any) {
-        let newest = || self.0.lock().expect("no holder panics");
+        let newest = || self.0.lock();
         if let Some(Observation::Image(image)) = value.downcast_ref() {
             if image.applied() > self.image().applied() {
                 newest().0 = image.clone();
@@ -29,15 +30,15 @@ impl Newest {
 
     /// The quorum begins anew.
     pub fn forget_members(&self) {
-        self.0.lock().expect("no holder panics").1 = Arc::default();
+        self.0.lock().1 = Arc::default();
     }
 
     pub fn image(&self) -> Arc<Image> {
-        self.0.lock().expect("no holder panics").0.clone()
+        self.0.lock().0.clone()
     }
 
     pub fn members(&self) -> Arc<Members> {
-        self.0.lock().expect("no holder panics").1.clone()
+        self.0.lock().1.clone()
     }
 
     pub fn voters(&self) -> BTreeSet<NodeId> {

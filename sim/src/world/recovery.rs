@@ -6,7 +6,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_broker::Observation;
@@ -17,6 +17,7 @@ use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
+use norn_env::sync::Mutex;
 use norn_protocol::types::NodeId;
 
 use super::idle::Busy;
@@ -149,13 +150,13 @@ impl Watcher {
     }
 
     fn log<T>(&self, f: impl FnOnce(&mut FaultLog) -> T) -> T {
-        f(&mut self.fault_log.lock().expect("no holder panics"))
+        f(&mut self.fault_log.lock())
     }
 
     fn observe(&self, value: &dyn Any) {
         match value.downcast_ref() {
             Some(Observation::Image(image)) => {
-                let mut images = self.images.lock().expect("no holder panics");
+                let mut images = self.images.lock();
                 images.applied.insert(node::current(), image.applied());
                 if image.applied() > images.newest.applied() {
                     self.note_changes(&images.newest, image);
@@ -168,7 +169,7 @@ impl Watcher {
     }
 
     fn is_first_term(&self) -> bool {
-        self.images.lock().expect("no holder panics").newest.topic_count() == 0
+        self.images.lock().newest.topic_count() == 0
     }
 
     fn note_changes(&self, before: &Image, image: &Image) {
@@ -250,7 +251,7 @@ impl Watcher {
             })
         });
         busy.look_again();
-        let images = self.images.lock().expect("no holder panics");
+        let images = self.images.lock();
         let mut applied =
             self.brokers.iter().filter(|it| it.is_member()).filter_map(|it| images.applied.get(&it.key));
         if !busy.is_empty() || applied.any(|applied| *applied != images.newest.applied()) {
@@ -266,7 +267,7 @@ impl Watcher {
         let Some(monitors) = members().map(BrokerHost::monitor).collect::<Option<Vec<_>>>() else {
             return false;
         };
-        let image = self.images.lock().expect("no holder panics").newest.clone();
+        let image = self.images.lock().newest.clone();
         let is_whole = |partition: &Partition| {
             partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };

@@ -4,7 +4,7 @@
 //! until it is fenced. So a cluster is judged while a node is down.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_broker::{Observation, ReplicaObservation};
@@ -12,6 +12,7 @@ use norn_clients::check::{Course, Subject, Troubles, OUTAGE};
 use norn_core::metadata::{Departure, Image, Partition, PartitionEpoch, Topic};
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
+use norn_env::sync::Mutex;
 use norn_protocol::types::{NodeId, TopicId};
 
 use super::recovery::COORDINATOR_GIVES_UP;
@@ -131,9 +132,7 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
     }
     let (latency, shared) = (tape.world.latency_max(), fault_log.clone());
     super::observe(&hosts, move |value| match value.downcast_ref() {
-        Some(Observation::ControllerElected { .. }) => {
-            shared.lock().expect("no holder panics").troubles.elections += 1
-        }
+        Some(Observation::ControllerElected { .. }) => shared.lock().troubles.elections += 1,
         Some(Observation::Replica(
             log,
             ReplicaObservation::IsrRequested { request, partition_epoch, isr },
@@ -141,18 +140,18 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
             let isr = isr.iter().map(|(node, _)| *node).collect();
             let request =
                 IsrRequest { id: (node::current(), *request), partition_epoch: *partition_epoch, isr };
-            let mut faults = shared.lock().expect("no holder panics");
+            let mut faults = shared.lock();
             faults.troubles.requested.insert((log.topic_id, log.partition), request);
         }
         Some(Observation::Replica(log, ReplicaObservation::IsrRejected { request })) => {
-            let mut faults = shared.lock().expect("no holder panics");
+            let mut faults = shared.lock();
             let (requested, partition) = (&mut faults.troubles.requested, (log.topic_id, log.partition));
             if requested.get(&partition).is_some_and(|last| last.id == (node::current(), *request)) {
                 requested.remove(&partition);
             }
         }
         Some(Observation::CallExpired { node, method, timeout }) if *timeout >= CALL_TIMEOUT_MIN => {
-            let mut log = shared.lock().expect("no holder panics");
+            let mut log = shared.lock();
             if !log.troubles.is_rough && log.healed.is_zero() {
                 let detail = format!(
                     "node {node} has not answered {method} within {timeout:?}, and no fault was as long"
@@ -167,7 +166,7 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
     loop {
         let before = world().elapsed();
         clock::sleep(INTERVAL).await;
-        sampler.sample(&mut fault_log.lock().expect("no holder panics"), (before, world().elapsed()));
+        sampler.sample(&mut fault_log.lock(), (before, world().elapsed()));
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
     net::SocketAddr,
     sync::{
         atomic::{AtomicBool, Ordering::Relaxed},
-        Arc, Mutex, PoisonError,
+        Arc,
     },
 };
 
@@ -18,6 +18,7 @@ use norn_core::{
     controller::Failure,
     metadata::Image,
 };
+use norn_env::sync::Mutex;
 use norn_protocol::{request::RequestHead, ErrorCode};
 
 use super::Yielder;
@@ -173,7 +174,7 @@ impl Access {
     /// Takes what the request has been let do since its arrival, at which the ACLs were `rules`. `None` if that is nothing.
     pub(super) fn take_grants(&self, rules: Option<Rules>) -> Option<Grants> {
         let grants = self.0.as_ref()?.grants.as_ref()?;
-        let all = std::mem::take(&mut *grants.lock().unwrap_or_else(PoisonError::into_inner));
+        let all = std::mem::take(&mut *grants.lock());
         (!all.is_empty()).then(|| Grants { access: self.lasting(), rules, all })
     }
 
@@ -276,10 +277,7 @@ impl Restricted {
                 alternative,
                 is_strict,
             };
-            grants
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(Grant { need, name: resource.name.into() });
+            grants.lock().push(Grant { need, name: resource.name.into() });
         }
     }
 

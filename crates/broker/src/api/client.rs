@@ -3,12 +3,13 @@
 use std::{
     collections::VecDeque,
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use norn_core::acl::Principal;
 use norn_env::{
     clock::{self, Duration, Instant},
+    sync::Mutex,
     task::{self, Shutdown, ShutdownTrigger},
 };
 
@@ -69,23 +70,23 @@ impl Client {
     }
 
     pub fn session_end(&self) -> Option<Instant> {
-        *self.session_end.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.session_end.lock()
     }
 
     pub fn set_session_end(&self, end: Option<Instant>) {
-        *self.session_end.lock().unwrap_or_else(PoisonError::into_inner) = end;
+        *self.session_end.lock() = end;
     }
 
     /// Whether a commit without a membership continues a series. A consumer that assigns its own partitions sends the same request
     /// as a tool that resets offsets, but again and again.
     pub fn keeps_committing(&self, group: &str) -> bool {
-        let last = self.last_commit.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last_commit.lock();
         last.as_ref().is_some_and(|(of, at)| **of == *group && clock::now() < *at + COMMIT_PAUSE_MAX)
     }
 
     /// Such a commit has taken effect.
     pub fn note_commit(&self, group: Arc<str>) {
-        *self.last_commit.lock().unwrap_or_else(PoisonError::into_inner) = Some((group, clock::now()));
+        *self.last_commit.lock() = Some((group, clock::now()));
     }
 
     pub fn is_java(&self) -> bool {

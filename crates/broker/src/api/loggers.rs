@@ -3,12 +3,10 @@
 //! A logger is a target of `tracing`, with dots in place of `::`, which `kafka-configs` rejects. Its level holds for the modules below
 //! it too. As in Kafka, a change lasts until the process ends.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure};
+use norn_env::sync::Mutex;
 use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::level_filters::LevelFilter;
 
@@ -67,7 +65,7 @@ impl Loggers {
 
     /// Each logger with the level in effect.
     pub(super) fn describe(&self) -> BTreeMap<String, &'static str> {
-        let present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let present = self.present.lock();
         let modules = MODULES.split(' ').map(|module| format!("norn_broker::{module}"));
         let named =
             self.at_start.keys().map(String::as_str).filter(|name| !["", audit::TARGET].contains(name));
@@ -95,7 +93,7 @@ impl Loggers {
             return Ok(());
         }
         let mut change = Change::new(&call.client, "alter the log levels");
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.present.lock();
         for (name, level) in &wanted {
             match level.or_else(|| self.at_start.get(&target(name)).copied()) {
                 Some(level) => present.insert(target(name), level),

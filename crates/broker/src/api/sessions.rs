@@ -9,13 +9,14 @@
 use std::{
     collections::BTreeMap,
     ops::{Deref, DerefMut},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use norn_core::acl::Principal;
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
+    sync::{Mutex, MutexGuard},
     task::{self, Handle, Shutdown, ShutdownTrigger},
 };
 
@@ -113,7 +114,7 @@ impl<S: Kind> Sessions<S> {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key<S>, Entry<S>>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     pub fn limit(&self) -> u64 {

@@ -1,10 +1,11 @@
 //! What all cleaners of a broker share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use norn_core::throttle::Bucket;
 use norn_env::{
     clock::{self, Duration},
+    sync::{Mutex, MutexGuard},
     task,
 };
 use tokio::sync::watch;
@@ -46,7 +47,7 @@ impl Node {
     }
 
     fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.bucket.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bucket.lock()
     }
 
     /// Waits until `log.cleaner.io.max.bytes.per.second` allows the bytes that a pass has just read or written.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::tls::TlsError;
 use norn_env::{files, text};
 
@@ -100,7 +100,7 @@ impl Properties {
     }
 
     fn asked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.asked.lock()
     }
 
     /// The value, also if it is empty.

@@ -3,16 +3,14 @@
 //! An item goes at once if no other is under way. Otherwise it joins the next batch, which waits for the answer to the previous one.
 //! The callers poll their batch, so no task is needed, and each partition bounds its own items.
 
-use std::{
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::Future, sync::Arc};
 
 use futures::{
     future::{BoxFuture, Shared, WeakShared},
     FutureExt,
 };
 use norn_env::clock::{self, Duration};
+use norn_env::sync::Mutex;
 
 /// How long a batch waits for the previous one, whose answer may be lost.
 const GATHERING_MAX: Duration = Duration::from_millis(50);
@@ -47,10 +45,10 @@ impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
     where
         F: Future<Output = Arc<[O]>> + Send + 'static,
     {
-        let mut latest = lock(&self.0);
+        let mut latest = self.0.lock();
         let previous = latest.as_ref().and_then(|(_, batch)| batch.upgrade());
         if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous) {
-            if let Some(items) = lock(gathered).as_mut().filter(|items| items.len() < ITEMS_MAX) {
+            if let Some(items) = gathered.lock().as_mut().filter(|items| items.len() < ITEMS_MAX) {
                 items.push(item);
                 return (items.len() - 1, batch.clone());
             }
@@ -61,15 +59,11 @@ impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
             if let Some(previous) = previous {
                 let _ = clock::timeout_at(clock::now() + GATHERING_MAX, previous).await;
             }
-            let items = lock(&own).take().unwrap_or_default();
+            let items = own.lock().take().unwrap_or_default();
             send(items).await
         });
         let batch = sending.shared();
         *latest = batch.downgrade().map(|batch| (gathered, batch));
         (0, batch)
     }
-}
-
-pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

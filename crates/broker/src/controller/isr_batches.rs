@@ -61,17 +61,17 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use futures::future::join_all;
     use norn_core::{controller::Failure, metadata::PartitionEpoch};
+    use norn_env::sync::Mutex;
     use norn_protocol::{
         types::{LeaderEpoch, PartitionIndex, TopicId},
         ErrorCode,
     };
 
     use super::*;
-    use crate::controller::batches::{lock, ITEMS_MAX};
+    use crate::controller::batches::ITEMS_MAX;
 
     /// The sizes of the requests for so many changes at once. The controller rejects those of odd partitions.
     async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
@@ -87,11 +87,11 @@ mod tests {
                 clock::sleep(Duration::from_millis(20)).await;
                 match request {
                     Request::AlterPartitions { changes } => {
-                        lock(&sizes).push(changes.len());
+                        sizes.lock().push(changes.len());
                         Ok(Response::Items(changes.iter().map(|it| decide(it.partition)).collect()))
                     }
                     _ => {
-                        lock(&sizes).push(1);
+                        sizes.lock().push(1);
                         let changed = Response::PartitionChanged { leader_epoch, partition_epoch };
                         decide(partition).map(|()| changed).map_err(RequestError::Failed)
                     }
@@ -107,7 +107,7 @@ mod tests {
         {
             assert_eq!(outcome, [AlterOutcome::Committed, AlterOutcome::Rejected][index % 2]);
         }
-        let sizes = lock(&sizes);
+        let sizes = sizes.lock();
         sizes.clone()
     }
 

@@ -3,12 +3,10 @@
 //! The controller keeps the outcome of each request from the oldest unanswered one on, and rejects requests beyond a limit. So the
 //! broker has to bound the distance from its oldest request to its newest, and not only how many are unanswered.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::VecDeque;
 
 use norn_env::budget::{Budget, Permit};
+use norn_env::sync::{Mutex, MutexGuard};
 
 /// The requests of one incarnation of a broker.
 pub(super) struct Unanswered {
@@ -53,7 +51,7 @@ impl Unanswered {
 
     // Locked only to change the window, never across an await.
     fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 }
 

@@ -1,13 +1,10 @@
 //! What the cleaners have done and what they have left to do, with the names of Kafka's `LogCleaner` and `LogCleanerManager`.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use norn_core::health::Partitions;
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_log::LogId;
 use norn_protocol::types::NodeId;
 use prometheus_client::{
@@ -60,7 +57,7 @@ struct Statuses(Arc<Mutex<BTreeMap<CleanerId, CleanerStatus>>>);
 
 impl Statuses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<CleanerId, CleanerStatus>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

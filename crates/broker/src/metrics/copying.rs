@@ -1,8 +1,8 @@
 //! How this broker copies the records of each mirror.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use norn_env::sync::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
 
@@ -56,7 +56,7 @@ impl CopyMetrics {
     }
 
     pub fn set_trouble(&self, mirror: &MirrorLabel, trouble: Option<String>) {
-        let mut troubles = self.troubles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut troubles = self.troubles.lock();
         match trouble {
             Some(trouble) => troubles.insert(mirror.clone(), trouble),
             None => troubles.remove(mirror),
@@ -65,7 +65,7 @@ impl CopyMetrics {
 
     /// Lines for the node's health.
     pub fn troubles(&self) -> Vec<String> {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.troubles.lock().values().cloned().collect()
     }
 
     pub fn forget(&self, mirror: &MirrorLabel) {

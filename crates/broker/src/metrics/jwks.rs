@@ -1,8 +1,9 @@
 //! Whether the listeners with OAUTHBEARER have current keys of their providers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use norn_env::sync::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
@@ -46,11 +47,11 @@ impl JwksMetrics {
         self.keys.get_or_create(&label).set(keys as i64);
         self.fetches.get_or_create(&label).inc();
         self.failing.get_or_create(&label).set(failure.is_some().into());
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(label.listener, failure);
+        self.failures.lock().insert(label.listener, failure);
     }
 
     /// Lines for the node's health.
     pub fn troubles(&self) -> Vec<String> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).values().flatten().cloned().collect()
+        self.failures.lock().values().flatten().cloned().collect()
     }
 }

@@ -19,12 +19,13 @@ mod txn_coordinators;
 
 use std::sync::{
     atomic::{AtomicI64, AtomicU64},
-    Arc, Mutex, PoisonError,
+    Arc,
 };
 
 use kafka_protocol::messages::ApiKey;
 use norn_core::replica::Replication;
 use norn_env::clock::{self, Instant};
+use norn_env::sync::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{text::encode, EncodeLabelSet},
@@ -147,7 +148,7 @@ impl Metrics {
     }
 
     fn register(&self) {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.registry.lock();
         let topics = "kafka_server_brokertopicmetrics_";
         let r = &mut *registry;
         r.register(format!("{topics}bytesin"), "Bytes of produced record batches", self.bytes_in.clone());
@@ -230,19 +231,19 @@ impl Metrics {
 
     /// Adds the metrics of a component that starts later.
     pub(crate) fn register_with(&self, register: impl FnOnce(&mut Registry)) {
-        register(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner));
+        register(&mut self.registry.lock());
     }
 
     /// Adds metrics that are read when they are requested.
     pub(crate) fn register_collector(&self, collector: impl Collector) {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.registry.lock();
         registry.register_collector(Box::new(collector));
     }
 
     /// The registry in Prometheus' text format.
     pub fn render(&self) -> String {
         let mut text = String::new();
-        let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let registry = self.registry.lock();
         // Writing to a `String` cannot fail.
         let _ = encode(&mut text, &registry);
         text

@@ -1,8 +1,7 @@
 //! The reads from the object store of tiered storage, and their cache.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
@@ -48,7 +47,7 @@ impl RemoteReadMetrics {
     }
 
     fn failure(&self) -> MutexGuard<'_, Option<(Instant, String)>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failure.lock()
     }
 
     /// `None` once a read that had failed succeeds.

@@ -1,10 +1,8 @@
 //! The partitions that have asked a cleaner to check their logs.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
+use norn_env::sync::Mutex;
 use norn_protocol::types::TopicId;
 use tokio::sync::Notify;
 
@@ -21,12 +19,12 @@ struct Shared {
 
 impl CleanerInbox {
     pub fn add(&self, partition: (TopicId, i32)) {
-        self.0.partitions.lock().unwrap_or_else(PoisonError::into_inner).insert(partition);
+        self.0.partitions.lock().insert(partition);
         self.0.added.notify_one();
     }
 
     pub fn take(&self) -> BTreeSet<(TopicId, i32)> {
-        std::mem::take(&mut *self.0.partitions.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.partitions.lock())
     }
 
     /// Returns once a partition was added since the last return.

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use norn_core::{
@@ -13,6 +13,7 @@ use norn_core::{
     repair::CORRUPT_MAX,
     replica::Message as ReplicaMessage,
 };
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::{
     types::{BrokerEpoch, LeaderEpoch, NodeId, Offset},
     ErrorCode,
@@ -102,7 +103,7 @@ pub(crate) struct ControlMailbox {
 
 impl ControlMailbox {
     fn messages(&self) -> MutexGuard<'_, ControlMessages> {
-        self.messages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.messages.lock()
     }
 
     pub(super) fn want_local_start(&self, epoch: LeaderEpoch, start: Offset) {

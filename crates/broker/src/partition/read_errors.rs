@@ -1,10 +1,8 @@
 //! Logs each read error of a partition once, though clients request a corrupt range again and again.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
+use norn_env::sync::Mutex;
 use norn_log::ReadError;
 
 /// The read errors that are logged for one partition. Further ones are not logged, which bounds the memory.
@@ -25,7 +23,7 @@ pub(super) enum LogLine {
 
 impl ReadErrors {
     pub fn add(&self, cause: &ReadError) -> LogLine {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         if logged.len() >= LOGGED_MAX || !logged.insert(cause.to_string()) {
             return LogLine::Skip;
         }

@@ -1,11 +1,9 @@
 //! Lists the partitions of a reader that have changed, as epoll's ready list does for sockets. So the cost of a long poll
 //! depends on the changes, not on the number of watched partitions.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
+use norn_env::sync::Mutex;
 use tokio::sync::Notify;
 
 /// The partitions of one reader that changed since its last call of `take`, by the slot numbers that it gave them.
@@ -18,7 +16,7 @@ pub(crate) struct ReadySet {
 impl ReadySet {
     /// Adds a slot. Wakes the reader unless the slot is already in the set.
     pub fn add(&self, slot: u32) {
-        let is_new = self.slots.lock().unwrap_or_else(PoisonError::into_inner).insert(slot);
+        let is_new = self.slots.lock().insert(slot);
         if is_new {
             self.wake.notify_one();
         }
@@ -26,7 +24,7 @@ impl ReadySet {
 
     /// Returns the slots, and empties the set.
     pub fn take(&self) -> BTreeSet<u32> {
-        std::mem::take(&mut *self.slots.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.slots.lock())
     }
 
     /// Waits for a change. `Notify` keeps one permit, so a change between `take` and this call is not lost.

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         atomic::{AtomicBool, Ordering},
-        Arc, Mutex, PoisonError, RwLock, Weak,
+        Arc, Weak,
     },
 };
 
@@ -18,6 +18,7 @@ use norn_core::{
     record_rules::RecordRules,
     replica::{Cleaned, Following, ReadReplica, Service},
 };
+use norn_env::sync::{Mutex, RwLock};
 use norn_log::{FilePosition, LogView, PartitionLog, ReadError};
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
@@ -211,7 +212,7 @@ impl PublishedView {
     }
 
     pub fn view(&self) -> Arc<View> {
-        self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.view.read().clone()
     }
 
     /// Whether the partition's task has become leader or follower.
@@ -222,7 +223,7 @@ impl PublishedView {
     /// Replaces the view. Adds the partition to the ready sets of its watchers if something changed for readers.
     pub fn publish(&self, view: View) {
         let has_changed = {
-            let mut current = self.view.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.view.write();
             let has_changed = view.wake_key() != current.wake_key();
             *current = Arc::new(view);
             // The manager waits for the first view, even if that equals the one before the start.
@@ -231,7 +232,7 @@ impl PublishedView {
         if !has_changed {
             return;
         }
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.lock();
         watchers.retain(|(set, slot)| match set.upgrade() {
             Some(set) => {
                 set.add(*slot);
@@ -243,14 +244,14 @@ impl PublishedView {
 
     /// Adds `slot` to `set` on each change from now on, until the set is dropped.
     pub fn watch(&self, set: &Arc<ReadySet>, slot: u32) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.lock();
         watchers.retain(|(set, _)| set.strong_count() > 0);
         watchers.push((Arc::downgrade(set), slot));
     }
 
     /// Reverses [`Self::watch`].
     pub fn unwatch(&self, set: &Arc<ReadySet>, slot: u32) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.lock();
         watchers.retain(|(other, s)| !(*s == slot && std::ptr::eq(other.as_ptr(), Arc::as_ptr(set))));
     }
 }

@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{atomic::AtomicU64, Arc, Mutex, PoisonError},
+    sync::{atomic::AtomicU64, Arc},
 };
 
 use norn_core::metadata::{Endpoint, Image};
 use norn_env::{
     clock::{self, Duration, Instant},
+    sync::Mutex,
     task::{idle, wait},
 };
 use norn_protocol::types::NodeId;
@@ -143,13 +144,13 @@ impl PeerContext {
 
     // Locked only to read or replace the value, never across an await.
     pub(super) fn hello(&self) -> Hello {
-        let mut hello = self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut hello = self.hello.lock().clone();
         hello.from.protocol = self.levels.protocol();
         hello
     }
 
     pub(super) fn set_hello(&self, hello: Hello) {
-        *self.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
+        *self.hello.lock() = hello;
     }
 
     /// Whether this node knows that the Raft id was taken away.

@@ -3,12 +3,10 @@
 //! An older build names none, and has to be believed while it is part of the cluster. Once a node's registered process has named
 //! itself, one that does not is a copy of that node with an older build.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::metadata::Image;
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
 /// The last registration of each node whose process has named itself. Clones share them.
@@ -18,7 +16,7 @@ pub(crate) struct NamedBrokers(Arc<Mutex<BTreeMap<NodeId, BrokerEpoch>>>);
 impl NamedBrokers {
     // Never locked across an await.
     fn epochs(&self) -> MutexGuard<'_, BTreeMap<NodeId, BrokerEpoch>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn insert(&self, node: NodeId, epoch: BrokerEpoch) {

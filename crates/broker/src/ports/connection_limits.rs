@@ -1,13 +1,10 @@
 //! Limits the number of open connections: in total (`max.connections`), and from one IP address
 //! (`max.connections.per.ip`).
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use norn_env::pending::PendingWork;
+use norn_env::sync::Mutex;
 
 /// Counts the open connections of all listeners.
 #[derive(Clone)]
@@ -41,7 +38,7 @@ impl OpenConnections {
     /// A permit for a connection from `ip`, or the setting whose limit is reached. A lowered limit closes no connection.
     pub fn admit(&self, ip: IpAddr, limits: ConnectionLimits) -> Result<ConnectionPermit, String> {
         let ConnectionLimits { max, per_ip_max } = limits;
-        let mut by_ip = self.by_ip.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_ip = self.by_ip.lock();
         if by_ip.values().sum::<usize>() >= max {
             return Err(format!("max.connections={max}"));
         }
@@ -55,13 +52,13 @@ impl OpenConnections {
     }
 
     pub fn count(&self) -> usize {
-        self.by_ip.lock().unwrap_or_else(PoisonError::into_inner).values().sum()
+        self.by_ip.lock().values().sum()
     }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut by_ip = self.by_ip.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_ip = self.by_ip.lock();
         match by_ip.get_mut(&self.ip) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {

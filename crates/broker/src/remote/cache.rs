@@ -6,7 +6,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use futures::{future::OptionFuture, stream::FuturesUnordered, StreamExt};
@@ -15,7 +15,9 @@ use norn_env::{
     clock::{self, Duration, Instant},
     objects::{ObjectStore, StoreErrorKind},
     pending::PendingWork,
-    select, task,
+    select,
+    sync::{Mutex, MutexGuard},
+    task,
 };
 use norn_protocol::{types::Offset, ErrorCode};
 use tokio::sync::watch;
@@ -181,7 +183,7 @@ async fn run(shared: Arc<Shared>) {
 impl Shared {
     // Never locked across an await.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn rate(&self) -> Option<u64> {

@@ -6,14 +6,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{
-        atomic::{AtomicBool, Ordering},
-        Mutex, PoisonError,
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use norn_core::{metadata::Image, throttle::Limits};
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
@@ -260,7 +258,7 @@ pub(super) struct Acknowledgements {
 impl Acknowledgements {
     pub fn add(&self, partition: PartitionId, flushed: Offset) {
         if self.is_wanted.load(Ordering::Relaxed) {
-            self.newest.lock().unwrap_or_else(PoisonError::into_inner).insert(partition, flushed);
+            self.newest.lock().insert(partition, flushed);
             self.added.notify_one();
         }
     }
@@ -268,7 +266,7 @@ impl Acknowledgements {
     /// Tells the backlogs what was acknowledged since the last call.
     pub fn pass_to(&self, backlogs: &mut Backlogs) {
         self.is_wanted.store(!backlogs.is_empty(), Ordering::Relaxed);
-        let newest = std::mem::take(&mut *self.newest.lock().unwrap_or_else(PoisonError::into_inner));
+        let newest = std::mem::take(&mut *self.newest.lock());
         newest.into_iter().for_each(|(partition, flushed)| backlogs.acknowledged(partition, flushed));
     }
 

@@ -4,12 +4,13 @@ use std::{
     collections::BTreeMap,
     sync::{
         atomic::{AtomicUsize, Ordering::Relaxed},
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+        Arc, Weak,
     },
 };
 
 use norn_core::replica::{Body, Message};
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use norn_log::{FilePosition, LogView};
 use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tokio::sync::mpsc;
@@ -69,7 +70,7 @@ impl Links {
 
     /// The link to this broker. It remains the same while connections come and go.
     pub(super) fn to(&self, node: NodeId) -> Arc<Link> {
-        let mut links = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.shared.lock();
         let new = || {
             Arc::new(Link {
                 node,
@@ -210,15 +211,15 @@ impl Queues {
 
 impl Link {
     fn queues(&self) -> RwLockReadGuard<'_, Queues> {
-        self.queues.read().unwrap_or_else(PoisonError::into_inner)
+        self.queues.read()
     }
 
     fn queues_mut(&self) -> RwLockWriteGuard<'_, Queues> {
-        self.queues.write().unwrap_or_else(PoisonError::into_inner)
+        self.queues.write()
     }
 
     fn watchers(&self) -> MutexGuard<'_, Watchers> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watchers.lock()
     }
 
     /// Queues a message, unless the queue is full for the present number of partitions.

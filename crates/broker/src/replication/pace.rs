@@ -3,13 +3,11 @@
 //! A partition says why a follower may be throttled, in a [`Pace`] that its Appends carry. So the verdict can change while a long
 //! Append waits. All senders pay into the broker's [`Buckets`].
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::throttle::{Bucket, Limit, Throttle};
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::NodeId;
 
 /// How long a follower counts as throttled after its last records were. Their acknowledgement may take so long.
@@ -30,7 +28,7 @@ struct PaceState {
 impl Pace {
     // Locked only to read or write a field.
     fn state(&self) -> MutexGuard<'_, PaceState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn set(&self, throttle: Option<Throttle>) {
@@ -75,7 +73,7 @@ impl Buckets {
         follower: NodeId,
         operation: impl FnOnce(&mut Bucket) -> T,
     ) -> T {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         operation(buckets.entry(bucket_id(limit, follower)).or_insert_with(|| Bucket::new(clock::now())))
     }
 

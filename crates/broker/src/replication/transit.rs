@@ -4,14 +4,12 @@
 //! that the sender cannot see, and the repetition would void it. So the receiver sends receipts, which count the messages that have
 //! arrived, and leaders wait longer by the delay that these show.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use norn_core::replica::{Body, Message, OpenId};
 use norn_env::clock::{Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::{LeaderEpoch, TopicId};
 
 use super::{
@@ -55,7 +53,7 @@ struct State {
 impl Transit {
     // Locked only for these three calls, never across an await.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// So many messages are written, of which the oldest was queued at this time.

@@ -5,7 +5,7 @@ use std::{
     error::Error,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -20,6 +20,7 @@ use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
+    sync::{Mutex, MutexGuard},
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
@@ -66,7 +67,7 @@ impl Clients {
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeMap<NodeId, Opening>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 
     pub fn endpoint<M: Method>(&self, node: NodeId) -> Option<Endpoint> {

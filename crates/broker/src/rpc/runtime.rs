@@ -3,13 +3,14 @@
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{ready, Context, Poll},
 };
 
 use hyper::rt::{Executor, Sleep, Timer};
 use norn_env::{
     clock::{self, Duration, Instant},
+    sync::Mutex,
     task::{self, Handle},
 };
 
@@ -38,7 +39,7 @@ impl ConnectionTasks {
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
     fn execute(&self, future: F) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if running.len() >= FINISHED_MAX {
             running.retain(|task| !task.is_finished());
         }

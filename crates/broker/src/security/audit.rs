@@ -7,7 +7,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
     net::SocketAddr,
-    sync::{Mutex, PoisonError},
 };
 
 use norn_core::{
@@ -15,6 +14,7 @@ use norn_core::{
     controller::Failure,
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use norn_protocol::ErrorCode;
 use prometheus_client::metrics::counter::Counter;
 use tracing::{info, warn};
@@ -156,7 +156,7 @@ impl Audit {
 
     /// Whether to write a line. The first that exceeds a bound in a window is announced.
     fn admits(&self, window: &Mutex<Window>, kind: &str, add: impl FnOnce(&mut Window) -> Line) -> bool {
-        let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = window.lock();
         window.advance(clock::now());
         let line = add(&mut window);
         if line == Line::Dropped {

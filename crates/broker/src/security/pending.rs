@@ -9,7 +9,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use norn_env::{
@@ -17,7 +17,9 @@ use norn_env::{
     clock::{self, Duration, Instant},
     descriptors::{self, Scarcity},
     pending::PendingWork,
-    select, task,
+    select,
+    sync::Mutex,
+    task,
 };
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
@@ -202,7 +204,7 @@ impl PendingLogins {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut table = self.0.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.table.lock();
         let output = change(&mut table);
         self.0.gauge.set(table.entries.len() as i64);
         self.0.shown.show(|| [("connections", table.entries.len())]);

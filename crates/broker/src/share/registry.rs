@@ -1,9 +1,6 @@
 //! Finds the task of a share-partition, and starts it for the first session that asks.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::{
     metadata::{GroupSettings, Image},
@@ -13,6 +10,7 @@ use norn_core::{
 use norn_env::{
     budget::Budget,
     clock::Instant,
+    sync::Mutex,
     task::{self, Handle},
 };
 use norn_protocol::{
@@ -124,7 +122,7 @@ impl Shares {
 
     /// Also returns the link's first message, unless a new task has got it.
     fn find_or_start(&self, led: Led, waker: Waker) -> Result<(Link, Option<Message>), LinkError> {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.holders += 1;
         let holder = Holder(tasks.holders);
         if let Some((queue, _)) = tasks.by_key.get(&led.key).filter(|(queue, _)| !queue.is_closed()) {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use norn_core::{
@@ -10,6 +10,7 @@ use norn_core::{
     metadata::Image,
     replica::Handover,
 };
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_log::LogId;
 use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
@@ -61,7 +62,7 @@ impl Board {
 
     // Never locked across an await.
     fn stuck(&self) -> MutexGuard<'_, BTreeMap<LogId, Vec<NodeId>>> {
-        self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stuck.lock()
     }
 
     /// These followers of the partition make no progress, and no others.

@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use norn_core::health::Link;
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::NodeId;
 
 /// A connection: to which node, for what, and to which of the node's members of the quorum. A node has several after its disk was
@@ -34,7 +35,7 @@ pub(crate) struct Reach {
 impl Reachability {
     // Never locked across an await.
     fn connections(&self) -> MutexGuard<'_, BTreeMap<Key, Option<Failure>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a connection that is not open yet. `raft_id` is 0 for replication.

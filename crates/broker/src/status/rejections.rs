@@ -1,12 +1,10 @@
 //! Limits that are a problem only while clients run into them.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use norn_core::metadata::Image;
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 
 /// How long health shows a rejection. Clients try again sooner, so a lasting cause shows without gaps.
 const SHOWN_FOR: Duration = Duration::from_secs(10);
@@ -35,15 +33,15 @@ pub(crate) struct Rejections(Mutex<BTreeMap<Rejected, (Instant, String)>>);
 impl Rejections {
     /// `text` is a line for the operator, with advice.
     pub fn note(&self, kind: Rejected, text: String) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(kind, (clock::now(), text));
+        self.0.lock().insert(kind, (clock::now(), text));
     }
 
     pub fn end(&self, kind: Rejected) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&kind);
+        self.0.lock().remove(&kind);
     }
 
     pub fn recent(&self, image: &Image) -> Vec<String> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         let last = [Rejected::Connection, Rejected::Accept, Rejected::topic(image)]
             .into_iter()
             .filter_map(|kind| all.get(&kind));

@@ -1,13 +1,10 @@
 //! What fails in this broker's work on the object store.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, fmt::Display};
 
 use norn_core::health::Partitions;
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::TopicId;
 use tracing::{info, warn};
 
@@ -43,7 +40,7 @@ pub(crate) struct TierFailures(Mutex<BTreeMap<TierWork, Failure>>);
 impl TierFailures {
     // Never locked across an await.
     fn all(&self) -> MutexGuard<'_, BTreeMap<TierWork, Failure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// `subject` names the work for the operator, such as by its partition.

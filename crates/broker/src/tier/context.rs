@@ -1,9 +1,6 @@
 //! What the tasks of tiered storage share on one broker.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::{
     controller::{Request, TierRequest},
@@ -14,6 +11,7 @@ use norn_core::{
 use norn_env::{
     budget::Budget,
     clock::{self, Duration},
+    sync::Mutex,
     task,
 };
 use norn_protocol::types::TopicId;
@@ -96,7 +94,7 @@ impl TierContext {
 
     /// A topic's settings and its total retention. A frozen topic is neither copied nor deleted.
     pub(super) fn settings_of(&self, image: &Image, topic: &Topic) -> (TierConfig, Retention) {
-        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut resolved = self.resolved.lock();
         if std::mem::replace(&mut resolved.applied, image.applied()) != image.applied() {
             resolved.topics.clear();
         }
@@ -162,7 +160,7 @@ impl TierContext {
 
     /// Waits until `remote.log.manager.copy.max.bytes.per.second` allows so many more bytes.
     pub(super) async fn pace(&self, bytes: u64) {
-        let bucket = || self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        let bucket = || self.rate.lock();
         let rate = || self.effective_config.remote_copy_rate(&self.controller.image());
         // The time before this object earns only a short burst.
         bucket().has_paid(0, rate().unwrap_or(0), clock::now());

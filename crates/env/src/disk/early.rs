@@ -5,9 +5,11 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
+
+use crate::sync::{Mutex, MutexGuard};
 
 /// An error that several callers can get.
 #[derive(Clone, Debug)]
@@ -39,7 +41,7 @@ struct State {
 impl EarlySync {
     fn state(&self) -> MutexGuard<'_, State> {
         // Nothing under this lock can panic half-way through a change.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Counts a write, truncation or allocation that begins. Returns its number.

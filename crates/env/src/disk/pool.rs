@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use futures::future::Either;
 use tokio::sync::oneshot;
 
 use super::DiskThreads;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Idle time after which a thread ends.
 const IDLE: Duration = Duration::from_secs(30);
@@ -212,7 +213,7 @@ impl Drop for Pool {
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing under this lock can panic half-way through a change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn push(self: &Arc<Queue>, job: Job) -> io::Result<()> {
@@ -305,9 +306,7 @@ mod tests {
         let mut syncs: Vec<_> = (0..2 * Lane::Sync.threads_max(DiskThreads::default()))
             .map(|_| {
                 let stalled = stalled.clone();
-                Box::pin(
-                    pool.run(Lane::Sync, move || stalled.lock().unwrap().recv().map_err(io::Error::other)),
-                )
+                Box::pin(pool.run(Lane::Sync, move || stalled.lock().recv().map_err(io::Error::other)))
             })
             .collect();
         for sync in &mut syncs {

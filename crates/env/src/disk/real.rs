@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use super::pool::{Lane, Pool};
 use super::readers::Readers;
 use super::rounds::Rounds;
 use super::{DirEntry, DiskThreads, Open, Space};
-use crate::{clock, descriptors};
+use crate::{clock, descriptors, sync::Mutex};
 
 /// Reads up to this length are first tried on the caller's thread. If the page cache has the bytes this costs one
 /// copy, if not one more system call.
@@ -65,7 +65,7 @@ struct Opened {
 
 impl Opened {
     fn sync_data(&self) -> io::Result<()> {
-        let _alone = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.syncing.lock();
         let synced = self.file.sync_data();
         if synced.is_err() {
             self.sync_failed.store(true, Ordering::Release);

@@ -3,11 +3,12 @@
 //! A caller joins the next sync, never the one in progress, which may have missed its name.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
 
 use super::back;
+use crate::sync::Mutex;
 
 type Sync = BoxFuture<'static, Result<(), Arc<io::Error>>>;
 
@@ -33,7 +34,7 @@ impl RootSync {
     }
 
     fn join(&self, disk: &back::Disk) -> Shared<Sync> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if let Some(next) = state.next.as_ref().and_then(WeakShared::upgrade) {
             return next;
         }
@@ -45,7 +46,7 @@ impl RootSync {
                 let _ = before.await;
             }
             {
-                let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut state = shared.lock();
                 state.running = state.next.take();
             }
             disk.sync_dir("").await.map_err(Arc::new)

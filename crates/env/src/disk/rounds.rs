@@ -7,13 +7,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
 use super::pool::{answer, is_run_together, Lane, Pool};
 use crate::clock::{self, Duration};
+use crate::sync::Mutex;
 
 /// How long a write that hangs may delay the others of its round. Then each gets a job of its own.
 const TIMEOUT: Duration = Duration::from_millis(50);
@@ -42,11 +43,6 @@ enum Stage {
     Ended,
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing under these locks can panic half-way through a change.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Rounds {
     /// As [`Pool::run`], together with the writes of the other tasks that are ready now.
     pub(super) async fn write(&self, pool: &Arc<Pool>, write: Write) -> io::Result<()> {
@@ -63,9 +59,9 @@ impl Rounds {
 
     /// Adds a write to the round that gathers. Returns that round if it is new.
     fn join(&self, write: (Write, Reply)) -> Option<Arc<Mutex<Round>>> {
-        let mut latest = lock(&self.0);
+        let mut latest = self.0.lock();
         if let Some(round) = latest.upgrade() {
-            let mut round = lock(&round);
+            let mut round = round.lock();
             if round.stage == Stage::Gathering {
                 round.waiting.push_back(write);
                 return None;
@@ -80,7 +76,7 @@ impl Rounds {
 async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
     crate::task::gather().await;
     let is_alone = {
-        let mut round = lock(&round);
+        let mut round = round.lock();
         round.stage = Stage::Writing;
         round.waiting.len() == 1
     };
@@ -94,7 +90,7 @@ async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
     }
 
     let ended = Round { stage: Stage::Ended, ..Round::default() };
-    let Round { waiting, done, .. } = std::mem::replace(&mut *lock(&round), ended);
+    let Round { waiting, done, .. } = std::mem::replace(&mut *round.lock(), ended);
     for (result, reply) in done {
         let _caller_left = reply.send(result);
     }
@@ -106,10 +102,10 @@ async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
 }
 
 fn write_in_turn(round: &Mutex<Round>) {
-    let mut next = lock(round).waiting.pop_front();
+    let mut next = round.lock().waiting.pop_front();
     while let Some((write, reply)) = next {
         let result = write();
-        let mut round = lock(round);
+        let mut round = round.lock();
         if round.stage == Stage::Ended {
             let _caller_left = reply.send(result);
             return;
@@ -134,7 +130,7 @@ mod tests {
         let write = |number: i32| {
             let ran = ran.clone();
             let write = move || {
-                lock(&ran).push(number);
+                ran.lock().push(number);
                 (number % 3 != 1).then_some(()).ok_or(io::Error::from_raw_os_error(number))
             };
             rounds.write(&pool, Box::new(write))
@@ -142,8 +138,8 @@ mod tests {
         let outcomes = join_all((0..6).map(write)).await;
         let errors = Vec::from_iter(outcomes.into_iter().map(|it| it.err()?.raw_os_error()));
         assert_eq!(errors, [None, Some(1), None, None, Some(4), None]);
-        lock(&ran).sort();
-        assert_eq!(*lock(&ran), [0, 1, 2, 3, 4, 5]);
+        ran.lock().sort();
+        assert_eq!(*ran.lock(), [0, 1, 2, 3, 4, 5]);
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::future::{poll_fn, Future};
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{ready, Context, Poll, Waker};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -16,6 +16,7 @@ use rustls::Connection;
 
 use super::back;
 use crate::disk;
+use crate::sync::{Mutex, MutexGuard};
 use crate::tls::{CertificateDer, HandshakeError, ALERT, HANDSHAKE};
 
 /// Bytes that are encrypted for one write, or received in one read. They still fit the CPU's cache.
@@ -37,7 +38,7 @@ impl Session {
     }
 
     fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -103,7 +104,7 @@ impl Decrypter {
 
     fn check_refusal(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(refusal) = &mut self.refusal else { return Ok(()) };
-        let mut refusal = std::pin::Pin::new(refusal.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let mut refusal = std::pin::Pin::new(refusal.get_mut());
         let _has_output = refusal.as_mut().poll(cx);
         refusal.output_mut().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use super::back;
 use crate::clock::{self, Duration, Instant};
+use crate::sync::{Mutex, MutexGuard};
 use crate::task::{supervised, wait};
 
 /// How long a lookup may delay a caller who could use the last addresses. A prompt answer is better: the name may have moved.
@@ -46,7 +47,7 @@ pub(super) struct Addresses {
 impl Resolver {
     // Locked only to read or change one name, never across an await.
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The present addresses of a host if the name server answers promptly, else the last ones. Only a name without earlier

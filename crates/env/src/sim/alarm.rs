@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use madsim::time::{Sleep, TimeHandle};
+
+use crate::sync::Mutex;
 
 struct State {
     armed: BTreeSet<Instant>,
@@ -32,13 +33,13 @@ impl Alarm {
 
     /// Sets the task to wake, which must check its queue at every poll.
     pub(crate) fn drive(&self, waker: &Waker) {
-        self.state.lock().expect("no holder panics").driver = Some(waker.clone());
+        self.state.lock().driver = Some(waker.clone());
     }
 
     /// Ensures that the task is woken at `at` or earlier.
     pub(crate) fn arm(&self, at: Instant) {
         let now = self.time.now_instant();
-        let mut state = self.state.lock().expect("no holder panics");
+        let mut state = self.state.lock();
         let State { armed, sleep, driver } = &mut *state;
         // Before its first poll the task needs no wakeup, since that poll checks everything.
         let Some(driver) = driver else { return };

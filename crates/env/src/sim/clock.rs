@@ -1,11 +1,12 @@
 //! The wrong wall clocks of simulated nodes: an offset and a drift per node, which restarts do not change.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::node;
 use super::world::{world, World};
+use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Default)]
 struct NodeClock {
@@ -37,7 +38,7 @@ pub(crate) fn wall_ms() -> i64 {
     let world = world();
     let since_epoch = world.time().now_time().duration_since(SystemTime::UNIX_EPOCH);
     let true_ms = since_epoch.expect("worlds begin in 2022").as_millis() as i64;
-    let clocks = world.clocks.0.lock().expect("no holder panics");
+    let clocks = world.clocks.0.lock();
     true_ms + clocks.get(&node::current()).map_or(0, |clock| clock.error_ms(world.elapsed()))
 }
 
@@ -52,7 +53,7 @@ impl ClockCtl {
 
     fn change(&self, node: u64, f: impl FnOnce(&mut NodeClock)) {
         let now = self.0.elapsed();
-        let mut clocks = self.0.clocks.0.lock().expect("no holder panics");
+        let mut clocks = self.0.clocks.0.lock();
         let clock = clocks.entry(node).or_default();
         clock.error_ms_max = clock.error_ms_max(now);
         clock.offset_ms = clock.error_ms(now);
@@ -77,13 +78,13 @@ impl ClockCtl {
 
     /// How far any clock has ever been ahead of true time.
     pub fn error_ms_max(&self) -> i64 {
-        let clocks = self.0.clocks.0.lock().expect("no holder panics");
+        let clocks = self.0.clocks.0.lock();
         clocks.values().map(|clock| clock.error_ms_max(self.0.elapsed())).max().unwrap_or(0)
     }
 
     /// The offset of the node's clock from true time now.
     pub fn error_ms(&self, node: u64) -> i64 {
-        let clocks = self.0.clocks.0.lock().expect("no holder panics");
+        let clocks = self.0.clocks.0.lock();
         clocks.get(&node).map_or(0, |clock| clock.error_ms(self.0.elapsed()))
     }
 }

@@ -3,24 +3,25 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use bytes::Bytes;
+
+use crate::sync::Mutex;
 
 #[derive(Default)]
 pub(crate) struct Files(Mutex<BTreeMap<PathBuf, Bytes>>);
 
 impl Files {
     pub(crate) fn read(&self, path: &Path) -> io::Result<Bytes> {
-        let content = self.0.lock().expect("no holder panics").get(path).cloned();
+        let content = self.0.lock().get(path).cloned();
         content.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub(crate) fn write(&self, path: &Path, content: &[u8]) {
-        self.0.lock().expect("no holder panics").insert(path.to_owned(), Bytes::copy_from_slice(content));
+        self.0.lock().insert(path.to_owned(), Bytes::copy_from_slice(content));
     }
 
     pub(crate) fn remove(&self, path: &Path) {
-        self.0.lock().expect("no holder panics").remove(path);
+        self.0.lock().remove(path);
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
-use std::sync::Mutex;
 
 use madsim::task::NodeId;
 
 use super::world::{world, World};
 use crate::seeded::Stream;
+use crate::sync::Mutex;
 
 /// The number in a `NodeId`, which madsim reveals only to hashers.
 pub fn key(id: NodeId) -> u64 {
@@ -65,12 +65,12 @@ pub(crate) struct Names(Mutex<BTreeMap<u64, Node>>);
 
 impl Names {
     fn of<T>(&self, node: u64, f: impl FnOnce(&mut Node) -> T) -> T {
-        f(self.0.lock().expect("no holder panics").entry(node).or_default())
+        f(self.0.lock().entry(node).or_default())
     }
 
     /// The node to which this name leads the node `asking`.
     pub(crate) fn resolve(&self, asking: u64, name: &str) -> Option<u64> {
-        let nodes = self.0.lock().expect("no holder panics");
+        let nodes = self.0.lock();
         let (named, _) = nodes.iter().find(|(_, node)| node.name.as_deref() == Some(name))?;
         Some(*nodes.get(&asking).and_then(|node| node.misresolved.get(named)).unwrap_or(named))
     }

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use super::{node, world, Stream};
 use crate::{
     clock::{self, Duration, Instant},
     objects::{with_slash, Listed, Location, StoreError, StoreErrorKind, Wanted},
+    sync::{Mutex, MutexGuard},
 };
 
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(20);
@@ -77,11 +78,11 @@ pub struct ObjectsCtl(Arc<Mutex<State>>);
 impl ObjectsCtl {
     /// The store with this URL in the current world.
     pub fn of(url: &str) -> ObjectsCtl {
-        world().stores.0.lock().expect("no holder panics").entry(url.to_owned()).or_default().clone()
+        world().stores.0.lock().entry(url.to_owned()).or_default().clone()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 
     /// The time that a request takes without faults.

@@ -1,10 +1,11 @@
 //! The tables that components show with [`crate::pending::PendingWork`].
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use super::node;
 use super::world::{try_world, world};
+use crate::sync::Mutex;
 
 /// A table that is not empty.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,12 +34,12 @@ impl Tables {
         let world = try_world()?;
         let (node, owner) = (node::current(), owner.to_string().into());
         let tables = Arc::new(Self { node, owner, lengths: Mutex::default() });
-        world.probes.pending.0.lock().expect("no holder panics").push(Arc::downgrade(&tables));
+        world.probes.pending.0.lock().push(Arc::downgrade(&tables));
         Some(tables)
     }
 
     pub(crate) fn set(&self, all: &[(&'static str, usize)]) {
-        let mut lengths = self.lengths.lock().expect("no holder panics");
+        let mut lengths = self.lengths.lock();
         lengths.clear();
         lengths.extend(all.iter().filter(|(_, len)| *len > 0));
     }
@@ -47,9 +48,9 @@ impl Tables {
 /// All tables of the world that are not empty, with their lengths.
 pub fn tables() -> Vec<(Table, usize)> {
     let mut found = vec![];
-    world().probes.pending.0.lock().expect("no holder panics").retain(|tables| {
+    world().probes.pending.0.lock().retain(|tables| {
         let Some(tables) = tables.upgrade() else { return false };
-        for &(name, len) in tables.lengths.lock().expect("no holder panics").iter() {
+        for &(name, len) in tables.lengths.lock().iter() {
             found.push((Table { node: tables.node, owner: tables.owner.clone(), name }, len));
         }
         true

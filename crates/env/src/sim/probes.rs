@@ -4,13 +4,13 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
 use super::world::{try_world, world};
 use crate::seeded::{derive, mix, Stream};
+use crate::sync::Mutex;
 
 /// The fraction of `buggify!` points that a seed switches on.
 const POINTS_ON: f64 = 0.25;
@@ -64,8 +64,8 @@ impl Probes {
 
     /// Counts a hit, and wakes the callers of [`next_hit`].
     fn hit(&self, name: &'static str) {
-        *self.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
-        let mut waiting = self.waiting.lock().expect("no holder panics");
+        *self.hits.lock().entry(name).or_default() += 1;
+        let mut waiting = self.waiting.lock();
         for (_, waiter) in waiting.extract_if(.., |(probe, _)| probe == name) {
             let _has_left = waiter.send(super::node::current());
         }
@@ -80,7 +80,7 @@ impl Probes {
 
 /// The number of hits of each probe, and of each `buggify!` point and fail point that took effect.
 pub fn probes() -> BTreeMap<&'static str, u64> {
-    world().probes.hits.lock().expect("no holder panics").clone()
+    world().probes.hits.lock().clone()
 }
 
 /// Counts a hit of a probe. Does nothing outside of a world.
@@ -93,7 +93,7 @@ pub fn hit(name: &'static str) {
 /// Waits until a probe is hit or a fail point strikes, and returns the node on which it was.
 pub async fn next_hit(name: &str) -> u64 {
     let (waiter, hit) = oneshot::channel();
-    world().probes.waiting.lock().expect("no holder panics").push((name.to_owned(), waiter));
+    world().probes.waiting.lock().push((name.to_owned(), waiter));
     hit.await.expect("the world keeps the sender until the hit")
 }
 
@@ -110,7 +110,7 @@ pub fn buggify(name: &'static str, probability: Option<f64>) -> bool {
         && probes.is_on(name)
         && probes.random.chance(probability.unwrap_or(SAYS_YES));
     if yes {
-        *probes.hits.lock().expect("no holder panics").entry(name).or_default() += 1;
+        *probes.hits.lock().entry(name).or_default() += 1;
     }
     yes
 }
@@ -127,33 +127,33 @@ pub fn limit(name: &'static str, usual: usize, small: Range<usize>) -> usize {
     if !world.probes.has_small_limits.load(Ordering::Relaxed) || drawn.is_multiple_of(2) {
         return usual;
     }
-    world.probes.hits.lock().expect("no holder panics").insert(name, 1);
+    world.probes.hits.lock().insert(name, 1);
     small.start + drawn / 2 % small.len()
 }
 
 /// How often a probe was hit, or a `buggify!` point took effect.
 pub fn hits(name: &str) -> u64 {
-    world().probes.hits.lock().expect("no holder panics").get(name).copied().unwrap_or_default()
+    world().probes.hits.lock().get(name).copied().unwrap_or_default()
 }
 
 /// Adds a rule, and returns its number.
 pub fn add_fail_rule(rule: FailRule) -> usize {
     let world = world();
-    let mut rules = world.probes.fail_rules.lock().expect("no holder panics");
+    let mut rules = world.probes.fail_rules.lock();
     rules.push(rule);
     rules.len() - 1
 }
 
 /// How often the rule with this number may still strike.
 pub fn strikes_left(rule: usize) -> u64 {
-    world().probes.fail_rules.lock().expect("no holder panics")[rule].count
+    world().probes.fail_rules.lock()[rule].count
 }
 
 /// The time for which the fail point `name` strikes now, if it does.
 pub fn fail_point(name: &'static str) -> Option<Duration> {
     let world = try_world()?;
     let probes = &world.probes;
-    let mut rules = probes.fail_rules.lock().expect("no holder panics");
+    let mut rules = probes.fail_rules.lock();
     let now = world.time().now_instant();
     let mut active = rules.iter_mut().filter(|rule| rule.until > now && rule.count > 0 && rule.point == name);
     let rule =
@@ -165,12 +165,12 @@ pub fn fail_point(name: &'static str) -> Option<Duration> {
 
 /// Adds an observer to the world.
 pub fn add_observer(observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
-    world().probes.observers.lock().expect("no holder panics").push(Box::new(observer));
+    world().probes.observers.lock().push(Box::new(observer));
 }
 
 /// Passes a value to all observers.
 pub fn observe(value: &dyn Any) {
     if let Some(world) = try_world() {
-        world.probes.observers.lock().expect("no holder panics").iter().for_each(|observer| observer(value));
+        world.probes.observers.lock().iter().for_each(|observer| observer(value));
     }
 }

@@ -4,10 +4,11 @@
 //! draws the order of tasks from its own generator.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::trace::Trace;
 use crate::seeded::{derive, mix, Stream};
+use crate::sync::Mutex;
 
 /// The streams of one world, by name: `network`, `disk`, `faults`, `workload`, `buggify`, `node`.
 pub struct RandomStreams {
@@ -28,7 +29,7 @@ impl RandomStreams {
 
     /// The stream of that name; the same one each time.
     pub fn stream(&self, name: &str) -> Stream {
-        let mut streams = self.streams.lock().expect("no holder panics");
+        let mut streams = self.streams.lock();
         if let Some(stream) = streams.get(name) {
             return stream.clone();
         }
@@ -39,7 +40,7 @@ impl RandomStreams {
 
     /// Reseeds every stream, so that from here on the world differs from others with the same past.
     pub fn reseed(&self, salt: u64) {
-        for (name, stream) in &*self.streams.lock().expect("no holder panics") {
+        for (name, stream) in &*self.streams.lock() {
             stream.reseed(derive(mix(self.seed) ^ mix(salt.wrapping_add(1)), name));
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::{poll_fn, Future};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use super::node;
 use super::trace::{Event, Trace};
 use super::world::{world, World};
 use crate::clock::Elapsed;
+use crate::sync::Mutex;
 
 /// The shortest sleep. A loop around sleeps that take no time would stop the virtual clock.
 const SLEEP_MIN: Duration = Duration::from_micros(1);
@@ -58,18 +59,18 @@ impl Timers {
 
     fn take_due(&self) -> Option<(u64, Waker)> {
         let now = self.time.now_instant();
-        let mut queue = self.queue.lock().expect("no holder panics");
+        let mut queue = self.queue.lock();
         let first = queue.sleeps.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }
 
     fn earliest(&self) -> Option<Instant> {
-        let queue = self.queue.lock().expect("no holder panics");
+        let queue = self.queue.lock();
         queue.sleeps.first_key_value().map(|(key, _)| key.0)
     }
 
     fn insert(&self, at: Instant, node: u64, waker: Waker) -> Key {
-        let mut queue = self.queue.lock().expect("no holder panics");
+        let mut queue = self.queue.lock();
         let key = (at, queue.next);
         queue.next += 1;
         queue.sleeps.insert(key, (node, waker));
@@ -79,7 +80,7 @@ impl Timers {
     }
 
     fn update(&self, key: Key, waker: &Waker) {
-        let mut queue = self.queue.lock().expect("no holder panics");
+        let mut queue = self.queue.lock();
         let old = queue.sleeps.get_mut(&key).filter(|entry| !entry.1.will_wake(waker));
         let old = old.map(|entry| std::mem::replace(&mut entry.1, waker.clone()));
         drop(queue);
@@ -87,13 +88,13 @@ impl Timers {
     }
 
     fn remove(&self, key: Key) {
-        let removed = self.queue.lock().expect("no holder panics").sleeps.remove(&key);
+        let removed = self.queue.lock().sleeps.remove(&key);
         drop(removed);
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.queue.lock().unwrap().sleeps.len()
+        self.queue.lock().sleeps.len()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
@@ -13,6 +13,7 @@ use madsim::time::TimeHandle;
 use super::recording::Recorded;
 use super::world::world;
 use crate::seeded::mix;
+use crate::sync::Mutex;
 
 /// Number of events between two stored hashes.
 pub const CHAIN_EVERY: u64 = 4096;
@@ -153,7 +154,7 @@ impl Trace {
     /// Adds an observation that does not influence the hash, if the run is recorded.
     pub(crate) fn record(&self, observe: impl FnOnce() -> Recorded) {
         if let Some(recorded) = self.recorded.get() {
-            recorded.lock().expect("no holder panics").push((self.now(), observe()));
+            recorded.lock().push((self.now(), observe()));
         }
     }
 
@@ -164,13 +165,13 @@ impl Trace {
 
     /// Returns and removes what was recorded since [`Options::record`](super::Options::record) was set, in order.
     pub fn take_recorded(&self) -> Vec<(Duration, Recorded)> {
-        let recorded = self.recorded.get().map(|recorded| recorded.lock().expect("no holder panics"));
+        let recorded = self.recorded.get().map(|recorded| recorded.lock());
         recorded.map(|mut recorded| std::mem::take(&mut *recorded)).unwrap_or_default()
     }
 
     /// Folds an event at `at`, the current time.
     pub(crate) fn fold_at(&self, at: Duration, event: Event) {
-        let mut state = self.state.lock().expect("no holder panics");
+        let mut state = self.state.lock();
         state.lanes.fold(at.as_nanos() as u64);
         event.fold_into(&mut state.lanes);
         if state.captured_range.contains(&state.events) {
@@ -186,7 +187,7 @@ impl Trace {
 
     /// The hash so far.
     pub fn hash(&self) -> TraceHash {
-        let state = self.state.lock().expect("no holder panics");
+        let state = self.state.lock();
         TraceHash { hash: state.lanes.value(), events: state.events }
     }
 }
@@ -199,17 +200,17 @@ pub fn finish() -> (u64, u64) {
 
 /// The hash after each [`CHAIN_EVERY`] events.
 pub fn chain() -> Vec<u64> {
-    world().trace().state.lock().expect("no holder panics").chain.clone()
+    world().trace().state.lock().chain.clone()
 }
 
 /// Records the events with these indexes, for [`captured`].
 pub fn capture(events: Range<u64>) {
-    world().trace().state.lock().expect("no holder panics").captured_range = events;
+    world().trace().state.lock().captured_range = events;
 }
 
 /// Returns the recorded events, with their indexes and virtual times.
 pub fn captured() -> Vec<(u64, Duration, Event)> {
-    std::mem::take(&mut world().trace().state.lock().expect("no holder panics").captured)
+    std::mem::take(&mut world().trace().state.lock().captured)
 }
 
 /// Folds the poll of a task.
@@ -349,7 +350,7 @@ mod tests {
         for value in 0..CHAIN_EVERY * 2 + 1 {
             trace.fold(Event::Draw { stream: 0, value });
         }
-        let state = trace.state.lock().unwrap();
+        let state = trace.state.lock();
         assert_eq!(state.chain.len(), 2);
         assert_ne!(state.chain[0], state.chain[1]);
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::panic::Location;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -12,6 +12,7 @@ use slab::Slab;
 
 use super::{TaskWait, WaitKind};
 use crate::clock;
+use crate::sync::Mutex;
 
 thread_local! {
     /// The task that this thread polls.
@@ -51,11 +52,11 @@ impl Registry {
     }
 
     pub(super) fn tasks(&self) -> Vec<Arc<Task>> {
-        lock(&self.0).iter().map(|(_, task)| task.clone()).collect()
+        self.0.lock().iter().map(|(_, task)| task.clone()).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        lock(&self.0).len()
+        self.0.lock().len()
     }
 }
 
@@ -97,7 +98,7 @@ impl Task {
             age: lived.saturating_sub(Duration::from_nanos(since_ns)),
         };
         let mut wakers = vec![];
-        for (_, wait) in lock(&self.waits).iter_mut() {
+        for (_, wait) in self.waits.lock().iter_mut() {
             // A task that never runs must not collect the questions of readers that have left.
             wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
             let answer = Answer::default();
@@ -126,7 +127,7 @@ impl Registered {
         let is_explained = AtomicBool::new(false);
         let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, waits });
         let registry = Registry::current();
-        let key = lock(&registry.0).insert(task.clone());
+        let key = registry.0.lock().insert(task.clone());
         Self { registry, key, task }
     }
 
@@ -143,7 +144,7 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        lock(&self.registry.0).remove(self.key);
+        self.registry.0.lock().remove(self.key);
     }
 }
 
@@ -159,13 +160,13 @@ impl WaitEntry {
         let task = CURRENT.with_borrow(Clone::clone)?;
         let since_ns = task.polled_ns.load(Relaxed);
         let wait = PendingWait { at, kind, since_ns, waker: waker.clone(), questions: vec![] };
-        let key = lock(&task.waits).insert(wait);
+        let key = task.waits.lock().insert(wait);
         Some(Self { task, key })
     }
 
     /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
     pub(super) fn take_questions(&self, waker: &Waker) -> Vec<Answer> {
-        let wait = &mut lock(&self.task.waits)[self.key];
+        let wait = &mut self.task.waits.lock()[self.key];
         wait.waker.clone_from(waker);
         std::mem::take(&mut wait.questions)
     }
@@ -174,11 +175,6 @@ impl WaitEntry {
 impl Drop for WaitEntry {
     fn drop(&mut self) {
         // The waker is dropped after the lock is released, since it may own other waits.
-        let _wait = lock(&self.task.waits).remove(self.key);
+        let _wait = self.task.waits.lock().remove(self.key);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing under these locks can panic half-way through a change.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

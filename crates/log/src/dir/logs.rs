@@ -11,10 +11,11 @@ use crate::log_id::{LogId, RenameReason};
 use crate::partition::{self, LastShutdown, OpenLog, PartitionLog, Recovered, Visitor};
 use crate::segment::LOG_SUFFIX;
 use norn_env::budget::Permit;
+use norn_env::sync::MutexGuard;
 use norn_env::task;
 use norn_protocol::types::Offset;
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// What a data directory has recorded of a log that an operator has moved to another one.
@@ -116,7 +117,7 @@ impl LogDir {
     }
 
     fn moved_here(&self) -> MutexGuard<'_, BTreeMap<LogId, MovedLog>> {
-        self.moved_here.lock().unwrap_or_else(PoisonError::into_inner)
+        self.moved_here.lock()
     }
 
     /// Has the journal forget a log that is not open.

@@ -48,10 +48,11 @@ use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use norn_env::budget::Budget;
 use norn_env::disk::{DirLock, Disk, Open};
+use norn_env::sync::Mutex;
 use norn_env::task::{self, Handle, Shutdown, ShutdownTrigger};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
 /// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], by which a

@@ -2,8 +2,9 @@
 //! before it must notice it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use norn_env::sync::Mutex;
 use norn_protocol::types::Offset;
 
 #[derive(Default)]
@@ -21,7 +22,7 @@ impl TruncationHistory {
     }
 
     pub fn ended_at(&self, end: Offset) {
-        lock(&self.ends).push(end);
+        self.ends.lock().push(end);
     }
 
     /// The number of truncations that have begun.
@@ -36,11 +37,7 @@ impl TruncationHistory {
 
     /// A function for a ticket that is issued now. It lowers the ticket's flushed offset to the ends of all later truncations.
     pub fn ticket_limit(&self) -> impl FnOnce(Offset) -> Offset {
-        let (ends, known) = (self.ends.clone(), lock(&self.ends).len());
-        move |flushed| lock(&ends).iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))
+        let (ends, known) = (self.ends.clone(), self.ends.lock().len());
+        move |flushed| ends.lock().iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))
     }
-}
-
-fn lock(ends: &Mutex<Vec<Offset>>) -> MutexGuard<'_, Vec<Offset>> {
-    ends.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,9 +15,9 @@ pub(crate) mod writer;
 
 use std::fmt;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
 
 use norn_env::disk::{Disk, File, Open};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::Offset;
 
@@ -137,8 +137,7 @@ impl Segment {
 
     /// The state, for a segment of the same bytes in another file.
     pub(crate) fn into_opened(self) -> Opened {
-        let State { size, next, max_ts, has_empty, verified_from, index, .. } =
-            self.state.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let State { size, next, max_ts, has_empty, verified_from, index, .. } = self.state.into_inner();
         Opened { size, next, max_ts, has_empty, verified_from, entries: index.map(|index| index.entries) }
     }
 
@@ -361,7 +360,7 @@ impl Segment {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.state.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::HttpBody;
@@ -20,6 +20,7 @@ use norn_env::budget::Permit;
 use norn_env::clock::{self, Instant};
 use norn_env::net::{Io, Listener, Stream};
 use norn_env::select;
+use norn_env::sync::Mutex;
 use norn_env::task::{self, Tasks};
 use tokio::sync::Notify;
 use tower_service::Service;
@@ -116,7 +117,7 @@ impl Port {
             // A probe of the port closes its connection without a byte.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
-                if is_due(&mut self.handshake_logged_at.lock().unwrap_or_else(PoisonError::into_inner)) {
+                if is_due(&mut self.handshake_logged_at.lock()) {
                     tracing::warn!(
                         "the HTTP port speaks only HTTPS, and the handshake with {peer} has failed: {error}"
                     );
@@ -153,7 +154,7 @@ impl Connection {
     }
 
     fn hold(&self, memory: Option<Permit>) {
-        *self.memory.lock().unwrap_or_else(PoisonError::into_inner) = memory;
+        *self.memory.lock() = memory;
     }
 
     /// Ends when a request is late, or another connection needs the slot. Single bytes do not count, in either direction.

@@ -6,8 +6,10 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, PoisonError};
 use std::time::Duration;
+
+use norn_env::sync::{Mutex, MutexGuard};
 
 /// The maximum size of the queue. It holds warnings of several minutes, and is small compared with a broker's memory.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
@@ -40,7 +42,7 @@ impl LogQueue {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // A panic cannot leave the state half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Adds a line, or drops it if the queue is full. Never blocks.
@@ -171,19 +173,19 @@ mod tests {
 
     impl Fake {
         fn set(&self, space_left: usize, stalled: bool) {
-            let mut state = self.0 .0.lock().unwrap();
+            let mut state = self.0 .0.lock();
             (state.space_left, state.stalled) = (space_left, stalled);
             self.0 .1.notify_all();
         }
 
         fn content(&self) -> String {
-            String::from_utf8(self.0 .0.lock().unwrap().content.clone()).unwrap()
+            String::from_utf8(self.0 .0.lock().content.clone()).unwrap()
         }
     }
 
     impl Write for Fake {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let mut state = self.0 .1.wait_while(self.0 .0.lock().unwrap(), |state| state.stalled).unwrap();
+            let mut state = self.0 .1.wait_while(self.0 .0.lock(), |state| state.stalled).unwrap();
             let written = bytes.len().min(state.space_left);
             state.space_left -= written;
             state.content.extend_from_slice(&bytes[..written]);

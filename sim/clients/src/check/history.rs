@@ -1,11 +1,12 @@
 //! Records the events of all clients, in order.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use norn_env::clock::{self, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 
 use super::event::{Event, Span};
 use crate::client::LatestResponses;
@@ -91,7 +92,7 @@ impl History {
 
     /// A panic of a checker is reported, with what clients had observed.
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Passes all events to `read`.

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,6 +12,7 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{Message, Request, StrBytes};
 use norn_env::clock::{self, Instant};
 use norn_env::net::{ReadHalf, WriteHalf};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::{select, task};
 use tokio::sync::{mpsc, oneshot};
 
@@ -221,7 +222,7 @@ impl Connection {
 
     /// Closes the connection. In-flight requests get no response.
     pub fn close(&self) {
-        self.io.lock().expect("no holder panics").take();
+        self.io.lock().take();
         self.waiting().close();
     }
 
@@ -231,8 +232,8 @@ impl Connection {
         CallError::Malformed(detail)
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().expect("no holder panics")
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock()
     }
 }
 
@@ -365,7 +366,7 @@ async fn run(
         () = read(reader, &waiting, &who) => {}
         () = write(writer, session, queue, &waiting, (&who, broker)) => {}
     }
-    let mut waiting = waiting.lock().expect("no holder panics");
+    let mut waiting = waiting.lock();
     // A broker may disconnect a client that does not read its responses.
     if !waiting.closed && !waiting.reads_slowly {
         who.note_disconnected(broker, waiting.sent_unanswered, who.history.since(waiting.known_open));
@@ -391,14 +392,14 @@ async fn write(
                 Err(CallError::Lost) => return,
                 Err(error) => {
                     who.note_failed(&login, broker, &error, who.history.since(began));
-                    return waiting.lock().expect("no holder panics").close();
+                    return waiting.lock().close();
                 }
             }
         }
         let mut next = Some(first);
         while let Some(outgoing) = next {
             bufs.push_back(outgoing.bytes);
-            waiting.lock().expect("no holder panics").replies.extend(outgoing.reply);
+            waiting.lock().replies.extend(outgoing.reply);
             next = queue.try_recv().ok();
         }
         if writer.write_all(&mut bufs).await.is_err() {
@@ -419,7 +420,7 @@ async fn renew(
         let ((key, version), (to, reply)) =
             (exchange.api().ok_or(CallError::Unsupported)?, oneshot::channel());
         let request = {
-            let mut waiting = waiting.lock().expect("no holder panics");
+            let mut waiting = waiting.lock();
             let (correlation, sent) = (waiting.next_correlation(), who.history.now());
             let route = Arc::default();
             waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, route, to });
@@ -454,7 +455,7 @@ async fn read_byte(reader: &mut ReadHalf, buf: &mut BytesMut) -> std::io::Result
 async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
     let mut received = BytesMut::new();
     loop {
-        let reads_slowly = waiting.lock().expect("no holder panics").reads_slowly;
+        let reads_slowly = waiting.lock().reads_slowly;
         let read = match reads_slowly {
             false => reader.read_buf(&mut received).await,
             true => read_byte(&mut reader, &mut received).await,
@@ -470,7 +471,7 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
                 Err(error) => return who.note_malformed(&error),
             };
             let (expected, last_answered) = {
-                let mut waiting = waiting.lock().expect("no holder panics");
+                let mut waiting = waiting.lock();
                 let expected = waiting.replies.pop_front();
                 waiting.known_open = expected.as_ref().map_or(waiting.known_open, |reply| reply.sent);
                 (expected, std::mem::replace(&mut waiting.answered, who.history.now()))

@@ -1,11 +1,12 @@
 //! The producers of the check `failover`: one per partition, which measure how long they are without an acknowledgement.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::ProduceRequest;
 use norn_env::seeded::Stream;
+use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
@@ -98,12 +99,12 @@ impl LongestGap {
 
     /// The gap, which may still go on, and the name of its partition.
     pub fn so_far(&self) -> (Duration, String) {
-        let (gap, partition) = *self.0.lock().expect("no holder panics");
+        let (gap, partition) = *self.0.lock();
         (gap, format!("{TOPIC}-{partition}"))
     }
 
     fn raise(&self, gap: Duration, partition: u32) {
-        let mut longest = self.0.lock().expect("no holder panics");
+        let mut longest = self.0.lock();
         *longest = (gap, partition).max(*longest);
     }
 }

@@ -63,7 +63,7 @@ impl FaultInjector {
                 self.note(fault);
                 let visitor = visitor(broker, at_peer_port);
                 let admitted = clock::timeout_at(self.end, visitor.try_as(stranger, false)).await;
-                self.fault_log.lock().expect("no holder panics").findings.extend(admitted.ok().flatten());
+                self.fault_log.lock().findings.extend(admitted.ok().flatten());
             }
             _ => {}
         }

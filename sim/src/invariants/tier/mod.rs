@@ -11,7 +11,7 @@ mod written;
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, Topic};
@@ -20,6 +20,7 @@ use norn_core::replica::EpochEnd;
 use norn_core::tier::{Manifest, ObjectKind, ObjectName, Prefix};
 use norn_env::sim::node;
 use norn_env::sim::objects::{Change, ChangeKind};
+use norn_env::sync::Mutex;
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
@@ -60,7 +61,7 @@ struct PartitionTier {
 
 impl TierCheck {
     pub fn observe(&mut self, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
-        let faults = || fault_log.lock().expect("no holder panics");
+        let faults = || fault_log.lock();
         if let Some(change) = value.downcast_ref() {
             return self.store_changed(change, &faults());
         }

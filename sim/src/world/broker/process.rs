@@ -1,11 +1,12 @@
 //! One process of a broker, from its settings to its exit.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_broker::config::{Config, Layer, Source};
 use norn_broker::BrokerError;
 use norn_env::sim::world;
+use norn_env::sync::Mutex;
 use norn_env::task;
 use tokio::sync::watch;
 
@@ -24,11 +25,11 @@ pub(super) async fn run(
 ) {
     let (trigger, shutdown) = task::shutdown();
     // The node of a spare host begins with the others, and that of a stopped one may run a tool. It ends with this task.
-    if state.lock().expect("no holder panics").process != Process::Running {
+    if state.lock().process != Process::Running {
         return task::idle(|| "its start".into(), std::future::pending()).await;
     }
     let mut settings = {
-        let mut state = state.lock().expect("no holder panics");
+        let mut state = state.lock();
         if state.told_to_stop {
             trigger.signal();
         }
@@ -44,7 +45,7 @@ pub(super) async fn run(
         match norn_broker::start(config, shutdown, watch::Sender::default()).await {
             Ok(broker) => {
                 {
-                    let mut state = shared.lock().expect("no holder panics");
+                    let mut state = shared.lock();
                     (state.served, state.monitor) = (true, Some(broker.monitor()));
                     state.starts.push(world().elapsed());
                 }
@@ -60,7 +61,7 @@ pub(super) async fn run(
         Err(stopped) => Some(stopped.to_string()),
     };
     let incarnation = {
-        let mut state = state.lock().expect("no holder panics");
+        let mut state = state.lock();
         state.process = Process::Exited;
         state.restarts.push(world().elapsed());
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.

@@ -15,7 +15,7 @@ use norn_core::metadata::{MirrorStage, Topic};
 
 use super::reader::{Contents, Reader, COMMITTED_HERE};
 use super::writer::CHANGING;
-use super::{lock, Cluster, Pair, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, STAYING_GROUP};
+use super::{Cluster, Pair, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, STAYING_GROUP};
 use crate::faults::Fault;
 
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
@@ -29,18 +29,18 @@ fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), Str
 /// From the log start to the high watermark, for each partition of the source.
 pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
     let Some(original) = pair.original() else { return vec![] };
-    let ledger = lock(&pair.shared.ledger);
+    let ledger = pair.shared.ledger.lock();
     let of =
         |index| ledger.originals.get(&(original.id, index)).map_or(0..0, |it| it.start()..it.high_watermark);
     (0..original.partition_count()).map(of).collect()
 }
 
 fn was_recreated(pair: &Pair) -> bool {
-    lock(&pair.shared.source.fault_log).applied.contains(&Fault::Recreate { topic: pair.name().to_owned() })
+    pair.shared.source.fault_log.lock().applied.contains(&Fault::Recreate { topic: pair.name().to_owned() })
 }
 
 pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), String> {
-    if !lock(&pair.written).has_ended || !pair.shared.is_source_healed.load(Ordering::Relaxed) {
+    if !pair.written.lock().has_ended || !pair.shared.is_source_healed.load(Ordering::Relaxed) {
         return Err("the clients of the source have not ended".to_owned());
     }
     let (original, copy) = pair.original().zip(pair.copy()).ok_or("it is not in both clusters")?;
@@ -92,7 +92,7 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     if pair.spec.plan.is_compacted() || copy.is_tiered() {
         return None;
     }
-    let ledger = lock(&pair.shared.ledger);
+    let ledger = pair.shared.ledger.lock();
     (0..).zip(contents).find_map(|(index, ours)| {
         let original = ledger.original_of((copy.id, index))?;
         Some((index, ours.records.values().find(|record| !original.continues(record))?.offset))
@@ -104,7 +104,7 @@ fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -
     if was_recreated(pair) || pair.shared.source.may_have_lost(OFFSETS_TOPIC) {
         return Ok(());
     }
-    let written = lock(&pair.written);
+    let written = pair.written.lock();
     (0..).zip(ends).try_for_each(|(index, end): (i32, &i64)| {
         let ours = commits.get(&index).map(|commit| commit.offset);
         if written
@@ -156,7 +156,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         compared.unwrap_or_else(|detail| pair.fail(PROMOTE, format!("after a planned promotion {detail}")));
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
-        let ledger = lock(&pair.shared.ledger);
+        let ledger = pair.shared.ledger.lock();
         for (index, end) in (0..).zip(asked_at) {
             let copied =
                 ledger.copies.get(&(copy.id, index)).and_then(|it| it.local_from).unwrap_or_default();

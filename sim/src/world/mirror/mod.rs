@@ -14,12 +14,13 @@ mod writer;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::workload::Phase;
 use norn_core::metadata::Topic;
 use norn_env::sim::{node, world, Stream};
+use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
@@ -50,10 +51,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
 type Checked = Result<(), Finding>;
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().expect("no holder panics")
-}
-
 /// One of the two clusters.
 #[derive(Clone)]
 struct Cluster {
@@ -63,7 +60,7 @@ struct Cluster {
 
 impl Cluster {
     fn image(&self) -> Arc<norn_core::metadata::Image> {
-        lock(&self.fault_log).newest.image()
+        self.fault_log.lock().newest.image()
     }
 
     fn serving(&self) -> Vec<SocketAddr> {
@@ -72,7 +69,7 @@ impl Cluster {
 
     /// Whether a topic may have corrupt records that no replica can provide.
     fn is_corrupt(&self, topic: &str) -> bool {
-        let log = lock(&self.fault_log);
+        let log = self.fault_log.lock();
         log.corrupted.iter().any(|it| it.topic == topic)
             || log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true)
     }
@@ -80,7 +77,7 @@ impl Cluster {
     /// Whether a topic with the default `flush.mode` may have lost committed records.
     fn may_have_lost(&self, topic: &str) -> bool {
         let is_sync = self.hosts[0].setting("flush.mode").is_none_or(|mode| mode == "sync");
-        self.is_corrupt(topic) || lock(&self.fault_log).may_have_lost(topic, is_sync)
+        self.is_corrupt(topic) || self.fault_log.lock().may_have_lost(topic, is_sync)
     }
 }
 
@@ -106,7 +103,7 @@ impl Shared {
     }
 
     fn note(&self, checked: Checked) {
-        let (Err(finding), mut findings) = (checked, lock(&self.findings)) else { return };
+        let (Err(finding), mut findings) = (checked, self.findings.lock()) else { return };
         if findings.iter().all(|known| known.checker != finding.checker) {
             tracing::warn!(target: "norn_sim::invariant", "{}: {}", finding.checker, finding.detail);
             findings.push(finding);
@@ -168,7 +165,7 @@ pub fn start(
 ) -> impl Future<Output = Vec<Finding>> + use<> {
     let running = tape.mirror.as_ref().map(|spec| {
         let source = Source::start(spec.source_tape(tape))?;
-        lock(fault_log).source = Some(source.cluster.fault_log.clone());
+        fault_log.lock().source = Some(source.cluster.fault_log.clone());
         let shared = Shared {
             seed: tape.seed,
             spec: spec.clone(),
@@ -196,12 +193,12 @@ fn observed(shared: Shared) -> Arc<Shared> {
     let (of_source, of_mirror) = (shared.clone(), shared.clone());
     super::observe(&shared.source.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
-            lock(&of_source.ledger).observe_source(node::current(), observation);
+            of_source.ledger.lock().observe_source(node::current(), observation);
         }
     });
     super::observe(&shared.mirror.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
-            of_mirror.note(lock(&of_mirror.ledger).observe_mirror(observation));
+            of_mirror.note(of_mirror.ledger.lock().observe_mirror(observation));
         }
     });
     shared
@@ -219,6 +216,6 @@ async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
     );
     // A broken source is nearer to the cause than what its mirror has made of it.
     let mut findings = source.stop();
-    findings.append(&mut lock(&shared.findings));
+    findings.append(&mut shared.findings.lock());
     findings
 }

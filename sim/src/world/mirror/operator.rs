@@ -15,7 +15,7 @@ use norn_env::testing::write_file;
 use norn_protocol::types::TopicId;
 
 use super::reader::Reader;
-use super::{goals, has_come, lock, Checked, Pair, Shared, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS, PROMOTE};
+use super::{goals, has_come, Checked, Pair, Shared, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS, PROMOTE};
 use crate::report::Finding;
 use crate::run::secrets;
 use crate::tape::mirror::{source_ip, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
@@ -97,7 +97,7 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
         return;
     }
     join_all(pairs.into_iter().map(lead)).await;
-    if lock(&shared.findings).is_empty() {
+    if shared.findings.lock().is_empty() {
         shared.note(commands.repeat(Command::Delete { name }, false).await);
     }
 }
@@ -195,7 +195,7 @@ impl Operator {
             return;
         }
         let force = is_forced || copy.mirrored().is_some_and(|origin| !origin.is_copying());
-        if !force && !lock(&pair.written).has_ended {
+        if !force && !pair.written.lock().has_ended {
             return;
         }
         let command = Command::Promote {
@@ -238,7 +238,7 @@ impl Operator {
         }
 
         // Until the cluster has recovered, a replaced coordinator may answer.
-        while lock(&pair.shared.mirror.fault_log).aftermath.is_recovering && clock::now() < began + TRIED_FOR
+        while pair.shared.mirror.fault_log.lock().aftermath.is_recovering && clock::now() < began + TRIED_FOR
         {
             clock::sleep(POLL_INTERVAL).await;
         }

@@ -15,7 +15,7 @@ use norn_env::clock;
 use norn_env::sim::Stream;
 use norn_protocol::types::TopicId;
 
-use super::{lock, Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
+use super::{Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
 use crate::world::addresses;
 
 /// The metadata of a commit at the mirror.
@@ -80,7 +80,7 @@ impl Reader {
 
     pub async fn committed(&mut self, group: &str) -> Option<BTreeMap<i32, Commit>> {
         let commits = self.client.committed(group).await?;
-        let ledger = lock(&self.pair.shared.ledger);
+        let ledger = self.pair.shared.ledger.lock();
         for (partition, commit) in commits.iter().filter(|(_, commit)| commit.metadata != COMMITTED_HERE) {
             let end = ledger
                 .high_watermarks
@@ -115,15 +115,18 @@ impl Reader {
         let mut decoded = decode_batches(&fetched.records, position);
         // A broker does not verify again what it has just written, so the consumer's check of the CRC finds a flipped bit.
         decoded.bad.take_if(|(offset, _)| {
-            lock(&pair.shared.mirror.fault_log).corrupted_at(pair.name(), partition, *offset).next().is_some()
+            pair.shared.mirror.fault_log.lock().corrupted_at(pair.name(), partition, *offset).next().is_some()
         });
         let has_retention = pair.is_promoted() && pair.spec.plan.configs.contains_key("retention.bytes");
         let may_start_later = has_retention || pair.shared.mirror.is_corrupt(pair.name());
 
-        lock(&pair.shared.mirror.fault_log)
+        pair.shared
+            .mirror
+            .fault_log
+            .lock()
             .mirrored_starts
             .insert((pair.name().to_owned(), partition), fetched.log_start);
-        let ledger = lock(&pair.shared.ledger);
+        let ledger = pair.shared.ledger.lock();
         if let Err(detail) = ledger.judge(id, position, &decoded) {
             pair.fail(EQUAL, format!("a consumer of partition {partition} finds that {detail}"));
         }

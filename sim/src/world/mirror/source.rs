@@ -1,16 +1,17 @@
 //! The cluster that a world mirrors. It has its own faults, operator and invariants.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::check::History;
 use norn_clients::workload::Phase;
 use norn_env::clock;
 use norn_env::sim::provided::provide;
+use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
-use super::{lock, Cluster, Shared};
+use super::{Cluster, Shared};
 use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::faults::operator;
 use crate::invariants::Invariants;
@@ -61,14 +62,14 @@ impl Source {
         };
         let changes = operator::run(injector.clone(), self.tape.clone(), History::new());
         let ((), overdue) = futures::join!(faults, on_host("source-operator", 111, changes));
-        lock(&self.cluster.fault_log).findings.extend(overdue.into_iter().flatten());
+        self.cluster.fault_log.lock().findings.extend(overdue.into_iter().flatten());
         shared.is_source_healed.store(true, Ordering::Relaxed);
     }
 
     /// Kills all brokers, and returns what they have done wrong.
     pub fn stop(self) -> Vec<Finding> {
         self.cluster.hosts.iter().for_each(BrokerHost::take_down);
-        let fault_log = lock(&self.cluster.fault_log).clone();
+        let fault_log = self.cluster.fault_log.lock().clone();
         let exits = self.cluster.hosts.iter().flat_map(BrokerHost::exits);
         let exits =
             exits.filter(|exit| !world::is_explained(exit, &fault_log)).map(|exit| world::unexplained(&exit));

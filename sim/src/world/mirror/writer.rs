@@ -10,7 +10,7 @@ use norn_clients::workload::TopicPlan;
 use norn_env::clock;
 use norn_env::sim::Stream;
 
-use super::{has_come, lock, Pair, MOVED_GROUP, POLL_INTERVAL, SOURCE_CLIENT, STAYING_GROUP};
+use super::{has_come, Pair, MOVED_GROUP, POLL_INTERVAL, SOURCE_CLIENT, STAYING_GROUP};
 use crate::world::addresses;
 
 const PARTITIONS_MAX: i32 = 3;
@@ -72,7 +72,7 @@ pub(super) async fn run(pair: Pair) {
     clock::sleep(POLL_INTERVAL).await;
     writer.administer().await;
     writer.commit().await;
-    lock(&pair.written).has_ended = true;
+    pair.written.lock().has_ended = true;
 }
 
 impl Writer {
@@ -98,8 +98,8 @@ impl Writer {
         let commit = Commit { offset, leader_epoch: 1_000, metadata: offset.to_string() };
         let acked = self.client.commit(group, partition, commit).await;
         match (group, acked) {
-            (STAYING_GROUP, Some(())) => _ = lock(&self.pair.written).acked.insert(partition, offset),
-            (STAYING_GROUP, None) => _ = lock(&self.pair.written).uncertain.insert((partition, offset)),
+            (STAYING_GROUP, Some(())) => _ = self.pair.written.lock().acked.insert(partition, offset),
+            (STAYING_GROUP, None) => _ = self.pair.written.lock().uncertain.insert((partition, offset)),
             _ => {}
         }
         acked

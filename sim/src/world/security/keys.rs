@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_clients::broker_name;
 use norn_env::clock;
 use norn_env::sim::node;
+use norn_env::sync::Mutex;
 use norn_env::testing::{remove_file, write_file};
 use norn_env::tls::{certificates_of_pem, ClientTls, TlsOptions};
 use serde::{Deserialize, Serialize};
@@ -96,7 +97,7 @@ impl Keys {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
-        f(&mut self.state.lock().expect("no holder panics"))
+        f(&mut self.state.lock())
     }
 
     pub(super) fn hosts(&self) -> usize {

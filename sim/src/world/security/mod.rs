@@ -10,11 +10,12 @@ mod wire;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 pub use keys::{directory, KeyHarm, Keys};
 use norn_clients::client::{Access, AccessSource};
 use norn_env::sim::provided::provide;
+use norn_env::sync::Mutex;
 pub use settings::Stage;
 pub use visitor::{Stranger, Visitor};
 
@@ -70,7 +71,7 @@ impl Secured {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Progress) -> T) -> T {
-        f(&mut self.progress.lock().expect("no holder panics"))
+        f(&mut self.progress.lock())
     }
 
     /// The stage of the processes that start now.

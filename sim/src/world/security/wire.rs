@@ -1,10 +1,11 @@
 //! `no-secret` on the network: all bytes of a secured connection are in TLS records, and no record of a producer is readable in them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use norn_env::sim::net::Segment;
 use norn_env::sim::{world, NetCtl};
+use norn_env::sync::Mutex;
 
 use super::visitor;
 use crate::report::Finding;
@@ -70,12 +71,12 @@ impl Wire {
             };
             let at_s = world.elapsed().as_secs_f64();
             let detail = || format!("the connection from {from} to {to} carries {what} at {at_s:.3} s");
-            found.lock().expect("no holder panics").get_or_insert_with(detail);
+            found.lock().get_or_insert_with(detail);
         });
     }
 
     pub fn finding(&self) -> Option<Finding> {
-        self.0.lock().expect("no holder panics").clone().map(|detail| Finding::new("no-secret", detail))
+        self.0.lock().clone().map(|detail| Finding::new("no-secret", detail))
     }
 }
 

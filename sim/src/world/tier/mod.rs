@@ -5,7 +5,7 @@ mod tidy;
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use norn_core::tier::{Manifest, ObjectId, Prefix};
 use norn_env::clock;
 use norn_env::sim::objects::ObjectFaults;
 use norn_env::sim::{node, ObjectsCtl};
+use norn_env::sync::Mutex;
 use norn_protocol::types::{PartitionIndex, TopicId};
 use uuid::Uuid;
 
@@ -46,7 +47,7 @@ struct Observed {
 
 impl TierLog {
     fn with<T>(&self, f: impl FnOnce(&mut Observed) -> T) -> T {
-        f(&mut self.0.lock().expect("no holder panics"))
+        f(&mut self.0.lock())
     }
 
     /// Whether a replica of the topic may have deleted records because the store had them.

@@ -26,7 +26,6 @@ use super::{
     gaps::READ_BYTES_MIN,
     racks::send_back,
     read::{copied_bytes, read, record_bytes, Space},
-    sessions::lock,
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     tiered::Loads,
     ActiveSession, Limits, READS_TIMEOUT,
@@ -78,18 +77,18 @@ struct Round {
 impl Collector {
     /// Reads the partitions that changed since the last round. Returns whether the response is ready to be sent.
     pub async fn collect(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) -> bool {
-        let pending = lock(&active.session).subscriptions.take_pending();
+        let pending = active.session.lock().subscriptions.take_pending();
         let mut round = Round { is_partial: self.bytes > 0, ..Round::default() };
         self.loads.waiting = 0;
         for slot in pending {
             self.yielder.tick().await;
-            let current = lock(&active.session).subscriptions.current(slot);
+            let current = active.session.lock().subscriptions.current(slot);
             if let Some(subscription) = current {
                 self.collect_one(replicas, active, limits, slot, subscription, &mut round).await;
             }
         }
         let (count, available_bytes) = {
-            let mut locked = lock(&active.session);
+            let mut locked = active.session.lock();
             if round.is_partial {
                 locked.subscriptions.start_after_collected();
             }
@@ -141,7 +140,7 @@ impl Collector {
                 is_new && (arose_while_waiting || (!self.has_waited && fetch_answers_at_once(error)));
         }
         {
-            let mut locked = lock(&active.session);
+            let mut locked = active.session.lock();
             if !round.is_partial && (read_bytes > 0 || read.error.is_some()) {
                 locked.subscriptions.start_after(slot);
             }
@@ -173,7 +172,7 @@ impl Collector {
         bytes_left: u64,
     ) -> (FetchedPartition<File>, u64, bool) {
         match access::check(&active.access, replicas, subscription).await {
-            Ok(true) => lock(&active.session).subscriptions.set_granted(slot, active.access.rules()),
+            Ok(true) => active.session.lock().subscriptions.set_granted(slot, active.access.rules()),
             Ok(false) => {}
             Err(error) => {
                 return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false)

@@ -27,7 +27,6 @@ use norn_protocol::{
 use super::{
     collect::{Collector, Partitions, READ_TIMEOUT_MIN},
     long_poll,
-    sessions::lock,
     subscription::PartitionRequest,
     ActiveSession, Limits, READS_TIMEOUT,
 };
@@ -115,10 +114,10 @@ impl Converter {
         let reads_until = limits.deadline + READS_TIMEOUT;
         let mut limits = Limits { max_bytes, min_bytes, batch_of_each: true, ..limits };
         // Clients without a limit of their own do not rotate their partitions, so the first ones would fill each response.
-        let count = lock(&active.session).subscriptions.len() as u64;
+        let count = active.session.lock().subscriptions.len() as u64;
         let first = if self.has_total_limit || count < 2 { 0 } else { 1 + rand::below(count) as u32 };
         if let Some(last) = first.checked_sub(1) {
-            lock(&active.session).subscriptions.start_after(last);
+            active.session.lock().subscriptions.start_after(last);
         }
         loop {
             let found = long_poll(replicas, active, limits).await.partitions;
@@ -155,7 +154,7 @@ impl Converter {
             if self.response.partitions.get(&slot).is_some_and(|(_, done)| !done.records.is_empty()) {
                 continue;
             }
-            let current = lock(&active.session).subscriptions.current(slot);
+            let current = active.session.lock().subscriptions.current(slot);
             let subscribed = current.and_then(|it| Some((it.partition.ok()?, it.request)));
             if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
                 // Short conversions run on the executor.
@@ -164,7 +163,7 @@ impl Converter {
                     self.convert_partition(replicas, (partition, request), part, &mut read, limits).await
                 {
                     let request = PartitionRequest { offset: next, ..request };
-                    lock(&active.session).subscriptions.set(key.clone(), request);
+                    active.session.lock().subscriptions.set(key.clone(), request);
                     has_skipped = true;
                 }
             }

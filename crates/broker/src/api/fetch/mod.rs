@@ -14,7 +14,7 @@ mod tiered;
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use kafka_protocol::messages::{
@@ -26,6 +26,7 @@ use norn_env::{
     clock::{self, Duration, Instant},
     disk::File,
     select,
+    sync::Mutex,
     task::{self, Shutdown},
 };
 use norn_protocol::{
@@ -41,7 +42,7 @@ use self::{
     legacy::Converter,
     racks::{reads_followers, Rack},
     read::record_bytes,
-    sessions::{lock, FetchSession, FetchSessions, Shared},
+    sessions::{FetchSession, FetchSessions, Shared},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{
@@ -186,7 +187,7 @@ async fn active_session(
         && subscriptions.len() <= SESSION_PARTITIONS_MAX;
     let session = Arc::new(Mutex::new(FetchSession::new(subscriptions, by_id)));
     let lease = opens_session.then(|| sessions::open(table, client, &session)).flatten();
-    let id = lock(&session).id;
+    let id = session.lock().id;
     Ok(ActiveSession { session, lease, id, incremental: false, rack: None, access: Access::default() })
 }
 
@@ -200,7 +201,7 @@ async fn update_session(
     let (id, by_id) = (request.session_id, version >= TOPIC_IDS_SINCE);
     let session = Shared::clone(&lease);
     let changed_slots = {
-        let mut locked = lock(&session);
+        let mut locked = session.lock();
         locked.advance_epoch(request.session_epoch)?;
         if locked.by_id != by_id {
             return Err(ErrorCode::FetchSessionTopicIdError);
@@ -211,21 +212,21 @@ async fn update_session(
     let mut yielder = Yielder::default();
     for slot in changed_slots {
         yielder.tick().await;
-        lock(&session).subscriptions.resolve(slot);
+        session.lock().subscriptions.resolve(slot);
     }
     for topic in &request.forgotten_topics_data {
         let name: Option<Arc<str>> = (!by_id).then(|| Arc::from(topic.topic.as_str()));
         for index in &topic.partitions {
             yielder.tick().await;
             let key = PartitionKey { name: name.clone(), id: TopicId(topic.topic_id), index: *index };
-            lock(&session).subscriptions.remove(&key);
+            session.lock().subscriptions.remove(&key);
         }
     }
     for (key, partition) in requested_partitions(request, version) {
         yielder.tick().await;
-        lock(&session).subscriptions.set(key, partition);
+        session.lock().subscriptions.set(key, partition);
     }
-    if lock(&session).subscriptions.len() > SESSION_PARTITIONS_MAX {
+    if session.lock().subscriptions.len() > SESSION_PARTITIONS_MAX {
         // The client then sends all its partitions again, and gets a response without a session.
         lease.close();
         return Err(ErrorCode::FetchSessionIdNotFound);
@@ -264,8 +265,8 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
 
 /// Reads until the response has enough data or the deadline passes.
 async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) -> Collector {
-    lock(&active.session).subscriptions.begin_response();
-    let ready = lock(&active.session).subscriptions.ready();
+    active.session.lock().subscriptions.begin_response();
+    let ready = active.session.lock().subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
     let (table, stopping) = (replicas.tables.clone(), replicas.stopping.clone());
     let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
@@ -274,7 +275,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     let mut yielder = Yielder::default();
     loop {
         let rules = active.access.rules();
-        lock(&active.session).subscriptions.follow(rules.clone());
+        active.session.lock().subscriptions.follow(rules.clone());
         let enough = collector.collect(replicas, active, limits).await;
         let deadline = match collector.awaits_tier() {
             true => limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + TIERED_WAIT)),
@@ -283,15 +284,15 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         if enough || clock::now() >= deadline {
             break;
         }
-        let has_unresolved = lock(&active.session).subscriptions.has_unresolved();
+        let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
         if !wakeup.wait(has_unresolved, rules_changed, deadline).await {
             break;
         }
-        let unresolved = lock(&active.session).subscriptions.update_table_while_waiting(replicas.table());
+        let unresolved = active.session.lock().subscriptions.update_table_while_waiting(replicas.table());
         for slot in unresolved {
             yielder.tick().await;
-            lock(&active.session).subscriptions.resolve(slot);
+            active.session.lock().subscriptions.resolve(slot);
         }
     }
     collector
@@ -341,7 +342,7 @@ fn respond(
 ) -> Response {
     let mut topics: Vec<FetchedTopic<File>> = vec![];
     let mut leaders = BTreeSet::new();
-    let mut session = lock(&active.session);
+    let mut session = active.session.lock();
     for (slot, (key, mut read)) in collector.partitions {
         session.subscriptions.set_reported(slot, reported_state(&read));
         session.subscriptions.count_fetched(slot, record_bytes(&read));

@@ -1,9 +1,9 @@
 //! Fetch sessions (KIP-227): the broker remembers a client's partitions, so that requests and responses contain only
 //! changes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use norn_env::{clock::Duration, rand};
+use norn_env::{clock::Duration, rand, sync::Mutex};
 use norn_protocol::ErrorCode;
 
 use super::subscription::Subscriptions;
@@ -28,12 +28,12 @@ impl Kind for Shared {
     const ORPHAN_PARTITIONS_MAX: u64 = 100_000;
 
     fn partitions(&self) -> usize {
-        lock(self).subscriptions.len()
+        self.lock().subscriptions.len()
     }
 
     /// ACLs may name hosts, so a grant holds for one connection.
     fn change_connection(&mut self) {
-        lock(self).subscriptions.check_all();
+        self.lock().subscriptions.check_all();
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) fn open(
     client: &Arc<Client>,
     session: &Shared,
 ) -> Option<Lease<Shared>> {
-    let mut opened = lock(&client.fetch_sessions);
+    let mut opened = client.fetch_sessions.lock();
     opened.retain(|id| table.contains(client, *id));
     if opened.len() >= SESSIONS_MAX {
         table.close(client, opened.pop_front()?);
@@ -57,7 +57,7 @@ pub(super) fn open(
     };
     let lease = table.open(client, id, session.clone()).ok()?;
     opened.push_back(id);
-    lock(session).id = id;
+    session.lock().id = id;
     Some(lease)
 }
 
@@ -84,9 +84,4 @@ impl FetchSession {
         self.next_epoch = if epoch == i32::MAX { 1 } else { epoch + 1 };
         Ok(())
     }
-}
-
-/// Locks a session, or the list of sessions. Nobody holds these locks across an await.
-pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,7 @@
 //! How far the groups that this broker coordinates are behind: the high watermarks of their partitions, less their committed
 //! offsets, or the start offsets of a share group. The leaders are asked for the high watermarks.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    ops::Range,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
 use futures::future::join;
 use norn_core::{
@@ -17,6 +12,7 @@ use norn_core::{
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
+    sync::Mutex,
     task,
 };
 use norn_protocol::{types::Offset, ErrorCode};
@@ -106,11 +102,11 @@ impl ConsumerLag {
             let (named, rest) = largest(lags(&offsets, &readable), self.series_max);
             Lags { named, rest, is_partial }
         });
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = lags;
+        *self.latest.lock() = lags;
     }
 
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.latest.lock();
         let series = latest.named.iter().map(|(labels, lag)| (labels.each_ref(), *lag));
         LAG.encode(encoder, series, latest.rest)?;
         let help =

@@ -1,13 +1,10 @@
 //! How many groups of each type and state this broker coordinates.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use norn_core::group::{Coordinator, StateFilter};
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use norn_protocol::ErrorCode;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -42,13 +39,13 @@ impl GroupCounts {
             // A coordinator that loads or ends has no groups to count.
             let _ = count(&coordinator, &mut counts, deadline).await;
         }
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+        *self.latest.lock() = counts;
     }
 
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let help = "Groups that this broker coordinates, by type (classic, consumer or share) and state";
         let mut family = encoder.encode_descriptor("norn_groups", help, None, MetricType::Gauge)?;
-        for ((kind, state), count) in self.latest.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for ((kind, state), count) in self.latest.lock().iter() {
             ConstGauge::new(*count).encode(family.encode_family(&[("type", *kind), ("state", *state)])?)?;
         }
         Ok(())

@@ -1,11 +1,8 @@
 //! Traffic by topic, and sizes by topic and partition.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use norn_env::sync::Mutex;
 use norn_env::task;
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use tokio::sync::watch;
@@ -90,7 +87,7 @@ impl TopicMetrics {
         for partition in table.iter() {
             news.entry(partition.topic().clone()).or_default().add(partition.traffic().take());
         }
-        let mut totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut totals = self.totals.lock();
         totals.add(news, self.series_max);
         totals.encode(encoder, RECORDS_IN, |traffic| traffic.records_in)?;
         totals.encode(encoder, BYTES_IN, |traffic| traffic.bytes_in)?;

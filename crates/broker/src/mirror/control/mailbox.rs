@@ -1,14 +1,12 @@
 //! Where a supervisor leaves its last report, and finds the promotion that an operator asks for. No command waits for a round.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::mirror::status::Report;
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
+    sync::{Mutex, MutexGuard},
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -64,7 +62,7 @@ impl Default for Mailboxes {
 
 impl Mailboxes {
     fn all(&self) -> MutexGuard<'_, BTreeMap<Uuid, Mailbox>> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.all.lock()
     }
 
     /// The result is notified of each new order.

@@ -3,7 +3,7 @@
 use std::{
     future::{poll_fn, Future},
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use norn_core::{
@@ -11,6 +11,7 @@ use norn_core::{
     quota::{Balance, QuotaKind},
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::{request::RequestHead, ApiKey};
 
 use super::{
@@ -69,7 +70,7 @@ impl Account {
     }
 
     fn dues(&self) -> MutexGuard<'_, Dues> {
-        self.0.dues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.dues.lock()
     }
 
     /// `None` if the client has no such quota.

@@ -1,9 +1,6 @@
 //! The buckets of this broker, and the waits of its connections.
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use norn_core::{
@@ -13,6 +10,7 @@ use norn_core::{
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
+    sync::{Mutex, MutexGuard},
     task::{self, Shutdown},
 };
 use norn_protocol::{produce, request::RequestHead, ApiKey};
@@ -128,7 +126,7 @@ impl Quotas {
     }
 
     fn buckets(&self) -> MutexGuard<'_, Buckets> {
-        self.buckets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buckets.lock()
     }
 
     /// Waits for a new connection's turn. False if the connection must be closed instead.

@@ -1,12 +1,13 @@
 //! What one connection knows of its quotas, and how long it is paused.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use norn_core::{
     metadata::Image,
     quota::{Limit, Payer, QuotaKind},
 };
 use norn_env::clock::Instant;
+use norn_env::sync::{Mutex, MutexGuard};
 
 use super::broker::HeldTurn;
 
@@ -52,7 +53,7 @@ struct State {
 
 impl Throttle {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The end of the latest pause, which may be past.

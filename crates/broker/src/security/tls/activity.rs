@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use tracing::{debug, warn};
 
 /// Within this time each cause is logged once, so that a client that retries hides no other one.
@@ -69,7 +70,7 @@ impl Activity {
     }
 
     fn is_new(&self, cause: &str) -> bool {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if clock::now() >= logged.0 + LOG_INTERVAL {
             *logged = (clock::now(), BTreeSet::new());
         }

@@ -4,9 +4,10 @@
 //! An invalid one is reported, and the former one stays. Open connections stay unless [`ReloadingTls::until_refused`] ends.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use norn_env::clock::{self, Duration};
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::task;
 use norn_env::tls::{CertificateDer, ServerTls};
 use tokio::sync::watch;
@@ -103,7 +104,7 @@ impl ReloadingTls {
 
     // Locked only to copy or replace a value, never across an await.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn listener(&self) -> &str {

@@ -13,7 +13,7 @@ mod tests;
 use std::future::Future;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
@@ -21,6 +21,7 @@ use self::table::{FailedSync, Id, Table};
 use super::descriptor::{untrusted, Descriptor, Opener};
 use super::Open;
 use crate::budget::Budget;
+use crate::sync::{Mutex, MutexGuard};
 use crate::{descriptors, task};
 
 /// Files that are being opened. Each takes a descriptor beyond the limit until another is closed.
@@ -98,7 +99,7 @@ impl Cache {
 
     fn table(&self) -> MutexGuard<'_, Table<Descriptor>> {
         // Nothing under this lock can panic half-way through a change.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Changes the table so that a waiting change may go on.

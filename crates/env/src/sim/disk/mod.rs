@@ -19,7 +19,7 @@ mod unsynced;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 pub use ctl::{DiskCopy, DiskCtl, DiskFile};
 pub use faults::{DiskOp, Failure, Latency, When};
@@ -34,6 +34,7 @@ pub use unsynced::NameChange;
 
 use self::node::Node;
 use super::{world, World};
+use crate::sync::{Mutex, MutexGuard};
 
 /// The disks of all nodes of a world.
 pub struct DiskSim {
@@ -66,7 +67,7 @@ impl DiskSim {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Node>> {
         // A panic ends the simulation. Values that are dropped during it must not panic again.
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.nodes.lock()
     }
 
     fn with<T>(&self, node: u64, f: impl FnOnce(&mut Node) -> T) -> T {

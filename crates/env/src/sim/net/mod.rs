@@ -21,10 +21,11 @@ mod tests;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::sync::Mutex;
 pub use ctl::{Cut, NetCtl, Segment, Stats};
 use madsim::time::TimeHandle;
 use serde::{Deserialize, Serialize};
@@ -115,7 +116,7 @@ impl Net {
 
     /// Changes the state, then wakes the affected tasks once it is unlocked.
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state.lock().expect("no holder panics");
+        let mut state = self.state.lock();
         state.now = self.time.now_instant();
         let result = f(&mut state);
         let (woken, dropped) = (std::mem::take(&mut state.woken), std::mem::take(&mut state.dropped));

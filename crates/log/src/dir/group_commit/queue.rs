@@ -11,9 +11,10 @@ use crate::durability::{
     EpochTicket, FileChange, FileChangeTicket, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket,
 };
 use crate::epoch_changes::EpochChange;
+use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::{oneshot, Notify};
 
 /// A submission of a log, in its order.
@@ -87,7 +88,7 @@ impl Queue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.state.lock()
     }
 
     /// The key of a log that is being opened or removed, and whether this is the first time since the start, which

@@ -2,12 +2,12 @@
 //! of every offset.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use super::*;
 use crate::durability::{EpochTicket, FileChangeTicket, GroupCommit};
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChange;
+use norn_env::sync::Mutex;
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -104,21 +104,21 @@ impl GroupCommit for Synced {
         SyncTicket::new(async move {
             for range in request.ranges {
                 let len = range.position + range.len;
-                let mut synced = synced.0.lock().unwrap();
+                let mut synced = synced.0.lock();
                 let known = synced.entry(range.file.path().to_owned()).or_default();
                 *known = len.max(*known);
             }
-            let mut journal = synced.1.lock().unwrap();
+            let mut journal = synced.1.lock();
             journal.high_watermark = journal.newest_high_watermark.min(request.end);
             Ok(request.end)
         })
     }
 
     fn change_file(&self, _: LogKey, change: FileChange) -> FileChangeTicket {
-        let mut synced = self.0.lock().unwrap();
+        let mut synced = self.0.lock();
         match change {
             FileChange::Truncated { segment, len, end } => {
-                self.1.lock().unwrap().truncate(end);
+                self.1.lock().truncate(end);
                 let path = format!("t-0/{:020}.log", segment.0);
                 synced.retain(|known, _| *known <= path);
                 synced.entry(path).and_modify(|known| *known = len.min(*known));
@@ -134,9 +134,9 @@ impl GroupCommit for Synced {
     /// Durable when the caller awaits the ticket, or by chance before.
     fn change_epochs(&self, _: LogKey, change: EpochChange) -> EpochTicket {
         let synced = self.clone();
-        synced.1.lock().unwrap().pending.push(change);
+        synced.1.lock().pending.push(change);
         EpochTicket::new(async move {
-            let mut journal = synced.1.lock().unwrap();
+            let mut journal = synced.1.lock();
             let all = journal.pending.len();
             journal.commit(all);
             Ok(true)
@@ -144,7 +144,7 @@ impl GroupCommit for Synced {
     }
 
     fn set_high_watermark(&self, _: LogKey, to: Offset) {
-        self.1.lock().unwrap().newest_high_watermark = to;
+        self.1.lock().newest_high_watermark = to;
     }
 }
 
@@ -169,7 +169,7 @@ impl World {
         let mut options = options(&self.root, &self.config, recovery_point);
         options.group_commit = GroupCommitHandle::new(Arc::new(self.synced.clone()));
         let recorded = {
-            let journal = self.synced.1.lock().unwrap();
+            let journal = self.synced.1.lock();
             (options.epochs, options.high_watermark) = (journal.epochs.clone(), journal.high_watermark);
             // An epoch is durable before its records, whatever a crash leaves.
             options.is_journal_corrupt = true;
@@ -202,7 +202,7 @@ impl World {
         self.epochs.truncate_from_end(Offset(self.end));
         self.records.split_off(&self.end);
         for segment in log.segments.iter() {
-            let mut synced = self.synced.0.lock().unwrap();
+            let mut synced = self.synced.0.lock();
             synced.insert(segment.file().path().to_owned(), segment.size());
         }
         self.log = Some(log);
@@ -260,13 +260,13 @@ impl World {
                 let log = self.log.take().unwrap();
                 assert_eq!(log.close().await.unwrap().0, self.end);
                 self.durable = self.end;
-                self.synced.1.lock().unwrap().close();
+                self.synced.1.lock().close();
                 self.open(None).await;
             }
             Op::Crash { left, torn } => {
                 let point = self.durable;
                 self.log = None;
-                self.synced.1.lock().unwrap().crash(usize::from(left));
+                self.synced.1.lock().crash(usize::from(left));
                 self.lose_unsynced(left, torn).await;
                 self.open(Some(point)).await;
                 // As after each start of a broker.
@@ -314,7 +314,7 @@ impl World {
     async fn lose_unsynced(&self, left: u8, torn: u8) {
         for name in files(&self.root, ".log").await {
             let file = open_raw(&self.root, &name).await;
-            let durable = self.synced.0.lock().unwrap().get(&format!("t-0/{name}")).copied().unwrap_or(0);
+            let durable = self.synced.0.lock().get(&format!("t-0/{name}")).copied().unwrap_or(0);
             let len = file.len().await.unwrap();
             assert!(durable <= len, "{name}: {durable} of {len} bytes are durable");
             if len > durable {

@@ -6,13 +6,14 @@ mod snapshot;
 mod tests;
 mod view;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::http::{header, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use axum::{routing::get, Router};
 use norn_env::budget::Budget;
 use norn_env::clock::{self, Duration, Instant};
+use norn_env::sync::Mutex;
 use norn_env::task;
 use snapshot::Snapshot;
 pub use view::Selection;
@@ -78,7 +79,7 @@ impl StatusPage {
 
     async fn snapshot(&self, monitor: &dyn Monitor) -> Arc<Snapshot> {
         let read = || task::compute(true, || (clock::now(), Snapshot::read(&monitor.metrics())));
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = self.latest.lock().clone();
         let (earlier_at, earlier) = match latest {
             Some((at, snapshot)) if clock::now() < at + SHARED_FOR => return snapshot,
             Some((at, snapshot)) if clock::now() < at + INTERVAL_MAX => (at, snapshot),
@@ -91,7 +92,7 @@ impl StatusPage {
         monitor.measure().await;
         let (at, snapshot) = read();
         let snapshot = Arc::new(snapshot.with_rates(&earlier, at - earlier_at));
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some((at, snapshot.clone()));
+        *self.latest.lock() = Some((at, snapshot.clone()));
         snapshot
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 use norn_env::crypto::Hash;
+use norn_env::sync::Mutex;
 
 /// The fewest that Kafka permits.
 pub const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
@@ -34,7 +35,7 @@ pub struct SaltedPasswords(Arc<Mutex<BTreeMap<Derivation, Vec<u8>>>>);
 impl SaltedPasswords {
     pub fn get(&self, hash: Hash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Vec<u8> {
         let key = (hash.output_len(), password.to_owned(), salt.to_vec(), iterations);
-        let mut known = self.0.lock().expect("no holder panics");
+        let mut known = self.0.lock();
         known.entry(key).or_insert_with(|| hash.pbkdf2(password.as_bytes(), salt, iterations)).clone()
     }
 }

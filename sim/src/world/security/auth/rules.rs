@@ -1,7 +1,7 @@
 //! Adds to the history which ACLs, users and quotas each node holds, from the images that it applies.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use norn_broker::Observation;
 use norn_clients::check::{AccessEvent, Acl, Event, History, Operation, Quota, Resource, Rule, Rules};
@@ -9,6 +9,7 @@ use norn_clients::workload::access::FIRST_USER;
 use norn_core::acl::{Mode, PatternType, Permission};
 use norn_core::metadata::Image;
 use norn_env::sim::{node, probes};
+use norn_env::sync::{Mutex, MutexGuard};
 
 use crate::world::BrokerHost;
 
@@ -44,7 +45,7 @@ impl Applied {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 
     /// The index of the last change of the rules.
