@@ -12,6 +12,7 @@ pub mod crypto;
 pub mod descriptors;
 pub mod disk;
 pub mod files;
+pub mod log_limit;
 pub mod memory;
 pub mod net;
 pub mod objects;

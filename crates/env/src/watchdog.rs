@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use crate::log_limit::LogLimit;
 use crate::sync::Mutex;
 
 /// The pause between two checks.
@@ -87,14 +88,13 @@ pub fn start(report: impl Fn(Duration, String) + Send + 'static) -> io::Result<(
     if unsafe { libc::signal(SIGNAL, store_frames as extern "C" fn(libc::c_int) as usize) } == libc::SIG_ERR {
         return Err(io::Error::last_os_error());
     }
-    let mut reported: Option<Instant> = None;
+    let mut reports = LogLimit::new(REPORT_INTERVAL);
     let watch = move || loop {
         std::thread::sleep(CHECK_INTERVAL);
         let threads = THREADS.lock().clone();
         for thread in threads.iter().filter_map(Weak::upgrade) {
             let checks = thread.check();
-            if checks >= CHECKS_MAX && reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
-                reported = Some(Instant::now());
+            if checks >= CHECKS_MAX && reports.admit(Instant::now()) {
                 report(CHECK_INTERVAL * checks, stack_of(&thread));
             }
         }

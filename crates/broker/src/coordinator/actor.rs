@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::group::{AppendToken, Slot, TopicShapes, TransactionWrite};
-use norn_env::{clock, pending::PendingWork, select, task};
+use norn_env::{clock, log_limit::LogLimit, pending::PendingWork, select, task};
 use norn_protocol::{
     batch::Batch,
     types::{LeaderEpoch, Offset, PartitionIndex},
@@ -85,7 +85,7 @@ struct Actor<M: Machine> {
     /// The topics as the state has last been told of them.
     shapes: TopicShapes,
     shown: PendingWork,
-    next_size_warning: clock::Instant,
+    size_warnings: LogLimit,
 }
 
 /// Runs one coordinator to its end.
@@ -162,7 +162,7 @@ impl<M: Machine> Actor<M> {
             appends: FuturesUnordered::new(),
             calls: FuturesUnordered::new(),
             deadline_order: DeadlineOrder::default(),
-            next_size_warning: clock::now(),
+            size_warnings: LogLimit::new(SIZE_WARNING_INTERVAL),
         }
     }
 
@@ -285,8 +285,7 @@ impl<M: Machine> Actor<M> {
         if bytes <= limit {
             return Ok(batch);
         }
-        if self.next_size_warning <= clock::now() {
-            self.next_size_warning = clock::now() + SIZE_WARNING_INTERVAL;
+        if self.size_warnings.admit(clock::now()) {
             warn!(
                 partition = self.seat.index.0,
                 "refused to store {bytes} bytes for a {}: raise max.message.bytes of {}, which is {limit}",

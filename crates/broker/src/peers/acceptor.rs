@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use norn_env::{
     clock::{self, Duration},
     descriptors::Share,
+    log_limit::LogLimit,
     net::{Io, Listener, Port, ReadHalf, Stream, WriteHalf},
     select,
     task::{Shutdown, Tasks},
@@ -48,10 +49,9 @@ impl PeerAcceptor {
     pub async fn run(self, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
         let pending = &self.context.transport.pending;
-        let mut next_warning = clock::now();
+        let mut warnings = LogLimit::new(LOG_INTERVAL);
         let mut warn_of = |cause: &dyn Display| {
-            if clock::now() >= next_warning {
-                next_warning = clock::now() + LOG_INTERVAL;
+            if warnings.admit(clock::now()) {
                 warn!("could not accept the connection of another node: {cause}");
             }
         };

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, io, sync::Arc};
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::metadata::Endpoint;
 use norn_env::{
-    clock::{self, Duration, Instant},
+    clock::{self, Duration},
+    log_limit::LogLimit,
     select, task,
 };
 use norn_quorum::{
@@ -53,8 +54,8 @@ pub(crate) struct Joining {
     own_server: Option<Endpoint>,
     /// The last reason for which a node has taken this process for a stranger.
     refusal: Option<String>,
-    /// When the next refusal may be logged. A refused node asks again after each [`ASK_PAUSE`].
-    next_warning: Instant,
+    /// Limits the warnings about refusals. A refused node asks again after each [`ASK_PAUSE`].
+    refusal_warnings: LogLimit,
 }
 
 /// How the node takes part.
@@ -77,7 +78,6 @@ impl Joining {
         servers: Vec<Endpoint>,
     ) -> Joining {
         let (asked, unanswered, without_address, own_server) = Default::default();
-        let next_warning = clock::now();
         Joining {
             founding,
             context,
@@ -88,13 +88,13 @@ impl Joining {
             without_address,
             own_server,
             refusal: None,
-            next_warning,
+            refusal_warnings: LogLimit::new(LOG_INTERVAL),
         }
     }
 
     /// Waits until it is decided how this node takes part, without a time limit.
     pub async fn join(&mut self) -> Joined {
-        let mut log_at = clock::now() + LOG_INTERVAL;
+        let mut obstacle_lines = LogLimit::delayed(LOG_INTERVAL, clock::now());
         loop {
             let founding = &mut self.founding;
             self.context.with_addresses(|known| {
@@ -127,8 +127,7 @@ impl Joining {
                     return joined;
                 }
             }
-            if clock::now() >= log_at {
-                log_at = clock::now() + LOG_INTERVAL;
+            if obstacle_lines.admit(clock::now()) {
                 self.log_obstacles();
             }
         }
@@ -242,8 +241,7 @@ impl Joining {
             match action {
                 Action::Answer(hello) => answer = Some(hello),
                 Action::Refuse(error) => {
-                    if clock::now() >= self.next_warning && !is_own {
-                        self.next_warning = clock::now() + LOG_INTERVAL;
+                    if !is_own && self.refusal_warnings.admit(clock::now()) {
                         warn!("refused the connection of another node: {error}");
                     }
                     is_accepted = false;

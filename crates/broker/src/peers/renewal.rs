@@ -6,6 +6,7 @@ use futures::future::join_all;
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration},
+    log_limit::LogLimit,
     task,
 };
 use norn_log::dir::LogDir;
@@ -35,7 +36,7 @@ pub(crate) async fn renew_log(
     loss: QuorumError,
 ) -> Result<(), BrokerError> {
     let root = dir.disk().root().display().to_string();
-    let mut log_at = clock::now();
+    let mut warnings = LogLimit::new(LOG_INTERVAL);
     let mut addresses = Addresses::new(settings);
     loop {
         // A new one for each round, so that only voters count that run at the same time.
@@ -51,8 +52,7 @@ pub(crate) async fn renew_log(
         if decided.contains(&Action::RenewDirectory) {
             break;
         }
-        if clock::now() >= log_at {
-            log_at = clock::now() + LOG_INTERVAL;
+        if warnings.admit(clock::now()) {
             let obstacles: Vec<String> = founding.obstacles().iter().map(ToString::to_string).collect();
             warn!(
                 "the metadata log in {root} cannot be replaced yet: {}. The reason to replace it: {loss}",

@@ -5,7 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use norn_env::clock::{self, Duration, Instant};
+use norn_env::clock::{self, Duration};
+use norn_env::log_limit::LogLimit;
 use norn_env::sync::{Mutex, MutexGuard};
 use prometheus_client::{
     collector::Collector,
@@ -21,10 +22,16 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Strangers(Arc<Mutex<Refusals>>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Refusals {
     count: u64,
-    warned_at: Option<Instant>,
+    warnings: LogLimit,
+}
+
+impl Default for Refusals {
+    fn default() -> Self {
+        Refusals { count: 0, warnings: LogLimit::new(LOG_INTERVAL) }
+    }
 }
 
 impl Strangers {
@@ -35,10 +42,9 @@ impl Strangers {
 
     /// Notes that a process was refused which claims to be this node.
     pub fn refused(&self, node: impl Display, reason: impl Display) {
-        let (mut refusals, now) = (self.refusals(), clock::now());
+        let mut refusals = self.refusals();
         refusals.count += 1;
-        if refusals.warned_at.is_none_or(|at| at + LOG_INTERVAL <= now) {
-            refusals.warned_at = Some(now);
+        if refusals.warnings.admit(clock::now()) {
             warn!("refused a process that claims to be node {node}: {reason}");
         }
     }

@@ -13,6 +13,7 @@ use futures::{future::OptionFuture, stream::FuturesUnordered, StreamExt};
 use norn_core::{metadata::Image, tier::FormatError};
 use norn_env::{
     clock::{self, Duration, Instant},
+    log_limit::LogLimit,
     objects::{ObjectStore, StoreErrorKind},
     pending::PendingWork,
     select,
@@ -46,7 +47,7 @@ pub(super) struct State {
     /// Manifests and footers go first: they are small, and a manifest is deleted soon after it is replaced.
     indexes: VecDeque<Load>,
     chunks: VecDeque<Load>,
-    warned_at: Option<Instant>,
+    warnings: LogLimit,
 }
 
 impl State {
@@ -79,8 +80,12 @@ impl RemoteCache {
         metrics: Arc<Metrics>,
     ) -> Arc<RemoteCache> {
         metrics.remote_reads.cache_bytes.set(settings.cache_bytes as i64);
-        let state =
-            State { table: Table::new(), indexes: VecDeque::new(), chunks: VecDeque::new(), warned_at: None };
+        let state = State {
+            table: Table::new(),
+            indexes: VecDeque::new(),
+            chunks: VecDeque::new(),
+            warnings: LogLimit::new(WARNING_INTERVAL),
+        };
         let shared = Shared {
             state: Mutex::new(state),
             memory: Memory::new(settings.cache_bytes, metrics.remote_reads.cache_used_bytes.clone()),
@@ -257,8 +262,7 @@ impl Shared {
     }
 
     fn report(&self, state: &mut State, cause: String) {
-        if state.warned_at.is_none_or(|at| at + WARNING_INTERVAL <= clock::now()) {
-            state.warned_at = Some(clock::now());
+        if state.warnings.admit(clock::now()) {
             warn!("consumers get no tiered records of {cause}");
         }
         self.metrics.remote_reads.set_failure(Some(cause));

@@ -3,8 +3,9 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use norn_env::{
-    clock::{self, Instant},
+    clock,
     descriptors::Scarcity,
+    log_limit::LogLimit,
     net::{Listener, Port},
     select,
     task::{self, Shutdown, Tasks},
@@ -85,7 +86,8 @@ impl Acceptor {
     /// Accepts connections until shutdown, then lets them send their pending responses.
     async fn run(self, ctx: Arc<Context>, open: OpenConnections, mut shutdown: Shutdown) {
         let mut connections: Tasks<()> = Tasks::new();
-        let (mut failures, mut crowding) = (AcceptFailures::default(), None);
+        let mut failures = AcceptFailures { unlogged: 0, warnings: LogLimit::new(LOG_INTERVAL) };
+        let mut crowding = LogLimit::new(LOG_INTERVAL);
         loop {
             let accepted = select! {
                 _ = shutdown.signaled() => break,
@@ -146,18 +148,15 @@ impl Acceptor {
         connections.abort_all();
     }
 
-    /// Waits until a new connection may begin its login. `logged_at` is the time of the last warning.
+    /// Waits until a new connection may begin its login.
     async fn login_slot(
         &self,
         scarcity: Option<Scarcity>,
         ctx: &Context,
-        logged_at: &mut Option<Instant>,
+        warnings: &mut LogLimit,
     ) -> LoginSlot {
         let pending = &ctx.logins.of(&self.name).pending;
-        if (scarcity.is_some() || pending.is_full())
-            && logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL)
-        {
-            *logged_at = Some(clock::now());
+        if (scarcity.is_some() || pending.is_full()) && warnings.admit(clock::now()) {
             let cause = scarcity
                 .map_or("too many have not logged in or sent a request".to_owned(), |it| it.to_string());
             warn!(
@@ -211,22 +210,20 @@ async fn until_quorum(ctx: &Context, condition: fn(&Status) -> bool) {
     }
 }
 
-#[derive(Default)]
 struct AcceptFailures {
     /// Failures since the last log message.
     unlogged: u64,
-    logged_at: Option<Instant>,
+    warnings: LogLimit,
 }
 
 impl AcceptFailures {
     /// Logs a failure together with those since the last message, at most once per [`LOG_INTERVAL`].
     fn log(&mut self, error: &std::io::Error) {
         self.unlogged += 1;
-        let now = clock::now();
-        if self.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL) {
+        if self.warnings.admit(clock::now()) {
             norn_env::sometimes!("accept of a client fails");
             warn!(times = self.unlogged, "could not accept connections, clients have to retry: {error}");
-            (self.unlogged, self.logged_at) = (0, Some(now));
+            self.unlogged = 0;
         }
     }
 }

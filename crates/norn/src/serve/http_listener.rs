@@ -17,7 +17,8 @@ use hyper_util::rt::TokioIo;
 use norn_broker::security::pending::{LoginSlot, PendingLogins};
 use norn_broker::security::tls::ReloadingTls;
 use norn_env::budget::Permit;
-use norn_env::clock::{self, Instant};
+use norn_env::clock;
+use norn_env::log_limit::LogLimit;
 use norn_env::net::{Io, Listener, Stream};
 use norn_env::select;
 use norn_env::sync::Mutex;
@@ -58,13 +59,14 @@ pub enum Access {
 struct Port {
     router: Router,
     https: Option<Https>,
-    handshake_logged_at: Mutex<Option<Instant>>,
+    handshake_warnings: Mutex<LogLimit>,
 }
 
 /// Serves requests until it is dropped.
 pub async fn serve(listener: Listener, pending: PendingLogins, https: Option<Https>, router: Router) {
-    let port = Arc::new(Port { router, https, handshake_logged_at: Mutex::default() });
-    let (mut connections, mut logged_at) = (Tasks::<()>::new(), None);
+    let port = Arc::new(Port { router, https, handshake_warnings: Mutex::new(LogLimit::new(LOG_INTERVAL)) });
+    let mut connections = Tasks::<()>::new();
+    let mut accept_warnings = LogLimit::new(LOG_INTERVAL);
     loop {
         let accepted = select! {
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
@@ -77,7 +79,7 @@ pub async fn serve(listener: Listener, pending: PendingLogins, https: Option<Htt
             }
             Err(error) => {
                 pending.displace_stalled();
-                if is_due(&mut logged_at) {
+                if accept_warnings.admit(clock::now()) {
                     tracing::warn!(
                         "could not accept HTTP connections for metrics and health checks: {error}"
                     );
@@ -117,7 +119,7 @@ impl Port {
             // A probe of the port closes its connection without a byte.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
-                if is_due(&mut self.handshake_logged_at.lock()) {
+                if self.handshake_warnings.lock().admit(clock::now()) {
                     tracing::warn!(
                         "the HTTP port speaks only HTTPS, and the handshake with {peer} has failed: {error}"
                     );
@@ -166,13 +168,4 @@ impl Connection {
             let _either = self.slot.unless_displaced(kept).await;
         }
     }
-}
-
-/// Whether a message may be logged now, which is then noted.
-fn is_due(logged_at: &mut Option<Instant>) -> bool {
-    let is_due = logged_at.is_none_or(|at| clock::now() >= at + LOG_INTERVAL);
-    if is_due {
-        *logged_at = Some(clock::now());
-    }
-    is_due
 }

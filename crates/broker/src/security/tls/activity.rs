@@ -5,7 +5,8 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
-use norn_env::clock::{self, Duration, Instant};
+use norn_env::clock::{self, Duration};
+use norn_env::log_limit::LogLimit;
 use norn_env::sync::Mutex;
 use tracing::{debug, warn};
 
@@ -14,13 +15,19 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The most causes that are logged within that time.
 const CAUSES_MAX: usize = 16;
 
+/// The causes that were logged in the current interval.
+struct LoggedCauses {
+    interval: LogLimit,
+    causes: BTreeSet<String>,
+}
+
 pub(super) struct Activity {
     pub listener: String,
     plaintext: Arc<AtomicI64>,
     tls: Arc<AtomicI64>,
     failures: AtomicU64,
     /// When the present interval began, and its causes.
-    logged: Mutex<(Instant, BTreeSet<String>)>,
+    logged: Mutex<LoggedCauses>,
 }
 
 /// Counts as an open connection until it is dropped.
@@ -39,7 +46,10 @@ impl Activity {
             plaintext: Arc::default(),
             tls: Arc::default(),
             failures: AtomicU64::new(0),
-            logged: Mutex::new((clock::now(), BTreeSet::new())),
+            logged: Mutex::new(LoggedCauses {
+                interval: LogLimit::delayed(LOG_INTERVAL, clock::now()),
+                causes: BTreeSet::new(),
+            }),
         }
     }
 
@@ -71,9 +81,9 @@ impl Activity {
 
     fn is_new(&self, cause: &str) -> bool {
         let mut logged = self.logged.lock();
-        if clock::now() >= logged.0 + LOG_INTERVAL {
-            *logged = (clock::now(), BTreeSet::new());
+        if logged.interval.admit(clock::now()) {
+            logged.causes.clear();
         }
-        logged.1.len() < CAUSES_MAX && logged.1.insert(cause.to_owned())
+        logged.causes.len() < CAUSES_MAX && logged.causes.insert(cause.to_owned())
     }
 }
