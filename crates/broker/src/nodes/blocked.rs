@@ -20,8 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>, board: Arc<Board>) {
     let (mut images, node) = (controller.images(), controller.node());
     let is_due = |image: &Image| {
-        image.node_changes().leaving().next().is_some()
-            && image.brokers().find(|broker| broker.is_active()).is_some_and(|first| first.node == node)
+        image.node_changes().leaving().next().is_some() && image.lowest_active_broker() == Some(node)
     };
     loop {
         if !is_due(&controller.image()) {

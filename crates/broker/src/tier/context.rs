@@ -131,9 +131,7 @@ impl TierContext {
 
     /// Whether this broker does what only one should. The controller's node may lack the store's settings.
     pub(super) fn is_first_broker(&self) -> bool {
-        let first =
-            self.controller.image().brokers().find(|broker| broker.is_active()).map(|broker| broker.node);
-        first == Some(self.controller.node())
+        self.controller.image().lowest_active_broker() == Some(self.controller.node())
     }
 
     /// Sends a request about the store. The image then shows whether it had an effect.

@@ -83,6 +83,11 @@ impl Image {
         self.registrations().filter(|node| node.is_broker())
     }
 
+    /// The active broker with the lowest id. It does the work that one broker does for the whole cluster.
+    pub fn lowest_active_broker(&self) -> Option<NodeId> {
+        self.brokers().find(|broker| broker.is_active()).map(|broker| broker.node)
+    }
+
     /// The registered brokers and dedicated controllers, by node.
     pub fn registrations(&self) -> impl Iterator<Item = &Broker> {
         self.registrations.by_node().values().map(|broker| &**broker)

@@ -197,7 +197,7 @@ impl Image {
 
     /// The broker that supervises all mirrors. It is not the controller, since a dedicated one needs no access to a source.
     pub fn mirror_supervisor(&self) -> Option<NodeId> {
-        self.brokers().find(|broker| broker.is_active()).map(|broker| broker.node)
+        self.lowest_active_broker()
     }
 
     pub(super) fn change_mirrors(&mut self, record: &MirrorRecord) -> Applied {
