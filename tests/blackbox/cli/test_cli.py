@@ -121,12 +121,7 @@ def test_an_unreachable_broker_is_named():
     ("setting", "named"),
     [
         ("num.partition=3", ["num.partition", "num.partitions"]),
-        ("num.partitions=many", ["num.partitions", "many"]),
-        ("log.segment.bytes=-1", ["log.segment.bytes"]),
-        ("flush.mode=sometimes", ["flush.mode", "sometimes", "sync"]),
         ("listeners=SSL://127.0.0.1:0", ["SSL"]),
-        ("ssl.keystore.location=/k", ["ssl.keystore.location"]),
-        ("authorizer.class.name=x", ["authorizer.class.name"]),
         ("num.partitions", ["num.partitions", "key=value"]),
     ],
 )

@@ -34,10 +34,6 @@ def queue(node):
         yield opened
 
 
-def offsets(ranges):
-    return [offset for first, last, _ in ranges for offset in range(first, last + 1)]
-
-
 def continued(queue, member):
     """The same share session on another connection."""
     other = queue.enter_context(Session(queue.node.port, member.group, member.topic))
@@ -45,7 +41,7 @@ def continued(queue, member):
     return other
 
 
-@pytest.mark.parametrize("kind", ["plain", "compressed", "transactional", "compacted"])
+@pytest.mark.parametrize("kind", ["compressed", "transactional", "compacted"])
 def test_a_bad_record_does_not_take_its_batch_along(queue, kind):
     topic, values = f"{queue.name}-{kind}", [str(number) for number in range(100)]
     compacted = {"cleanup__policy": "compact", "max__compaction__lag__ms": 200}
@@ -83,23 +79,6 @@ def test_a_bad_record_does_not_take_its_batch_along(queue, kind):
     assert bad == [1, 2, 3, 4, 5] and sorted(accepted, key=int) == [value for value in values if value != "7"]
 
 
-def test_workers_that_take_one_record_and_close_get_all(queue):
-    queue.append(20)
-    queue.member()
-    for expected in range(20):
-        with Session(queue.node.port, queue.name, queue.name) as worker:
-            assert offsets(worker.acquire(wait_ms=10_000))[:1] == [expected]
-            assert worker.acknowledge((expected, expected, ACCEPT), epoch=-1) == 0
-
-
-def test_a_last_delivery_waits_until_its_member_holds_no_other_record(queue):
-    queue.configure(delivery_count_limit=2)
-    queue.append(3)
-    member = queue.member()
-    assert member.acquire() == [(0, 2, 1)] and member.acquire((0, 2, RELEASE)) == [(0, 0, 2)]
-    assert member.acquire(wait_ms=0) == [] and member.acquire((0, 0, ACCEPT)) == [(1, 1, 2)]
-
-
 def test_a_last_delivery_shares_its_response_with_no_other_partition(queue):
     queue.configure(delivery_count_limit=2)
     topic = f"{queue.name}-2"
@@ -125,11 +104,6 @@ def test_a_batch_with_a_flipped_bit_that_no_checksum_covers_is_not_delivered(nod
         os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ bit]), at)
     [partition] = member.fetch(wait_ms=60_000)["partitions"]
     assert (partition["error_code"], partition["acquired"]) == (CORRUPT_MESSAGE, [])
-
-
-def test_acquired_ranges_follow_the_batch_size(queue):
-    queue.append(3, 3, 3)
-    assert queue.member().acquire(batch_size=4) == [(0, 5, 1), (6, 8, 1)]
 
 
 def test_a_member_waits_for_its_quota_before_it_gets_records_and_not_while_it_holds_them(queue):

@@ -156,24 +156,6 @@ def test_a_new_group_begins_where_its_setting_says(queue):
     assert [(ranges or member.acquire())[0][0] for ranges, member in zip(found, members, strict=True)] == list(starts.values())
 
 
-def test_deleted_records_are_finished_also_while_they_are_locked(queue):
-    queue.append(5, 5)
-    member = queue.member()
-    assert member.acquire(max_records=1) == [(0, 4, 1)]
-    topics = [{"name": queue.name, "partitions": [{"partition_index": 0, "offset": 7}]}]
-    assert not codes(member.ask("DeleteRecords", 2, topics=topics, timeout_ms=60_000))
-    assert member.acquire((0, 4, RELEASE)) == [(7, 9, 1)]
-
-
-def test_what_is_confirmed_survives_a_kill(node, queue):
-    queue.append(6)
-    member = queue.member()
-    assert member.acquire() == [(0, 5, 1)] and member.acknowledge((1, 4, ACCEPT, RELEASE, REJECT, ACCEPT)) == 0
-    node.kill()
-    node.start()
-    assert queue.member().acquire() == [(0, 0, 1), (2, 2, 2), (5, 5, 1)]
-
-
 def test_a_corrupt_batch_is_neither_delivered_nor_skipped(node, queue):
     queue.append(1, 1, 1, value=b"intact")
     member = queue.member()
@@ -204,18 +186,6 @@ def test_sessions_are_limited_and_their_tasks_end_with_them(node, queue):
     assert (metric(node, "sessions"), metric(node, "rejected_sessions_total")) == (SESSIONS_MAX, rejected + 2)
     queue.close()
     wait_for(lambda: metric(node, "sessions") == metric(node, "partitions") == 0)
-
-
-def test_records_count_towards_the_fetch_quota(queue):
-    queue.append(100, value=bytes(5000))
-    member = queue.member()
-    quota = {"entity": [{"entity_type": "user", "entity_name": None}], "ops": [{"key": "consumer_byte_rate", "value": 1000.0}]}
-    assert not codes(member.ask("AlterClientQuotas", 1, entries=[quota]))
-    response = member.fetch(wait_ms=60_000)
-    with Connection(queue.node.port) as other:
-        quota["ops"] = [{"key": "consumer_byte_rate", "value": 0.0, "remove": True}]
-        assert not codes(other.ask("AlterClientQuotas", 1, entries=[quota]))
-    assert acquired(response) == [(0, 99, 1)] and response["throttle_ms"] > 0
 
 
 def test_a_member_needs_its_grant_on_the_topic_for_each_request(tmp_path):

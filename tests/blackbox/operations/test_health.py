@@ -218,7 +218,7 @@ class LeaderAcked(Load):
         wait_for(lambda: len(self.values) > wanted)
 
 
-@pytest.mark.parametrize("election", ["requested", "periodic"])
+@pytest.mark.parametrize("election", [pytest.param("requested", marks=pytest.mark.full), "periodic"])
 def test_a_clean_stop_and_a_preferred_election_lose_no_record_of_acks_1(tmp_path, election):
     """The followers are always some records behind."""
     balancing = "leader.imbalance.check.interval.seconds=1" if election == "periodic" else "auto.leader.rebalance.enable=false"

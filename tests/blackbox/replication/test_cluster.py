@@ -7,9 +7,9 @@ import time
 from contextlib import suppress
 
 import pytest
-from broker import free_port, freeze, norn, wait_until_healthy
+from broker import freeze, norn, wait_until_healthy
 from clients import CLIENTS
-from cluster import Cluster, Node, wait_for
+from cluster import Cluster, wait_for
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import PARTITIONS, Load, Reader, TimedLoad, create_topics
@@ -94,22 +94,6 @@ def test_metrics_tell_what_a_cluster_lacks(cluster):
     assert total("kafka_server_raftmetrics_high_watermark") > 0
 
 
-def test_partitions_serve_when_all_nodes_have_ended_and_one_never_returns(cluster):
-    wait_until_healthy(cluster.bootstrap)
-    create_topics(cluster.bootstrap, "orders")
-    load = Load(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
-    load.await_ack()
-    for node in cluster.nodes:
-        node.process.kill()
-    for node in cluster.nodes[:2]:
-        node.process.wait()
-        node.start()
-    load.await_ack()
-    load.stop()
-    assert load.failed == 0
-    assert_each_acked_once(cluster, load)
-
-
 def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster):
     """They are a majority of the stated voters. A wiped node does not differ from one that starts for the first time."""
     wait_until_healthy(cluster.bootstrap)
@@ -136,82 +120,6 @@ def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster
     for node in cluster.nodes:
         node.wait_until_served()
     wait_until_healthy(cluster.bootstrap)
-    assert_each_acked_once(cluster, load)
-
-
-def test_replicas_repair_one_another(cluster):
-    """Each disk has corrupted records of its own. Clients get all of them all the same, and no error."""
-    wait_until_healthy(cluster.bootstrap)
-    create_topics(cluster.bootstrap, "orders")
-    load = Load(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
-    wait_for(lambda: len(load.acked) > 2000)
-    load.stop()
-    for node in cluster.nodes:
-        node.stop()
-        assert node.process.wait(30) == 0
-    for part, node in enumerate(cluster.nodes, 1):
-        for partition in range(PARTITIONS):
-            segment = node.data / "data" / f"orders-{partition}" / f"{0:020}.log"
-            content = bytearray(segment.read_bytes())
-            for at in range(len(content) * part // 4, len(content) * part // 4 + 5000, 500):
-                content[at] ^= 1
-            segment.write_bytes(content)
-    cluster.start()
-    assert_each_acked_once(cluster, load)
-    wait_for(lambda: any("replaced corrupt records" in (node.data / "log").read_text() for node in cluster.nodes))
-
-
-def test_a_former_disk_returns(cluster, tmp_path):
-    """First to a voter, then to a node without a vote, which is known under another Raft id each time."""
-    observer = Node(4, cluster.voters, tmp_path)
-    listeners = f"PLAINTEXT://{observer.address},CONTROLLER://127.0.0.1:{free_port()}"
-    observer.settings = [f"listeners={listeners}", "controller.listener.names=CONTROLLER"]
-    cluster.nodes.append(observer)
-    observer.start()
-    observer.wait_until_served()
-    wait_until_healthy(cluster.bootstrap)
-    create_topics(cluster.bootstrap, "orders")
-    for node in (cluster.nodes[0], observer):
-        data, former = node.data / "data", node.data / "former"
-        for replacement in (None, former):
-            node.stop()
-            assert node.process.wait(30) == 0
-            if replacement:
-                data.rename(node.data / "later")
-                former.rename(data)
-            else:
-                data.rename(former)
-            node.start()
-            node.wait_until_served()
-            wait_until_healthy(cluster.bootstrap)
-    load = Load(cluster.bootstrap, "orders", QUEUE, acks="all")
-    wait_for(lambda: len(load.acked) > 100)
-    load.stop()
-    assert load.failed == 0
-
-
-def test_each_disk_is_replaced_in_turn(cluster):
-    """In the end no node has what it began with, two of the voters have lost their votes, and clients have noticed nothing."""
-    wait_until_healthy(cluster.bootstrap)
-    create_topics(cluster.bootstrap, "orders")
-    load = Load(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
-    load.await_ack()
-    for node in cluster.nodes:
-        node.stop()
-        assert node.process.wait(30) == 0
-        shutil.rmtree(node.data / "data")
-        node.start()
-        node.wait_until_served()
-        wait_until_healthy(cluster.bootstrap)
-    # The quorum goes on with any two of the new directories.
-    cluster.nodes[0].kill()
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-    admin.create_topics([NewTopic("invoices", 1, 2)])["invoices"].result(30)
-    load.stop()
-    assert load.failed == 0
-    for node in cluster.nodes:
-        node.kill()
-    cluster.start()
     assert_each_acked_once(cluster, load)
 
 

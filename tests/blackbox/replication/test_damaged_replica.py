@@ -101,7 +101,7 @@ def assert_nothing_lost(cluster, acked, nodes):
         wait_for(lambda partition=partition: len({records(node, partition) for node in nodes}) == 1)
 
 
-@pytest.mark.parametrize("flush_mode", ["sync", "async"])
+@pytest.mark.parametrize("flush_mode", ["sync", pytest.param("async", marks=pytest.mark.full)])
 def test_random_damage_under_load_loses_nothing(cluster, tmp_path, flush_mode):
     seed = int(os.environ.get("NORN_TEST_SEED", "1"))
     rng = random.Random(f"{seed} {flush_mode}")

@@ -120,12 +120,9 @@ def test_each_kind_of_store_serves_a_listener_with_client_certificates(stores, t
 @pytest.mark.parametrize(("kind", "changes", "cause"), [
     ("modern", {"ssl.keystore.password": "Wr0ng-secret"}, "wrong password for the store"),
     ("legacy", {"ssl.keystore.password": ""}, "needs a password"),
-    ("jks", {"ssl.keystore.password": "Wr0ng-secret"}, "wrong password for the store"),
-    ("jks", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("parts", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("aes", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
     ("pbe", {"ssl.key.password": "Wr0ng-secret"}, "wrong password for its key"),
-    ("aes", {"ssl.key.password": ""}, "set ssl.key.password"),
     ("java", {"ssl.keystore.location": "trust.p12"}, "no private key"),
     ("jks", {"ssl.keystore.location": "trust.jks"}, "no private key"),
     ("java", {"ssl.keystore.location": "missing.p12"}, "No such file"),

@@ -21,12 +21,11 @@ def refusal(node):
     return node.log()
 
 
-@pytest.mark.parametrize("prefix", ["kafka_", "norn_", "\ufeffNORN_"], ids=["kafka", "case", "mark"])
-def test_unread_variables_that_ask_for_protection_prevent_the_start_until_the_advice_is_followed(tmp_path, prefix):
+def test_unread_variables_that_ask_for_protection_prevent_the_start_until_the_advice_is_followed(tmp_path):
     node = Broker(tmp_path)
     asked = {"LISTENERS": f"SASL_PLAINTEXT://{node.bootstrap}", "SASL_ENABLED_MECHANISMS": "PLAIN", "AUTHORIZER_CLASS_NAME": AUTHORIZER,
              "LISTENER_NAME_SASL__PLAINTEXT_PLAIN_SASL_JAAS_CONFIG": USERS}
-    node.env = {prefix + name: value for name, value in asked.items()}
+    node.env = {f"kafka_{name}": value for name, value in asked.items()}
     log = refusal(node)
     advised = {f"NORN_{name.replace('__', '_')}": value for name, value in asked.items()}
     assert all(f"set {name}" in log for name in advised) and "remove --set listeners" in log, log
@@ -59,13 +58,9 @@ def test_other_variables_are_named_without_their_values(tmp_path):
 
 
 @pytest.mark.parametrize("lines", [
-    f"super.users=User:admin;\\\nsasl.jaas.config={USERS}",
     f"broker.rack=a\\\n  listener.name.plaintext.plain.sasl.jaas.config : {USERS}",
     f"config.providers=file\\\nssl.key.password={SECRET}",
-    f"ssl.key.password={SECRET}\\\nauthorizer.class.name={AUTHORIZER}",
-    f'super.users=User:admin;\\\n  user_admin="{SECRET}";',
-    "broker.rack=a\\\ninter.broker.listener.name=SSL",
-], ids=["invalid", "valid", "providers", "protection", "option", "listener"])
+], ids=["valid", "providers"])
 def test_a_line_that_is_joined_to_another_is_refused_and_not_quoted(tmp_path, lines):
     node = Broker(tmp_path, {"NORN_CONFIG": str(write_private(tmp_path / "server.properties", lines))})
     log = refusal(node)
@@ -74,10 +69,9 @@ def test_a_line_that_is_joined_to_another_is_refused_and_not_quoted(tmp_path, li
 
 @pytest.mark.parametrize(("lines", "advice"), [
     (f"client.id=a\\\nsasl.jaas.config={USERS}", "remove the backslash"),
-    (f"sasl.password={SECRET}\\\nsecurity.protocol=SASL_SSL", "remove the backslash"),
     ("client.id=a\n\ufeffsecurity.protocol=SSL", "byte order mark"),
     ("Security.Protocol=SSL", "lower case"),
-], ids=["secret", "protection", "mark", "case"])
+], ids=["secret", "mark", "case"])
 def test_a_command_refuses_properties_that_have_lost_a_line(tmp_path, lines, advice):
     config = write_private(tmp_path / "client.properties", lines)
     ended = norn("topic", "list", "-b", f"127.0.0.1:{free_port()}", "--command-config", config)

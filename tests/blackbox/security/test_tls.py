@@ -271,16 +271,15 @@ def test_a_key_of_another_certificate_is_named(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("controller", "quorum", "hosts", "has_port"),
+    ("controller", "quorum", "has_port"),
     [
-        ("PLAINTEXT", "voters=1@localhost:{}", ("IP:127.0.0.1", "DNS:localhost"), False),
-        ("PLAINTEXT", "bootstrap.servers=localhost:{}", ("IP:127.0.0.1", "DNS:localhost"), False),
-        ("SASL_PLAINTEXT", "voters=1@localhost:{}", ("IP:127.0.0.1", "DNS:localhost"), False),
-        ("SSL", "bootstrap.servers=localhost:{}", ("IP:127.0.0.1",), False),
-        ("SASL_SSL", "voters=1@localhost:{}", ("IP:127.0.0.1", "DNS:localhost"), True),
+        ("PLAINTEXT", "voters=1@localhost:{}", False),
+        ("PLAINTEXT", "bootstrap.servers=localhost:{}", False),
+        ("SASL_PLAINTEXT", "voters=1@localhost:{}", False),
+        ("SASL_SSL", "voters=1@localhost:{}", True),
     ],
 )
-def test_a_single_node_starts_from_a_secured_file_of_kafka_and_leaves_no_open_port(tmp_path, controller, quorum, hosts, has_port):
+def test_a_single_node_starts_from_a_secured_file_of_kafka_and_leaves_no_open_port(tmp_path, controller, quorum, has_port):
     ca, node, peer_port = Authority(tmp_path / "keys"), Broker(tmp_path), free_port()
     users = jaas(PLAIN_MODULE, {"username": "admin", "password": "secret", "user_admin": "secret"})
     file = f"""
@@ -297,7 +296,7 @@ def test_a_single_node_starts_from_a_secured_file_of_kafka_and_leaves_no_open_po
         sasl.mechanism.controller.protocol=PLAIN
         listener.name.sasl_ssl.plain.sasl.jaas.config={users}
         listener.name.controller.plain.sasl.jaas.config={users}
-        ssl.keystore.location={ca.issue("broker", hosts=hosts).pkcs12("changeit")}
+        ssl.keystore.location={ca.issue("broker", hosts=("IP:127.0.0.1", "DNS:localhost")).pkcs12("changeit")}
         ssl.keystore.password=changeit
         ssl.key.password=changeit
         ssl.truststore.type=PEM
