@@ -16,6 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 import load
 from broker import BINARY, ROOT, Broker
+from machine import print_machine
 from slow import SlowReaders
 
 # Client processes need a moment before all of them are connected.
@@ -27,6 +28,7 @@ VOLLEY_RECORDS = 2000
 
 def main():
     options = arguments()
+    print_machine(options.data)
     if options.bootstrap is None and not BINARY.exists():
         raise SystemExit(f"{BINARY} is missing: make build")
     # So that a broker that was started here is stopped by whatever ends this.

@@ -23,6 +23,7 @@ from broker import BINARY, ROOT
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 MB = 1_000_000
 # Record sizes in bytes, with the millions of bytes that are sent in them.
@@ -37,6 +38,7 @@ Figures = Iterator[tuple[str, float]]
 
 def main() -> None:
     options = arguments()
+    print_machine(options.data)
     if not BINARY.exists():
         raise SystemExit(f"{BINARY} is missing: make build")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

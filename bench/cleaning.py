@@ -13,6 +13,7 @@ import contenders
 from beside_kafka import STALLED_S
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from contenders import Contender
+from machine import print_machine
 
 SEGMENT_BYTES = 64 << 20
 FILLER_BYTES = 512 << 10
@@ -26,6 +27,7 @@ def main() -> None:
     parser = contenders.parser(__doc__)
     parser.add_argument("--keys", type=int, default=10_000_000)
     options = parser.parse_args()
+    print_machine(options.data)
     print("| | cleaning, s | its CPU, s | memory before, MB | peak memory, MB |\n| --- | --- | --- | --- | --- |")
     contenders.in_turn(options, 1, {"log.cleaner.backoff.ms": "100"}, lambda cluster: measure(cluster, options.keys))
 

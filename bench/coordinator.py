@@ -16,6 +16,7 @@ from beside_kafka import MB, STALLED_S
 from broker import BINARY, ROOT
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 TOPIC, GROUP = "committed", "committer"
 OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR = 8, 9, 10
@@ -83,6 +84,7 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, default=BINARY)
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the brokers keep their data")
     options = parser.parse_args()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     print("| | commits/s | `__consumer_offsets` of a node, MB | new coordinator named, s | offsets answered, s |\n" + "| --- " * 5 + "|")

@@ -16,6 +16,7 @@ import contenders
 from beside_kafka import cell
 from broker import ROOT
 from contenders import Contender
+from machine import print_machine
 
 Figures = dict[str, float]
 
@@ -50,6 +51,7 @@ def parse_options(arguments: list[str] | None = None) -> argparse.Namespace:
 
 def main() -> None:
     options = parse_options()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     columns = {}

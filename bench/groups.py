@@ -21,6 +21,7 @@ from broker import ROOT
 from confluent_kafka import Consumer
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 sys.path.append(str(ROOT / "tests/blackbox/support"))
 from group_wire import ANSWERS, KEYS, heartbeat
@@ -45,6 +46,7 @@ def main() -> None:
     parser.add_argument("--members", type=int, default=1000, help="of the large group")
     parser.add_argument("--partitions", type=int, default=10_000, help="of the large group")
     options = parser.parse_args()
+    print_machine(options.data)
     print("| | a new member has its partitions, s | the large group is stable, s | another group's heartbeat before: p99 / most, ms "
           "| while all join | while all are assigned anew | memory growth, MB |\n" + "| --- " * 7 + "|")
     contenders.in_turn(options, 1, SETTINGS, lambda cluster: [cell(list(joins(cluster, options))), *large_group(cluster, options)])

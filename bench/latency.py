@@ -14,6 +14,7 @@ from pathlib import Path
 from kafka.record.default_records import DefaultRecordBatchBuilder
 
 from broker import BINARY, ROOT, Broker
+from machine import print_machine
 
 PRODUCE, CREATE_TOPICS = 0, 19
 PARTITIONS = 128
@@ -101,6 +102,7 @@ def main():
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where brokers keep their data")
     parser.add_argument("--binary", type=Path, default=BINARY)
     options = parser.parse_args()
+    print_machine(options.data)
     print("p50 / p99 in ms (p99 as a multiple of the first)\n     " + "".join(f"{name:>25}" for name in ["one partition", "one to each", "during creation"]))
     together = [[], [], []]
     for number in range(options.rounds):

@@ -23,6 +23,7 @@ from confluent_kafka.admin import (
 )
 
 from broker import BINARY, ROOT, Broker
+from machine import print_machine
 
 PARTITIONS_PER_TOPIC = 3
 # Kafka's limit is 10,000 partitions in one request.
@@ -43,6 +44,7 @@ def main():
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where brokers keep their data")
     parser.add_argument("--json", type=Path, default=ROOT / "target/bench.jsonl", help="results are added to this file")
     options = parser.parse_args()
+    print_machine(options.data)
     if not options.binary.exists():
         raise SystemExit(f"{options.binary} is missing: make build")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

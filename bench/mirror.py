@@ -18,6 +18,7 @@ from broker import BINARY, ROOT, Broker
 from confluent_kafka import KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic, OffsetSpec
 from contenders import Contender
+from machine import print_machine
 
 MB = 1_000_000
 RECORD_BYTES = 1000
@@ -40,6 +41,7 @@ class Sample(NamedTuple):
 
 def main() -> None:
     options = arguments()
+    print_machine(options.data)
     if not any(options.kafka.glob("connect-mirror-*.jar")):
         raise SystemExit(f"{options.kafka} lacks the jars of MirrorMaker 2: make kafka-libs")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

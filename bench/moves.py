@@ -11,6 +11,7 @@ from beside_kafka import MB, STALLED_S, cell
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 TOPIC = "moved"
 PARTITIONS = 6
@@ -23,6 +24,7 @@ def main() -> None:
     parser = contenders.parser(__doc__)
     parser.add_argument("--mb", type=int, default=2000, help="the size of the topic")
     options = parser.parse_args()
+    print_machine(options.data)
     print("| | move, s | peak memory of a node, MB |\n| --- | --- | --- |")
     contenders.in_turn(options, 3, {}, lambda cluster: measure(cluster, options.mb))
 

@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from machine import print_machine
+
 ROOT = Path(__file__).resolve().parent.parent
 PARTITIONS_PER_TOPIC = 100
 TOPICS_PER_CREATION = 50
@@ -42,6 +44,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the broker keeps its data")
     parser.add_argument("--json", type=Path, default=ROOT / "target/bench.jsonl", help="results are added to this file")
     options = parser.parse_args()
+    print_machine(options.data)
     if not options.binary.exists():
         raise SystemExit(f"{options.binary} is missing: make build")
     if any(count <= 0 or count % PARTITIONS_PER_TOPIC for count in options.partitions):

@@ -16,6 +16,7 @@ from broker import BINARY, ROOT
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 RECORD = 1000
 TIMEOUT_S = 120
@@ -32,6 +33,7 @@ def main() -> None:
     parser.add_argument("--norn", type=Path, default=BINARY, metavar="PROGRAM")
     parser.add_argument("--data", type=Path, default=ROOT / "target/bench", help="where the broker keeps its data")
     options = parser.parse_args()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.data) as folder:

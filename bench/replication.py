@@ -19,6 +19,7 @@ from beside_kafka import MB, STALLED_S, WARM_UP_ROUNDS, cell, write_records
 from broker import BINARY, ROOT
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 NODES, PARTITIONS, RECORD_BYTES = 3, 6, 1024
 # So much may wait for acknowledgements that the brokers are the limit, and not the round trips.
@@ -29,6 +30,7 @@ SETTLE_S = 2
 
 def main() -> None:
     options = arguments()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     rounds: dict[str, list[tuple[float, float]]] = defaultdict(list)

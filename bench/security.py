@@ -18,6 +18,7 @@ import contenders
 from beside_kafka import STALLED_S, Figures, throughput, topic_of
 from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 from contenders import Contender
+from machine import print_machine
 
 ACLS = 10_000
 AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
@@ -28,6 +29,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("what", choices=["tls", "acls"])
     options = parser.parse_args()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.data) as name, contextlib.ExitStack() as stack:

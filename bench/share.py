@@ -9,6 +9,7 @@ import contenders
 from beside_kafka import STALLED_S, cell
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 
 TOPIC = "queue"
 MEMBERS = (1, 4)
@@ -25,6 +26,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="runs for each number of members")
     parser.add_argument("--warm-up", type=int, default=3, metavar="RUNS", help="for the Java client and the brokers")
     options = parser.parse_args()
+    print_machine(options.data)
     settings = {
         "share.coordinator.state.topic.replication.factor": str(options.nodes),
         "share.coordinator.state.topic.min.isr": str(min(options.nodes, 2)),

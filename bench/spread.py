@@ -25,6 +25,7 @@ from contenders import Contender
 from everyday import NODES, slow_syncs
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from latency import PRODUCE, TIMEOUT_MS, request, string
+from machine import print_machine
 
 TOPIC = "spread"
 NOT_LEADER_OR_FOLLOWER = 6
@@ -46,6 +47,7 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> None:
     options = parse_options()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     print("| partitions | bytes | batches a second | CPU for a batch, µs | batches a second with slow syncs |\n| --- | --- | --- | --- | --- |")

@@ -25,6 +25,7 @@ from beside_kafka import MB, STALLED_S, cell, write_records
 from broker import BINARY, ROOT
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
+from machine import print_machine
 from replication import CLIENT, RECORD_BYTES, SETTLE_S
 
 sys.path.append(str(ROOT / "cluster"))
@@ -44,6 +45,7 @@ SETTINGS = {
 
 def main() -> None:
     options = arguments()
+    print_machine(options.data)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:

@@ -10,6 +10,7 @@ import contenders
 from beside_kafka import STALLED_S, cell, topic_of
 from confluent_kafka import Producer
 from contenders import Contender
+from machine import print_machine
 
 RECORD = 100
 ROUNDS = 3
@@ -20,6 +21,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=3, help=f"length of each of {ROUNDS} runs")
     parser.add_argument("--warm-up", type=float, default=25, metavar="SECONDS", help="for the Java client and the brokers")
     options = parser.parse_args()
+    print_machine(options.data)
     print("| transactions a second | Java | librdkafka |\n| --- | --- | --- |")
     contenders.in_turn(options, 3, {}, lambda cluster: measure(cluster, options))
 
