@@ -12,7 +12,6 @@ from load import commit
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.wait import WebDriverWait
-from test_page import browser as browser
 
 MARKUP = '"><img src=x onerror=alert(1)>&amp; {{ 7 }} \\",topic="é'
 LONG = "a" * 249

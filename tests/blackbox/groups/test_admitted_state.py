@@ -5,7 +5,7 @@ from acl_server import Connection, batch, codes
 from broker import Broker
 from cluster import wait_for
 from commands import Commands
-from test_consumer_groups import QUICK, beat
+from heartbeats import QUICK, beat
 
 UNKNOWN_SERVER_ERROR = -1
 

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import struct
 import subprocess
 
 import pytest
@@ -14,16 +13,13 @@ from commands import Commands, numbers
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from false_source import FalseSource, framed
 from group_members import TIMEOUT_S, Group, Java, Librdkafka
-from group_wire import KEYS, LEAVING, NO_TAGS, NULL, description, heartbeat, heartbeat_answer, text, texts
+from group_wire import KEYS, LEAVING, description, heartbeat_answer
+from heartbeats import QUICK, answered, beat, share_beat
 from secured_broker import SecuredBroker
 from voters import bootstrap, three_voters
 
-QUICK = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100, "offsets.topic.num.partitions": 2,
-         "transaction.state.log.num.partitions": 1, "share.coordinator.state.topic.num.partitions": 1}
 UNSUPPORTED_VERSION, INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 35, 42, 69, 111, 112, 128
 UNKNOWN_TOPIC_ID = 100
-COORDINATOR_IS_MISSING = (14, 15, 16)
-SHARE_GROUP_HEARTBEAT = 76
 
 
 @pytest.fixture(scope="module")
@@ -42,31 +38,6 @@ def cli(node):
 def raw(node):
     with Connection(node.port) as connection:
         yield connection
-
-
-def answered(connection, group, ask):
-    """Repeats a request while the group has no coordinator."""
-    def is_answered():
-        connection.ask("FindCoordinator", 1, key=group, key_type=0)
-        answers.append(ask())
-        return answers[-1]["error_code"] not in COORDINATOR_IS_MISSING
-
-    answers = []
-    wait_for(is_answered)
-    return answers[-1]
-
-
-def beat(connection, group, *member, **fields):
-    return answered(connection, group, lambda: connection.ask("ConsumerGroupHeartbeat", 1, body=heartbeat(group, *member, **fields)))
-
-
-def share_beat(connection, group, epoch, topics=None):
-    def ask():
-        body = text(group) + text("sharer") + struct.pack(">i", epoch) + NULL + texts(topics) + NO_TAGS
-        connection.send_frame(struct.pack(">hhihb", SHARE_GROUP_HEARTBEAT, 1, 1, -1, 0) + body)
-        return heartbeat_answer(connection.receive_frame())
-
-    return answered(connection, group, ask)
 
 
 def until_assigned(answer, again):

@@ -5,7 +5,7 @@ from broker import Broker, get
 from cluster import wait_for
 from commands import Commands
 from confluent_kafka.admin import NewTopic
-from test_consumer_groups import QUICK, beat, share_beat
+from heartbeats import QUICK, beat, share_beat
 
 UNKNOWN_SERVER_ERROR, UNKNOWN_MEMBER_ID = -1, 25
 # Each character of a name passes thousands of states.

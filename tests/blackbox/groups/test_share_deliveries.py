@@ -13,9 +13,9 @@ from cluster import wait_for
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from secured_broker import SecuredBroker
 from share_members import PROMPT
+from share_queue import CORRUPT_MESSAGE, SESSION_NOT_FOUND, Queue, metric
 from share_session import Session, acquired
 from share_wire import ACCEPT, RELEASE
-from test_share_sessions import CORRUPT_MESSAGE, SESSION_NOT_FOUND, Queue, metric
 
 FETCH_SESSION_NOT_FOUND = 70
 

@@ -1,24 +1,20 @@
 """ShareFetch and ShareAcknowledge, request by request."""
 
-import contextlib
-import time
 import uuid
 
 import pytest
 from acl_rows import group as of_group
 from acl_rows import topic as of_topic
-from acl_server import READ, SETTINGS, TOPIC_DENIED, Connection, Server, batch, codes
-from broker import Broker, get
+from acl_server import READ, SETTINGS, TOPIC_DENIED, Server, batch, codes
+from broker import Broker
 from cluster import wait_for
 from commands import Commands
-from kafka.record.default_records import DefaultRecordBatchBuilder
 from secured_broker import SecuredBroker
 from share_members import PROMPT, configure
+from share_queue import CORRUPT_MESSAGE, INVALID_RECORD_STATE, INVALID_REQUEST, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED, SESSION_NOT_FOUND, UNKNOWN_TOPIC, UNKNOWN_TOPIC_ID, UNSUPPORTED_VERSION, Queue, metric
 from share_session import Session, acquired
 from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE, RENEW
 
-CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
-INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
 SESSIONS_MAX = 20
 HOUR_MS = 3_600_000
 
@@ -32,44 +28,10 @@ def node(tmp_path_factory):
         assert "panicked" not in running.log(), running.log()
 
 
-class Queue(contextlib.ExitStack):
-    """A topic with one partition, and a group of the same name."""
-
-    def __init__(self, node):
-        super().__init__()
-        self.node, self.name, self.commands = node, f"q{uuid.uuid4().hex[:8]}", Commands(node.bootstrap)
-        self.commands.create(self.name)
-        self.configure()
-
-    def configure(self, **settings):
-        configure(self.commands, self.name, **settings)
-
-    def session(self, group=None):
-        return self.enter_context(Session(self.node.port, group or self.name, self.name))
-
-    def member(self, group=None):
-        return self.session(group).join()
-
-    def append(self, *counts, value=b"v", age_ms=0):
-        """Appends a batch with each of these numbers of records."""
-        with Connection(self.node.port) as connection:
-            for count in counts:
-                builder = DefaultRecordBatchBuilder(2, 0, False, -1, -1, -1, 1 << 20)
-                for delta in range(count):
-                    builder.append(delta, int(time.time() * 1000) - age_ms, None, value, [])
-                data = [{"name": self.name, "partition_data": [{"index": 0, "records": bytes(builder.build())}]}]
-                assert not codes(connection.ask("Produce", 9, acks=-1, timeout_ms=60_000, topic_data=data))
-
-
 @pytest.fixture
 def queue(node):
     with Queue(node) as opened:
         yield opened
-
-
-def metric(node, name):
-    lines = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith(f"norn_share_{name} "))
 
 
 def test_a_record_has_one_holder_whose_acknowledgements_count_together_or_not_at_all(node, queue):

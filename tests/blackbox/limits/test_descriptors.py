@@ -1,6 +1,5 @@
 """Tests of a broker without free file descriptors: open partitions remain available, and the log names the limit."""
 
-import contextlib
 import os
 import pathlib
 import resource
@@ -12,26 +11,11 @@ import urllib.request
 
 import confluent_kafka
 from broker import NORN
-
-SEGMENT = 1 << 20
+from descriptors import SEGMENT, idle_client, limit
 
 
 def taken(broker):
     return len(os.listdir(f"/proc/{broker.process.pid}/fd"))
-
-
-def limit(broker, descriptors):
-    """Sets the limit like `ulimit -n` before the start."""
-    _, hard = resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE)
-    resource.prlimit(broker.process.pid, resource.RLIMIT_NOFILE, (min(descriptors, hard), hard))
-
-
-def idle_client(port):
-    """A connection that has sent ApiVersions, and so does not give way to others."""
-    connection = socket.create_connection(("127.0.0.1", port), 5)
-    with contextlib.suppress(ConnectionError):
-        connection.sendall(bytes.fromhex("0000000a" "0012" "0000" "00000001" "ffff"))
-    return connection
 
 
 def segments(broker, topic):

@@ -11,11 +11,11 @@ from broker import Broker, admin_of, get
 from certificates import write_private
 from cluster import free_port, wait_for
 from confluent_kafka.admin import NewTopic
+from descriptors import limit
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
 from sasl_clients import AUTHENTICATE, HANDSHAKE, TIMEOUT, Bare, string, total
 from secured_broker import SecuredBroker
-from test_descriptors import limit
-from test_tls import RPC_PREFACE
+from tls_clients import RPC_PREFACE
 
 FOR_EVER = {"internal__login__timeout__ms": 600_000}
 # The port, and what each connection sends to it.

@@ -2,25 +2,19 @@
 
 import socket
 import statistics
-import struct
 import threading
 import time
 
 import confluent_kafka
 import pytest
 from load import create_topics
-from test_bad_input import FETCH, head, sized, text
+from raw_requests import fetch_all
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
 RECORDS = 300
 SLOW_READERS = 3
 GROWTH_MAX = 100 << 20
-
-
-def fetch_all(topic, correlation):
-    body = struct.pack(">iiiibi", -1, 100, 1, 50 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 50 << 20)
-    return sized(head(FETCH, 4, correlation) + body)
 
 
 class ByteASecond:

@@ -9,7 +9,7 @@ import pytest
 from broker import admin_of, norn, wait_until_healthy
 from cluster import free_port, wait_for
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from test_voters import BOOTSTRAP_SERVERS, founders, http, node, number, quorum, running, start
+from voters import BOOTSTRAP_SERVERS, founders, http, node, number, quorum, running, start
 
 VOTERS = "controller.quorum.voters"
 REFUSED = "refused a process that claims to be node"

@@ -7,66 +7,17 @@ import socket
 import struct
 import subprocess
 import uuid
-from contextlib import ExitStack, contextmanager
 
 import pytest
-from broker import Broker, admin_of, get, norn, wait_until_healthy
+from broker import admin_of, norn, wait_until_healthy
 from cluster import free_port, wait_for
-from confluent_kafka.admin import ConfigResource, NewTopic
-from kafka.protocol.admin import DescribeQuorumRequest, DescribeQuorumResponse
+from confluent_kafka.admin import ConfigResource
 from load import PARTITIONS, Load, Reader
-from test_cluster_settings import ask
+from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, http, node, number, quorum, running, start
 
 ADD, REMOVE = 80, 81
 REQUEST_TIMED_OUT = 7
 UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER_NOT_FOUND = 35, 44, 125, 126, 127
-BOOTSTRAP_SERVERS = "controller.quorum.bootstrap.servers"
-
-
-def node(tmp_path, number, settings):
-    return Broker(tmp_path / str(number), **{"node.id": number, **settings})
-
-
-def founders(tmp_path, count, settings=()):
-    """Nodes with a static list of voters, and their addresses for other nodes."""
-    peers = [f"127.0.0.1:{free_port()}" for _ in range(count)]
-    voters = ",".join(f"{number}@{peer}" for number, peer in enumerate(peers, 1))
-    return [node(tmp_path, number, {"controller.quorum.voters": voters, **dict(settings)}) for number in range(1, count + 1)], peers
-
-
-@contextmanager
-def running(*nodes):
-    with ExitStack() as stack:
-        for each in nodes:
-            stack.push(each)
-        start(*nodes)
-        yield
-
-
-def http(of, path):
-    try:
-        return get(f"127.0.0.1:{of.http}", path)
-    except OSError:
-        return None, ""
-
-
-def start(*nodes):
-    def is_ready(each):
-        assert each.alive(), each.log()
-        return http(each, "/readyz")[0] == 200
-
-    for each in nodes:
-        each.launch()
-    wait_for(lambda: all(map(is_ready, nodes)))
-
-
-def number(of):
-    return int(of.settings["node.id"])
-
-
-def directory_id(of):
-    lines = (of.directory / "data/meta.properties").read_text().splitlines()
-    return dict(line.split("=", 1) for line in lines if "=" in line)["directory.id"]
 
 
 def change(*arguments):
@@ -85,31 +36,6 @@ def change_once(through, key, of, directory=None):
         connection.sendall(struct.pack(">i", len(request)) + request)
         response = responses.read(int.from_bytes(responses.read(4), "big"))
     return int.from_bytes(response[9:11], "big"), response[11:].decode(errors="replace")
-
-
-def quorum(through):
-    """The leader, the voters, the observers, and the address of each."""
-    topic = DescribeQuorumRequest.TopicData
-    found = []
-
-    def has_leader():
-        request = DescribeQuorumRequest(topics=[topic(topic_name="__cluster_metadata", partitions=[topic.PartitionData(partition_index=0)])])
-        found[:] = [ask(through.port, request, 2, DescribeQuorumResponse)]
-        return found[0].topics[0].partitions[0].error_code == 0
-
-    wait_for(has_leader)
-    log = found[0].topics[0].partitions[0]
-    addresses = {each.node_id: f"{at.host}:{at.port}" for each in found[0].nodes for at in each.listeners}
-    return log.leader_id, {each.replica_id for each in log.current_voters}, {each.replica_id for each in log.observers}, addresses
-
-
-def create(through, name, **options):
-    admin = admin_of(through.bootstrap)
-    admin.create_topics([NewTopic(name, PARTITIONS, **options)], operation_timeout=30, request_timeout=40)[name].result()
-    # Each request may go to another broker, and one of them may not know the topic yet.
-    topics = {}
-    wait_for(lambda: topics.update(admin.list_topics(timeout=30).topics) or name in topics)
-    return [set(partition.replicas) for partition in topics[name].partitions.values()]
 
 
 def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_its_founders(tmp_path):

@@ -10,7 +10,7 @@ from acl_rows import ROWS, produce
 from acl_server import READ, SETTINGS, TOPIC, Acl, Connection, Server, acl_filter, batch, codes, key_of
 from broker import Broker
 from cluster import free_port, wait_for
-from test_voters import BOOTSTRAP_SERVERS, directory_id, founders, node, running
+from voters import BOOTSTRAP_SERVERS, directory_id, founders, node, running
 
 OF_APPLICATIONS = {
     "ApiVersions", "SaslHandshake", "SaslAuthenticate", "Produce", "Fetch", "OffsetForLeaderEpoch", "FindCoordinator", "JoinGroup",

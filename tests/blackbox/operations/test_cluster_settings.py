@@ -1,18 +1,18 @@
 """The ways in which operators of Kafka configure a cluster, and what their platforms add."""
 
 import re
-import socket
 import subprocess
 from contextlib import ExitStack
 
 import pytest
-from broker import Broker, free_port, get, norn, wait_until_healthy
+from broker import Broker, free_port, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka.protocol.admin import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
 from kafka.protocol.metadata import MetadataRequest, MetadataResponse
 from packaged import defaults_of_image
+from raw_requests import ask, page
 
 LEADER_NOT_AVAILABLE, LISTENER_NOT_FOUND = 5, 72
 
@@ -20,18 +20,6 @@ LEADER_NOT_AVAILABLE, LISTENER_NOT_FOUND = 5, 72
 def create(node, name, replicas):
     admin = AdminClient({"bootstrap.servers": node.address, "log_level": 0})
     admin.create_topics([NewTopic(name, 1, replica_assignment=[replicas], config={"min.insync.replicas": "3"})])[name].result(60)
-
-
-def page(broker, path):
-    return get(f"127.0.0.1:{broker.http}", path)[1]
-
-
-def ask(port, request, version, response_type):
-    request.API_VERSION = version
-    request.with_header(1, "test")
-    with socket.create_connection(("127.0.0.1", port), 30) as connection, connection.makefile("rb") as responses:
-        connection.sendall(request.encode(header=True, framed=True))
-        return response_type.decode(responses.read(int.from_bytes(responses.read(4), "big")), version=version, header=True)
 
 
 def test_nodes_replicate_however_their_controller_listeners_are_spelt(tmp_path):

@@ -12,7 +12,7 @@ from broker import JAVA_JAR, NORN, ROOT, Broker, norn, wait_until_healthy
 from cluster import wait_for
 from confluent_kafka import Consumer, TopicPartition
 from secured_broker import SecuredBroker
-from test_voters import founders, running, start
+from voters import founders, running, start
 
 
 def client_blocks(language):

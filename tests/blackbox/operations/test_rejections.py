@@ -6,11 +6,11 @@ from acl_server import Connection, codes
 from broker import Broker, norn, wait_until_healthy
 from cluster import free_port, wait_for
 from commands import Commands
+from health_reports import assert_ends, assert_told, gauge
 from logins import jaas
-from test_nodes import attempt, run
-from test_oauth import MODULE
-from test_troubles import assert_ends, assert_told, gauge
-from test_voters import BOOTSTRAP_SERVERS, founders, http, node, running
+from node_commands import attempt, run
+from oauth_node import MODULE
+from voters import BOOTSTRAP_SERVERS, founders, http, node, running
 
 
 def assert_unhealthy(asked, affected, text):

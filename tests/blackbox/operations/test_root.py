@@ -5,7 +5,7 @@ import os
 import pytest
 from broker import Broker, norn
 from commands import Commands
-from test_voters import founders, running
+from voters import founders, running
 
 pytestmark = pytest.mark.root
 OWNER = (65534, 65533)

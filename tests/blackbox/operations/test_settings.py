@@ -6,7 +6,7 @@ import pytest
 from broker import Broker, norn
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from test_bad_input import head, replies, sized, talk, text
+from raw_requests import head, replies, sized, talk, text
 
 INCREMENTAL_ALTER_CONFIGS, BROKER = 44, 4
 SET, DELETE = AlterConfigOpType.SET, AlterConfigOpType.DELETE

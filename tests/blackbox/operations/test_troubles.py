@@ -1,33 +1,15 @@
 """A frozen topic and a removal that cannot go on show in the log, in health and in a metric."""
 
-import re
 from itertools import takewhile
 
 import pytest
-from broker import Broker, admin_of, norn, wait_until_healthy
+from broker import Broker, admin_of, wait_until_healthy
 from cluster import wait_for
 from confluent_kafka.admin import NewTopic
-from test_nodes import SECONDS, attempt, begun, fill, is_moving, listed, run, throttle
-from test_reassignment import configure
-from test_voters import BOOTSTRAP_SERVERS, founders, http, node, running, start
-
-
-def gauge(of, name):
-    return int(re.search(rf"^{name} (\d+)$", http(of, "/metrics")[1], re.MULTILINE).group(1))
-
-
-def assert_told(by, text, name):
-    def is_told():
-        health = norn("cluster", "health", "-b", by.bootstrap)
-        return health.returncode == 1 and text in health.stderr and text in http(by, "/healthz")[1] and gauge(by, name) == 1
-
-    wait_for(is_told)
-    by.wait_for_log(text)
-
-
-def assert_ends(at, name):
-    wait_until_healthy(at.bootstrap)
-    wait_for(lambda: http(at, "/healthz") == (200, "ok\n") and gauge(at, name) == 0)
+from health_reports import assert_ends, assert_told
+from mover import configure
+from node_commands import SECONDS, attempt, begun, fill, is_moving, listed, run, throttle
+from voters import BOOTSTRAP_SERVERS, founders, http, node, running, start
 
 
 def test_a_topic_is_reported_as_frozen_until_its_setting_is_corrected(tmp_path):

@@ -10,10 +10,10 @@ import time
 import pytest
 from broker import IS_OPTIMISED, Broker
 from load import create_topics
+from raw_requests import API_VERSIONS, FETCH, METADATA, PRODUCE, head, replies, sized, talk, text
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
-API_VERSIONS, PRODUCE, FETCH, METADATA = 18, 0, 1, 3
 UNSUPPORTED_VERSION, CORRUPT_MESSAGE, INVALID_RECORD = 35, 2, 87
 REQUEST_MAX = 1 << 20
 REQUESTS = 1_000_000
@@ -27,18 +27,6 @@ def broker(tmp_path_factory):
         yield running
         assert running.alive() and running.answers()
         assert "panicked" not in running.log()
-
-
-def text(value):
-    return struct.pack(">h", len(value)) + value.encode()
-
-
-def head(key, version, correlation=7, client="c"):
-    return struct.pack(">hhi", key, version, correlation) + text(client)
-
-
-def sized(payload):
-    return struct.pack(">i", len(payload)) + payload
 
 
 def produce(records, topic="there", version=3, acks=1):
@@ -68,31 +56,6 @@ VALID = {
     "init-producer-id": sized(head(22, 0) + struct.pack(">hi", -1, 1000)),
     "describe-configs": sized(head(32, 1) + struct.pack(">i", 1) + b"\2" + text("there") + struct.pack(">i", -1) + b"\0"),
 }
-
-
-def talk(broker, data, close_write=True, timeout=10):
-    """Sends the bytes. Returns all received bytes and the local port."""
-    with socket.create_connection(("127.0.0.1", broker.port), timeout) as s:
-        port, got = s.getsockname()[1], b""
-        try:
-            s.sendall(data)
-            if close_write:
-                s.shutdown(socket.SHUT_WR)
-            while part := s.recv(65536):
-                got += part
-        except ConnectionError:
-            pass
-        return got, port
-
-
-def replies(got):
-    out, at = [], 0
-    while at < len(got):
-        (size,) = struct.unpack_from(">i", got, at)
-        assert len(got) >= at + 4 + size, "half a reply"
-        out.append(got[at + 4 : at + 4 + size])
-        at += 4 + size
-    return out
 
 
 def closed_line(broker, port, since):

@@ -12,8 +12,8 @@ from clients import CLIENTS
 from cluster import Cluster, wait_for
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from group_of_two import assert_complete_and_in_order, read_by_two
 from load import PARTITIONS, Load, Reader, TimedLoad, create_topics
-from test_clients import assert_complete_and_in_order, read_by_two
 
 # Few records on their way leave some of the machine to three brokers.
 QUEUE = 30

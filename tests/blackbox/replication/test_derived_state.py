@@ -9,9 +9,9 @@ import kafka
 import pytest
 from broker import Broker, norn
 from confluent_kafka import Producer
+from mover import Mover
 from peer_links import create, in_sync, produce, wait_until
-from test_reassignment import Cluster
-from test_transactions import TIMEOUT_S, becomes, begin, producer_of, read
+from transactional import TIMEOUT_S, becomes, begin, producer_of, read
 from voters import three_voters
 
 EXPIRING = {"producer.id.expiration.ms": 1000, "log.retention.check.interval.ms": 100}
@@ -124,7 +124,7 @@ def test_a_new_replica_forgets_expired_producers_and_keeps_one_that_writes_old_r
     with three_voters(tmp_path, with_settings(EXPIRING)) as nodes:
         create(nodes[0], "t", [1])
         expire_producers(nodes[0])
-        cluster = Cluster(nodes)
+        cluster = Mover(nodes)
         cluster.move("t", [[2]])
         # Only one of the nodes is known to have applied the end of the move.
         wait_until(lambda: cluster.metric(2, "norn_leader_elections_total") > 0, nodes[1])

@@ -8,7 +8,7 @@ from broker import Broker, admin_of, norn, wait_until_healthy
 from cluster import Cluster, wait_for
 from confluent_kafka import Consumer, ElectionType, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
-from test_cluster_settings import page
+from raw_requests import page
 
 SECONDS = 60
 

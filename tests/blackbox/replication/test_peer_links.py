@@ -6,7 +6,7 @@ import socket
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
-from test_slow_client import fetch_all
+from raw_requests import fetch_all
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from certificates import write_private
 from cluster import free_port
 from confluent_kafka.admin import AdminClient, ConfigResource
 from logins import PLAIN_MODULE, jaas
+from oauth_node import node_of
 from secured import AUTHORIZER
-from test_oauth import node_of
 
 SECRET = "Hunter2x"
 USERS = jaas(PLAIN_MODULE, {"user_admin": SECRET})

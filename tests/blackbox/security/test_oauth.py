@@ -13,11 +13,8 @@ from confluent_kafka import Producer
 from kafka import KafkaProducer
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from logins import Login, jaas
-from oauth_provider import AUDIENCE, ISSUER, Key, Provider, jwks
-from secured_broker import SecuredBroker
-
-PACKAGE = "org.apache.kafka.common.security.oauthbearer"
-MODULE = f"{PACKAGE}.OAuthBearerLoginModule"
+from oauth_node import MODULE, PACKAGE, node_of
+from oauth_provider import AUDIENCE, Key, Provider, jwks
 
 
 @pytest.fixture(scope="module")
@@ -32,21 +29,6 @@ def provider(tmp_path, keys):
     with Provider(authority.issue("provider"), list(keys.values())) as running:
         running.ca = authority.certificate
         yield running
-
-
-def node_of(directory, url, protocol="SASL_PLAINTEXT", options=None, env=None):
-    """A node with the settings that Kafka's manual gives. Only alice may do anything."""
-    node = SecuredBroker(directory, protocol, env=env, super__users="User:alice", sasl__enabled__mechanisms="OAUTHBEARER")
-    prefix = f"listener.name.{protocol.lower()}.oauthbearer"
-    node.settings = {name: value for name, value in node.settings.items() if not name.startswith("sasl.bootstrap")} | {
-        f"{prefix}.sasl.jaas.config": jaas(MODULE, options or {}),
-        f"{prefix}.sasl.server.callback.handler.class": f"{PACKAGE}.OAuthBearerValidatorCallbackHandler",
-        f"{prefix}.sasl.login.callback.handler.class": f"{PACKAGE}.OAuthBearerLoginCallbackHandler",
-        f"{prefix}.sasl.oauthbearer.jwks.endpoint.url": url,
-        "sasl.oauthbearer.expected.issuer": ISSUER, "sasl.oauthbearer.expected.audience": f"other,{AUDIENCE}",
-        "connection.failed.authentication.delay.ms": 0,
-    }
-    return node
 
 
 def accepts(node, token):

@@ -4,7 +4,6 @@ import os
 import re
 import socket
 import ssl
-import subprocess
 
 import confluent_kafka
 import kafka
@@ -14,37 +13,7 @@ from certificates import RSA_KEY, Authority, openssl, write_private
 from cluster import free_port, wait_for
 from logins import PLAIN_MODULE, Login, jaas
 from secured_broker import SecuredBroker
-
-API_VERSIONS = bytes.fromhex("0000000a" "0012" "0000" "00000001" "ffff")
-# How HTTP/2 begins. A node that admits the caller at its port for other nodes answers with its settings.
-RPC_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"
-QUICK_RELOAD = {"internal.ssl.reload.interval.ms": "50"}
-
-
-def connect(port, ca, identity=None, version=None):
-    context = ssl.create_default_context(cafile=ca.certificate)
-    if identity:
-        context.load_cert_chain(identity.keystore)
-    if version:
-        context.minimum_version = context.maximum_version = version
-    return context.wrap_socket(socket.create_connection(("127.0.0.1", port), 30), server_hostname="localhost")
-
-
-def answer(connection, request, length=4):
-    """The first bytes of the answer; fewer if the node closes the connection."""
-    with connection:
-        try:
-            connection.sendall(request)
-            return connection.makefile("rb").read(length)
-        except (ssl.SSLError, ConnectionError):
-            return b""
-
-
-def is_served(port, ca, identity=None, version=None):
-    try:
-        return len(answer(connect(port, ca, identity, version), API_VERSIONS)) == 4
-    except (ssl.SSLError, ConnectionError):
-        return False
+from tls_clients import API_VERSIONS, QUICK_RELOAD, RPC_PREFACE, answer, connect, failed_start, is_served
 
 
 def metric(node, name):
@@ -55,15 +24,6 @@ def metric(node, name):
 
 def health(node):
     return get(f"127.0.0.1:{node.http}", "/healthz")[1].strip()
-
-
-def failed_start(node):
-    try:
-        assert node.launch().wait(60) != 0
-    except subprocess.TimeoutExpired:
-        node.kill()
-        pytest.fail("the node runs")
-    return node.log()
 
 
 @pytest.fixture(scope="module")

@@ -7,11 +7,11 @@ from broker import Broker
 from certificates import Authority, openssl, write_private
 from cluster import free_port
 from logins import PLAIN_MODULE, Login, jaas
+from oauth_node import MODULE, node_of
 from oauth_provider import Key, Provider, jwks
 from sasl_clients import Bare
 from secured_broker import SecuredBroker
-from test_oauth import MODULE, node_of
-from test_tls import QUICK_RELOAD, connect, failed_start, is_served
+from tls_clients import QUICK_RELOAD, connect, failed_start, is_served
 
 
 def issue_with(leaf, name, directory):

@@ -2,21 +2,19 @@
 
 import socket
 import struct
-import time
 from contextlib import ExitStack, contextmanager
 
 import confluent_kafka
 import pytest
+from batches import FETCH, GZIP, append
 from broker import Broker, admin_of
 from cluster import wait_for
+from compaction import CLEANER, alter, create, metric, produce, read
 from confluent_kafka.admin import NewTopic
-from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
 from load import QUICK
 from stored_data import call, text
-from test_compaction import CLEANER, alter, create, metric, produce, read
 
-PRODUCE, FETCH, GZIP = 0, 1, 1
 RESPONSE_BYTES = 'norn_budget_used_bytes{class="responses",log_directory=""}'
 NEVER = str(2**63 - 1)
 
@@ -27,21 +25,6 @@ def node(tmp_path_factory):
     with Broker(tmp_path_factory.mktemp("reads"), **settings, **CLEANER) as running:
         yield running
         assert "panicked" not in running.log(), running.log()
-
-
-def append(node, topic, pairs, *, partition=0, timestamp=None, codec=0):
-    """Writes keys and values as one batch."""
-    builder = DefaultRecordBatchBuilder(2, codec, False, -1, -1, -1, 1 << 30)
-    for delta, (key, value) in enumerate(pairs):
-        builder.append(delta, timestamp or int(time.time() * 1000), key, value, [])
-    batch = bytes(builder.build())
-    body = struct.pack(">hhii", -1, -1, 30_000, 1) + text(topic) + struct.pack(">iii", 1, partition, len(batch)) + batch
-
-    def is_accepted():
-        response = call(("127.0.0.1", node.port), PRODUCE, 3, body)
-        return struct.unpack_from(">h", response, 12 + len(text(topic))) == (0,)
-
-    wait_for(is_accepted)
 
 
 def fetch_body(topic, offset, partitions=1, max_bytes=1 << 20):

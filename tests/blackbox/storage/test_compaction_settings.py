@@ -4,9 +4,9 @@ import confluent_kafka
 import pytest
 from broker import Broker, admin_of
 from cluster import wait_for
+from compaction import alter, create, metric, produce, read, rounds
 from load import QUICK
-from test_compaction import alter, create, metric, produce, read, rounds
-from test_reassignment import configure
+from mover import configure
 
 NEVER = str(2**63 - 1)
 

@@ -4,11 +4,11 @@ import pathlib
 import socket
 from contextlib import ExitStack, closing, suppress
 
-import test_compaction as compaction
+import compaction
 from broker import Broker
 from confluent_kafka import Consumer, TopicPartition
+from descriptors import SEGMENT, idle_client, limit
 from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
-from test_descriptors import SEGMENT, idle_client, limit
 
 
 def assert_replicates(brokers):

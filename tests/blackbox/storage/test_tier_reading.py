@@ -7,17 +7,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from acl_server import Connection
+from batches import append
 from broker import Broker, get
 from cluster import wait_for
 from commands import numbers
+from compaction import CLEANER, alter
 from confluent_kafka import Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from kafka.record.memory_records import MemoryRecords
 from share_members import configure
 from share_session import Session, acquired
 from share_wire import ACCEPT
-from test_compacted_reads import append
-from test_compaction import CLEANER, alter
 from tiered import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, TIERED, Directory, TieredCluster
 
 OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56

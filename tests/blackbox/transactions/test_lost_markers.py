@@ -8,9 +8,9 @@ from acl_server import Connection, codes
 from broker import Broker
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from mover import OFFSETS, Mover
 from peer_links import in_sync, wait_until
-from test_reassignment import OFFSETS, Cluster
-from test_transactions import TIMEOUT_S, becomes, begin, consumer_of, create, producer_of, read, states
+from transactional import TIMEOUT_S, becomes, begin, consumer_of, create, producer_of, read, states
 from voters import three_voters
 
 LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
@@ -89,7 +89,7 @@ def cluster(tmp_path_factory):
         node.settings["change.internal.topics.enable"] = "true"
 
     with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
-        running = Cluster(nodes)
+        running = Mover(nodes)
         # The only node that never stops.
         running.bootstrap = nodes[2].bootstrap
         yield running

@@ -5,7 +5,7 @@ from contextlib import closing
 
 from confluent_kafka import Consumer, TopicPartition
 from peer_links import create, in_sync, wait_until
-from test_transactions import TIMEOUT_S, becomes, begin, producer_of, read
+from transactional import TIMEOUT_S, becomes, begin, producer_of, read
 from voters import three_voters
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 from confluent_kafka import TopicPartition
-from test_reassignment import OFFSETS, Cluster
-from test_transactions import TIMEOUT_S, becomes, begin, consumer_of, producer_of, read, states
+from mover import OFFSETS, Mover
+from transactional import TIMEOUT_S, becomes, begin, consumer_of, producer_of, read, states
 from voters import three_voters
 
 STATE = "__transaction_state"
@@ -17,7 +17,7 @@ def cluster(tmp_path_factory):
         node.settings["auto.create.topics.enable"] = "false"
 
     with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
-        running = Cluster(nodes)
+        running = Mover(nodes)
         running.bootstrap = running.servers
         yield running
         assert not any("panicked" in node.log() for node in nodes)
