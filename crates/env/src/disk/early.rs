@@ -40,7 +40,6 @@ struct State {
 
 impl EarlySync {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing under this lock can panic half-way through a change.
         self.0.lock()
     }
 

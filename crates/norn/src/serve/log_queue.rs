@@ -41,7 +41,6 @@ impl LogQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic cannot leave the state half changed.
         self.state.lock()
     }
 

@@ -98,7 +98,6 @@ impl Cache {
     }
 
     fn table(&self) -> MutexGuard<'_, Table<Descriptor>> {
-        // Nothing under this lock can panic half-way through a change.
         self.table.lock()
     }
 
