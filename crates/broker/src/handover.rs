@@ -17,7 +17,7 @@ use norn_env::{
     select, task,
 };
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
+    types::{LeaderEpoch, NodeId, PartitionId},
     ErrorCode,
 };
 use tokio::sync::oneshot::error::TryRecvError;
@@ -46,10 +46,8 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(60);
 /// The most leaders that are moved at once.
 const MOVES_MAX: usize = 1_000;
 
-type Id = (TopicId, PartitionIndex);
-
 /// A partition, and the epoch of the leader that hands it over.
-type Led = (Id, LeaderEpoch);
+type Led = (PartitionId, LeaderEpoch);
 
 /// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
 pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
@@ -142,13 +140,14 @@ async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) 
 /// Elects the preferred replicas of those partitions whose leaders can be drained. Returns the result for each.
 pub(crate) async fn elect_preferred(
     controller: &Controller,
-    partitions: &[Id],
+    partitions: &[PartitionId],
     deadline: Instant,
 ) -> Vec<Result<(), Failure>> {
     let mut results = Vec::with_capacity(partitions.len());
     for partitions in partitions.chunks(MOVES_MAX) {
         let rejected = reject_undrained(controller, partitions, deadline).await;
-        let ready: Vec<Id> = partitions.iter().copied().filter(|id| !rejected.contains_key(id)).collect();
+        let ready: Vec<PartitionId> =
+            partitions.iter().copied().filter(|id| !rejected.contains_key(id)).collect();
         let mut elected =
             elect(controller, ready, deadline.min(clock::now() + ELECTION_TIMEOUT)).await.into_iter();
         let unanswered = || Err(RequestError::DeadlineExceeded.into());
@@ -160,7 +159,11 @@ pub(crate) async fn elect_preferred(
     results
 }
 
-async fn elect(controller: &Controller, partitions: Vec<Id>, deadline: Instant) -> Vec<Result<(), Failure>> {
+async fn elect(
+    controller: &Controller,
+    partitions: Vec<PartitionId>,
+    deadline: Instant,
+) -> Vec<Result<(), Failure>> {
     let count = partitions.len();
     if count == 0 {
         return vec![];
@@ -177,15 +180,15 @@ async fn elect(controller: &Controller, partitions: Vec<Id>, deadline: Instant) 
 /// replace a leader that was not drained.
 async fn reject_undrained(
     controller: &Controller,
-    partitions: &[Id],
+    partitions: &[PartitionId],
     deadline: Instant,
-) -> BTreeMap<Id, Failure> {
+) -> BTreeMap<PartitionId, Failure> {
     let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT + CALL_MARGIN);
     let mut images = controller.images();
     loop {
         let image = images.borrow_and_update().clone();
         // A move may replace a leader meanwhile, or make it the preferred one. It would never confirm.
-        let is_void = |newer: &Image, id: Id| {
+        let is_void = |newer: &Image, id: PartitionId| {
             leader_to_drain(&image, id).is_ok_and(|asked| leader_to_drain(newer, id).ok() != Some(asked))
         };
         let is_outdated =
@@ -201,9 +204,9 @@ async fn reject_undrained(
 async fn drain_leaders(
     controller: &Controller,
     image: &Image,
-    partitions: &[Id],
+    partitions: &[PartitionId],
     deadline: Instant,
-) -> BTreeMap<Id, Failure> {
+) -> BTreeMap<PartitionId, Failure> {
     let mut rejected = BTreeMap::new();
     let mut by_leader: BTreeMap<NodeId, Vec<Led>> = BTreeMap::new();
     for id in BTreeSet::from_iter(partitions.iter().copied()) {
@@ -229,7 +232,7 @@ async fn drain_leaders(
 /// The leader that a preferred election would replace; `None` if there is none.
 fn leader_to_drain(
     image: &Image,
-    (topic, index): Id,
+    (topic, index): PartitionId,
 ) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
     let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(index)) else {
         return Ok(None);
@@ -261,7 +264,7 @@ pub(crate) async fn elect_all_preferred(controller: &Controller) {
     if image.partition_totals().imbalanced == 0 {
         return;
     }
-    let movable: Vec<Id> = task::compute(true, || {
+    let movable: Vec<PartitionId> = task::compute(true, || {
         let all = image.topics().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
         all.filter(|id| matches!(leader_to_drain(&image, *id), Ok(Some(_)))).collect()
     });

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use norn_protocol::types::TopicId;
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 
 /// The partition that a log holds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,6 +39,11 @@ const FILE_NAME_MAX: usize = 255;
 const UUID_DIGITS: usize = 32;
 
 impl LogId {
+    /// The partition whose records the log holds.
+    pub fn partition_id(&self) -> PartitionId {
+        (self.topic_id, PartitionIndex(self.partition))
+    }
+
     /// The log's directory below the data directory: `<topic>-<partition>`, as Kafka names it.
     pub fn dir_name(&self) -> String {
         format!("{}-{}", self.topic, self.partition)

@@ -115,6 +115,9 @@ impl TopicId {
     pub const NONE: TopicId = TopicId(Uuid::nil());
 }
 
+/// A partition, by the id of its topic and its index. Ids sort by topic first.
+pub type PartitionId = (TopicId, PartitionIndex);
+
 impl From<Uuid> for TopicId {
     fn from(value: Uuid) -> Self {
         TopicId(value)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use norn_env::sim::DiskCtl;
 use norn_log::dir::JournalFrames;
 use norn_log::{numbered_name, FileChange, FlushMode, LogObservation, Observation};
-use norn_protocol::types::{Offset, TopicId};
+use norn_protocol::types::{Offset, PartitionId, PartitionIndex};
 
 use super::{ensure, Checked};
 
@@ -21,9 +21,9 @@ pub(super) struct DurableCheck(BTreeMap<u64, BTreeMap<PathBuf, Directory>>);
 /// What one process has written to a data directory.
 #[derive(Default)]
 struct Directory {
-    logs: BTreeMap<(TopicId, i32), Log>,
+    logs: BTreeMap<PartitionId, Log>,
     /// The journal knows logs by the names of their directories.
-    names: BTreeMap<String, (TopicId, i32)>,
+    names: BTreeMap<String, PartitionId>,
     /// By file, the frames with ranges that are neither overwritten nor excluded by a checkpoint.
     journal: BTreeMap<String, Vec<Arc<Frame>>>,
 }
@@ -65,7 +65,7 @@ impl DurableCheck {
             // Faults may have changed any file while no process ran.
             Observation::Recovered { root } => _ = dirs.remove(root),
             Observation::Opens { root, id } => {
-                let (key, name) = ((id.topic_id, id.partition), id.dir_name());
+                let (key, name) = (id.partition_id(), id.dir_name());
                 dirs.values_mut().for_each(|dir| _ = dir.logs.remove(&key));
                 let dir = dirs.entry(root.clone()).or_default();
                 dir.forget(&name);
@@ -77,7 +77,8 @@ impl DurableCheck {
                 return dirs.entry(root.clone()).or_default().write_journal(host, extent);
             }
             Observation::Log(topic, index, observation) => {
-                let log = dirs.values_mut().find_map(|dir| dir.logs.get_mut(&(*topic, *index)));
+                let log =
+                    dirs.values_mut().find_map(|dir| dir.logs.get_mut(&(*topic, PartitionIndex(*index))));
                 return log.map_or(Ok(()), |log| log.observe(host, observation));
             }
         }
@@ -212,7 +213,7 @@ mod tests {
     use norn_log::dir::{DirConfig, JournalConfig, LogDir};
     use norn_log::{LogConfig, LogId, PartitionLog};
     use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
-    use norn_protocol::types::LeaderEpoch;
+    use norn_protocol::types::{LeaderEpoch, TopicId};
 
     use super::*;
 

@@ -29,7 +29,7 @@ use norn_clients::check::{DeclaredLoss, NOTED_LAG_MIN};
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
 use self::derived::DerivedCheck;
@@ -86,12 +86,12 @@ struct Cluster {
     first_applied: BTreeMap<u64, Duration>,
     /// The index of the newest image that each node has applied.
     applied: BTreeMap<NodeId, u64>,
-    partitions: BTreeMap<(TopicId, i32), PartitionCheck>,
-    leader_acks: BTreeMap<(TopicId, i32), LeaderAckCheck>,
+    partitions: BTreeMap<PartitionId, PartitionCheck>,
+    leader_acks: BTreeMap<PartitionId, LeaderAckCheck>,
     broker_count: usize,
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
     reloads: ReloadCheck,
-    derived: BTreeMap<(TopicId, i32), DerivedCheck>,
+    derived: BTreeMap<PartitionId, DerivedCheck>,
     durable: DurableCheck,
     quorum: QuorumCheck,
     restarts: RestartCheck,
@@ -162,7 +162,7 @@ impl Cluster {
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
-            let check = self.derived.entry((log.topic_id, log.partition)).or_default();
+            let check = self.derived.entry(log.partition_id()).or_default();
             check.observe(observation).map_err(|finding| of(log, finding))?;
         }
         // The judge of error lines shows its findings.
@@ -214,7 +214,7 @@ impl Cluster {
             Observation::Replica(log, observation) => (log, observation),
             _ => return,
         };
-        let partition = self.partitions.entry((log.topic_id, log.partition)).or_default();
+        let partition = self.partitions.entry(log.partition_id()).or_default();
         let mut fault_log = fault_log.lock();
         let is_damaged = || {
             let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
@@ -321,7 +321,7 @@ impl Cluster {
         };
         let fault_log = &*fault_log.lock();
         let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
-        let check = self.leader_acks.entry((log.topic_id, log.partition)).or_default();
+        let check = self.leader_acks.entry(log.partition_id()).or_default();
         check.observe(process, observation, &moment).map_err(|finding| of(log, finding))
     }
 
@@ -350,13 +350,14 @@ impl Cluster {
                 Ok(())
             }
             Observation::Group(topic, index, observation) => {
-                let committed = self.partitions.entry((*topic, *index)).or_default().committed();
+                let committed =
+                    self.partitions.entry((*topic, PartitionIndex(*index))).or_default().committed();
                 let group = self.groups.entry((process.node, *topic, *index)).or_default();
                 let checked = group.observe(process, observation, committed);
                 checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
             }
             Observation::Replica(log, observation) => {
-                let id = (log.topic_id, log.partition);
+                let id = log.partition_id();
                 let kept = match observation {
                     ReplicaObservation::State(state) => self.restarts.observe(process, id, state, is_intact),
                     _ => Ok(()),
@@ -380,9 +381,9 @@ impl Cluster {
         }
         for changed in &delta.changed {
             for index in &changed.partitions {
-                let acks = self.leader_acks.entry((changed.topic.id, index.0)).or_default();
+                let acks = self.leader_acks.entry((changed.topic.id, *index)).or_default();
                 acks.assign(changed.topic.partition(*index).cloned(), &image);
-                let partition = self.partitions.entry((changed.topic.id, index.0)).or_default();
+                let partition = self.partitions.entry((changed.topic.id, *index)).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
                 let assigned = assigned.and(self.follow_move(&image, changed.topic.id, *index));
                 let name = format_args!("{}-{}", changed.topic.name, index.0);
@@ -390,7 +391,9 @@ impl Cluster {
             }
         }
         for topic in &delta.deleted {
-            let partitions = self.partitions.range_mut((topic.id, 0)..=(topic.id, i32::MAX));
+            let partitions = self
+                .partitions
+                .range_mut((topic.id, PartitionIndex(0))..=(topic.id, PartitionIndex(i32::MAX)));
             partitions.for_each(|(_, partition)| _ = partition.assign(None, &image));
         }
         self.image = image;
@@ -402,7 +405,7 @@ impl Cluster {
         let state_in = |image: &Image| image.topic(topic)?.partition(index).cloned();
         let Some((former, next)) = state_in(&self.image).zip(state_in(image)) else { return Ok(()) };
         for node in former.replicas.iter().filter(|node| !next.replicas.contains(node)) {
-            self.restarts.note_removal(*node, (topic, index.0), next.partition_epoch);
+            self.restarts.note_removal(*node, (topic, index), next.partition_epoch);
         }
         moves::check(
             &former,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::PartitionEpoch;
 use norn_core::replica::ReplicaState;
-use norn_protocol::types::{NodeId, Offset, TopicId};
+use norn_protocol::types::{NodeId, Offset, PartitionId};
 
 use super::{ensure, Checked, Process};
 
@@ -31,9 +31,9 @@ pub(super) const DISK_FAULTS: [&str; 14] = [
 
 #[derive(Default)]
 pub(super) struct RestartCheck {
-    replicas: BTreeMap<(NodeId, TopicId, i32), Replica>,
+    replicas: BTreeMap<(NodeId, PartitionId), Replica>,
     /// The newest state of each partition that a move has left without that replica.
-    removals: BTreeMap<(NodeId, TopicId, i32), PartitionEpoch>,
+    removals: BTreeMap<(NodeId, PartitionId), PartitionEpoch>,
 }
 
 /// What a replica has shown last.
@@ -46,19 +46,19 @@ struct Replica {
 
 impl RestartCheck {
     /// The replica is moved away. If it is added again, it may begin with a new log.
-    pub fn note_removal(&mut self, node: NodeId, (topic, partition): (TopicId, i32), epoch: PartitionEpoch) {
-        self.removals.insert((node, topic, partition), epoch);
+    pub fn note_removal(&mut self, node: NodeId, partition: PartitionId, epoch: PartitionEpoch) {
+        self.removals.insert((node, partition), epoch);
     }
 
     /// `is_intact` tells whether an incarnation has shut down cleanly, and nothing has changed its files since.
     pub fn observe(
         &mut self,
         Process { node, incarnation }: Process,
-        (topic, partition): (TopicId, i32),
+        partition: PartitionId,
         state: &ReplicaState,
         is_intact: impl FnOnce(u64) -> bool,
     ) -> Checked {
-        let (id, has) = ((node, topic, partition), state.high_watermark);
+        let (id, has) = ((node, partition), state.high_watermark);
         let former = self.replicas.remove(&id);
         let kept = former.as_ref().filter(|former| former.incarnation == incarnation).map_or(
             Offset::ZERO,

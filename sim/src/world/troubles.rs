@@ -13,7 +13,7 @@ use norn_core::metadata::{Departure, Image, Partition, PartitionEpoch, Topic};
 use norn_env::clock;
 use norn_env::sim::{node, probes, world, NetCtl};
 use norn_env::sync::Mutex;
-use norn_protocol::types::{NodeId, TopicId};
+use norn_protocol::types::{NodeId, PartitionId};
 
 use super::recovery::COORDINATOR_GIVES_UP;
 use super::{stability, tier, BrokerHost};
@@ -57,7 +57,7 @@ pub struct TroubleLog {
     elections: u32,
     /// The ISR that each leader has asked for last, unless it was rejected. While that partition epoch lasts, the leader must also
     /// wait for these replicas (KIP-497).
-    requested: BTreeMap<(TopicId, i32), IsrRequest>,
+    requested: BTreeMap<PartitionId, IsrRequest>,
 }
 
 #[derive(Clone, Debug)]
@@ -141,11 +141,11 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
             let request =
                 IsrRequest { id: (node::current(), *request), partition_epoch: *partition_epoch, isr };
             let mut faults = shared.lock();
-            faults.troubles.requested.insert((log.topic_id, log.partition), request);
+            faults.troubles.requested.insert(log.partition_id(), request);
         }
         Some(Observation::Replica(log, ReplicaObservation::IsrRejected { request })) => {
             let mut faults = shared.lock();
-            let (requested, partition) = (&mut faults.troubles.requested, (log.topic_id, log.partition));
+            let (requested, partition) = (&mut faults.troubles.requested, log.partition_id());
             if requested.get(&partition).is_some_and(|last| last.id == (node::current(), *request)) {
                 requested.remove(&partition);
             }
@@ -404,7 +404,7 @@ impl Sampler {
         let mut spread = vec![(Subject::Metadata, slowest(&mut unfenced.iter()))];
         let of_topic = |topic: &Topic| {
             Vec::from_iter(topic.partitions().map(|(index, it)| {
-                let requested = log.troubles.requested.get(&(topic.id, index.0));
+                let requested = log.troubles.requested.get(&(topic.id, index));
                 let requested = requested.filter(|last| last.partition_epoch == it.partition_epoch);
                 let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
                 // Corrupt records are met whenever they are read.

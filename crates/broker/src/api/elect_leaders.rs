@@ -10,7 +10,7 @@ use norn_core::{
     metadata::Image,
 };
 use norn_protocol::{
-    types::{PartitionIndex, TopicId},
+    types::{PartitionId, PartitionIndex, TopicId},
     ErrorCode,
 };
 
@@ -45,12 +45,11 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
     let known = topics.iter().filter_map(|(_, id, partitions)| Some((*id.as_ref()?, partitions)));
     let partitions = known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index))));
     // The controller gets no more partitions than exist.
-    let exists = |(id, index): &(TopicId, PartitionIndex)| {
-        image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some())
-    };
-    let partitions: Vec<(TopicId, PartitionIndex)> = partitions.filter(exists).collect();
+    let exists =
+        |(id, index): &PartitionId| image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some());
+    let partitions: Vec<PartitionId> = partitions.filter(exists).collect();
     let kind = if election == Election::Preferred { "the preferred" } else { "an unclean" };
-    let change = |(id, index): &(TopicId, PartitionIndex)| {
+    let change = |(id, index): &PartitionId| {
         let topic = image.topic(*id).map_or("", |topic| &*topic.name);
         Change::new(&call.client, format_args!("elect {kind} leader of {topic}-{index}"))
     };

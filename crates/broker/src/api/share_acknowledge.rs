@@ -13,7 +13,10 @@ use kafka_protocol::{
     protocol::StrBytes,
 };
 use norn_core::controller::Failure;
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{
+    types::{PartitionIndex, TopicId},
+    ErrorCode,
+};
 
 use super::{
     error_code,
@@ -49,7 +52,7 @@ pub(super) async fn handle(
                 batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice())),
                 body.is_renew_ack,
             );
-            acks.push(((TopicId(topic.topic_id), partition.partition_index), parsed));
+            acks.push(((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), parsed));
         }
     }
     let (responder, epoch) = (call.responder(), body.share_session_epoch);

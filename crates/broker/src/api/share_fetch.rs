@@ -13,7 +13,7 @@ use norn_env::{
 use norn_protocol::{
     fetch::share::{AcquiredRecords, ShareFetchResponse, SharedPartition},
     fetch::Part,
-    types::TopicId,
+    types::{PartitionId, PartitionIndex, TopicId},
 };
 
 use super::{
@@ -23,7 +23,7 @@ use super::{
         acquire::LongPoll,
         answers::{Answer, Answers, Unconfirmed},
         request::{invalid, ShareRequest},
-        session::{PartitionId, Session, ShareSessions},
+        session::{Session, ShareSessions},
         sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
     Call, Replicas, Responder, Yielder,
@@ -74,7 +74,7 @@ pub(super) async fn handle(
     for topic in &body.topics {
         for partition in &topic.partitions {
             yielder.tick().await;
-            let id = (TopicId(topic.topic_id), partition.partition_index);
+            let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
             added.push(id);
             acks.extend(acks_of(id, partition, body.is_renew_ack));
         }
@@ -83,8 +83,9 @@ pub(super) async fn handle(
         return Reply::Ready(encode(responder, failed(failure)));
     }
     let forgotten = body.forgotten_topics_data.iter();
-    let forgotten =
-        forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (TopicId(topic.topic_id), *index)));
+    let forgotten = forgotten.flat_map(|topic| {
+        topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
+    });
     let bytes_max = (body.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
     let want = Want {
         records_max: body.max_records.max(0) as usize,
@@ -138,9 +139,8 @@ fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), 
         return Ok(());
     }
     let image = replicas.controller.image();
-    let is_unknown = |(id, index): &&PartitionId| {
-        image.topic(*id).and_then(|topic| topic.partition((*index).into())).is_none()
-    };
+    let is_unknown =
+        |(id, index): &&PartitionId| image.topic(*id).and_then(|topic| topic.partition(*index)).is_none();
     match partitions.iter().filter(is_unknown).count() {
         ..=UNKNOWN_PARTITIONS_MAX => Ok(()),
         count => Err(invalid(format!(

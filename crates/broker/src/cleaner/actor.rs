@@ -16,7 +16,7 @@ use norn_env::{
     select, task,
 };
 use norn_log::LogId;
-use norn_protocol::types::TopicId;
+use norn_protocol::types::PartitionId;
 use tracing::{debug, info, warn};
 
 use super::{
@@ -35,8 +35,6 @@ const DOUBLINGS_MAX: u32 = 5;
 const LOGGED_BYTES_MIN: u64 = 64 << 20;
 /// Logs that are checked between two yields. Most checks wait for nothing.
 const CHECKS_AT_ONCE: usize = 256;
-
-type Id = (TopicId, i32);
 
 /// Why a log is checked.
 #[derive(Clone, Copy, PartialEq)]
@@ -58,18 +56,18 @@ struct Failed {
 #[derive(Default)]
 struct Due {
     /// Each with its urgency.
-    logs: BTreeMap<Id, (u64, Arc<Partition>)>,
-    by_urgency: BTreeSet<(u64, Id)>,
+    logs: BTreeMap<PartitionId, (u64, Arc<Partition>)>,
+    by_urgency: BTreeSet<(u64, PartitionId)>,
 }
 
 impl Due {
-    fn insert(&mut self, id: Id, urgency: u64, partition: Arc<Partition>) {
+    fn insert(&mut self, id: PartitionId, urgency: u64, partition: Arc<Partition>) {
         self.remove(id);
         self.logs.insert(id, (urgency, partition));
         self.by_urgency.insert((urgency, id));
     }
 
-    fn remove(&mut self, id: Id) -> Option<Arc<Partition>> {
+    fn remove(&mut self, id: PartitionId) -> Option<Arc<Partition>> {
         let (urgency, partition) = self.logs.remove(&id)?;
         self.by_urgency.remove(&(urgency, id));
         Some(partition)
@@ -86,7 +84,7 @@ pub(super) struct Cleaner {
     node: Arc<Node>,
     inbox: CleanerInbox,
     due: Due,
-    failed: BTreeMap<Id, Failed>,
+    failed: BTreeMap<PartitionId, Failed>,
     /// Whether the operator was told that the feature level is too low.
     has_named_level: bool,
 }
@@ -111,7 +109,7 @@ impl Cleaner {
                 checked_at = clock::now();
             } else {
                 for id in woken {
-                    let found = self.node.setup.partitions.borrow().resolve(None, id.0, id.1);
+                    let found = self.node.setup.partitions.borrow().get(id);
                     if let Ok(partition) = found {
                         self.check(&partition, Occasion::Change).await;
                     }
@@ -152,10 +150,10 @@ impl Cleaner {
 
     async fn check_all(&mut self) {
         let table = self.node.setup.partitions.borrow().clone();
-        let is_open = |(topic, index): Id| table.resolve(None, topic, index).is_ok();
+        let is_open = |id| table.get(id).is_ok();
         self.failed.retain(|id, _| is_open(*id));
         self.node.setup.metrics.cleaner.update(self.id, |status| {
-            status.logs.retain(|log, _| is_open((log.topic_id, log.partition)));
+            status.logs.retain(|log, _| is_open(log.partition_id()));
             status.ran_at = Some(clock::now());
         });
         let id = self.id;
@@ -170,7 +168,7 @@ impl Cleaner {
 
     /// Updates the schedule and the metrics for a log. Returns the job if a pass is due.
     async fn check(&mut self, partition: &Arc<Partition>, occasion: Occasion) -> Option<Job> {
-        let (id, log) = ((partition.topic_id(), partition.index()), log_id(partition));
+        let (id, log) = (partition.id(), log_id(partition));
         self.due.remove(id);
         // Records with old timestamps are overdue when they arrive. Each roll causes a check, which must not cause the next roll.
         let rolls_for_lag = occasion == Occasion::Interval && !self.failed.contains_key(&id);
@@ -203,7 +201,7 @@ impl Cleaner {
 
     /// Runs a pass over the log as it is now, if one is still due.
     async fn clean(&mut self, partition: &Arc<Partition>, backoff: Duration) {
-        let (id, log, began) = ((partition.topic_id(), partition.index()), log_id(partition), clock::now());
+        let (id, log, began) = (partition.id(), log_id(partition), clock::now());
         let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
         self.due.remove(id);
         let Some(plan) = job.survey.plan.take() else { return };

@@ -11,7 +11,7 @@ use norn_env::{
     select,
     task::{self, Shutdown, Tasks},
 };
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{types::PartitionId, ErrorCode};
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
@@ -52,7 +52,7 @@ pub(crate) struct CoordinatorManager<M: Machine> {
     shapes: watch::Sender<TopicShapes>,
     /// Signaled when a watched partition changes.
     moved: Arc<ReadySet>,
-    watched: BTreeMap<(TopicId, i32), Weak<Partition>>,
+    watched: BTreeMap<PartitionId, Weak<Partition>>,
 }
 
 impl<M: Machine> CoordinatorManager<M> {
@@ -131,7 +131,7 @@ impl<M: Machine> CoordinatorManager<M> {
         for partition in table.of_topic_named(M::TOPIC) {
             let index = partition.index();
             // A log that was offline is opened again under a new handle.
-            let watched = self.watched.insert((partition.topic_id(), index), Arc::downgrade(partition));
+            let watched = self.watched.insert(partition.id(), Arc::downgrade(partition));
             if watched.is_none_or(|watched| watched.as_ptr() != Arc::as_ptr(partition)) {
                 partition.watch(&self.moved, index as u32);
             }

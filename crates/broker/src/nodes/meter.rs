@@ -12,7 +12,6 @@ use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
-use norn_protocol::types::PartitionIndex;
 use tokio::sync::watch;
 
 use crate::{
@@ -55,12 +54,7 @@ impl Meter {
     async fn report(&self) -> UsageReport {
         let space = self.space().await;
         let table = self.tables.borrow().clone();
-        let logs = task::compute(true, || {
-            table
-                .iter()
-                .map(|it| ((it.topic_id(), PartitionIndex(it.index())), it.view().log.size()))
-                .collect()
-        });
+        let logs = task::compute(true, || table.iter().map(|it| (it.id(), it.view().log.size())).collect());
         UsageReport { space, logs, founds_alone: self.founds_alone }
     }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use norn_env::sync::Mutex;
-use norn_protocol::types::TopicId;
+use norn_protocol::types::PartitionId;
 use tokio::sync::Notify;
 
 /// Has each partition at most once, so a sender never waits. Clones are cheap.
@@ -13,17 +13,17 @@ pub(crate) struct CleanerInbox(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     // Locked only to add one or to take all, never across an await.
-    partitions: Mutex<BTreeSet<(TopicId, i32)>>,
+    partitions: Mutex<BTreeSet<PartitionId>>,
     added: Notify,
 }
 
 impl CleanerInbox {
-    pub fn add(&self, partition: (TopicId, i32)) {
+    pub fn add(&self, partition: PartitionId) {
         self.0.partitions.lock().insert(partition);
         self.0.added.notify_one();
     }
 
-    pub fn take(&self) -> BTreeSet<(TopicId, i32)> {
+    pub fn take(&self) -> BTreeSet<PartitionId> {
         std::mem::take(&mut *self.0.partitions.lock())
     }
 

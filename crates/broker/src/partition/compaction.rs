@@ -96,7 +96,7 @@ impl Compaction {
     /// Must be called after a view with this milestone was published.
     pub fn published(&mut self, context: &PartitionContext, milestone: Option<Milestone>) {
         if std::mem::replace(&mut self.woken_at, milestone) != milestone {
-            context.cleaner.add((context.id.topic_id, context.id.partition));
+            context.cleaner.add(context.id.partition_id());
         }
     }
 

@@ -57,7 +57,7 @@ impl ReadState {
         is_stopping: bool,
     ) -> bool {
         let links = &context.links;
-        let partition = (context.id.topic_id, context.id.partition);
+        let partition = context.id.partition_id();
         for (to, (_, message)) in self.repeats.extract_if(.., |_, (at, _)| *at <= clock::now()) {
             links.send(to, ToReplica { partition, message, records: None, pace: None });
         }

@@ -20,7 +20,7 @@ use norn_env::{
 };
 use norn_log::{LogId, LogView, ReadError};
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId},
+    types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerId, TopicId},
     ErrorCode,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -89,6 +89,10 @@ impl Partition {
 
     pub fn topic(&self) -> &Arc<str> {
         &self.topic
+    }
+
+    pub fn id(&self) -> PartitionId {
+        (self.topic_id, PartitionIndex(self.index))
     }
 
     pub fn topic_id(&self) -> TopicId {

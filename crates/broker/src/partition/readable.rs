@@ -7,9 +7,9 @@ use std::{
 };
 
 use futures::future::join_all;
-use norn_core::{metadata::FeatureLevel, nodes::PartitionId};
+use norn_core::metadata::FeatureLevel;
 use norn_env::{clock::Instant, task};
-use norn_protocol::types::{NodeId, Offset};
+use norn_protocol::types::{NodeId, Offset, PartitionId};
 
 use super::PartitionService;
 use crate::{

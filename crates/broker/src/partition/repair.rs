@@ -172,7 +172,7 @@ impl Repairs {
             Next::Search(search) => {
                 let searcher = Searcher {
                     controller: context.controller.clone(),
-                    partition: (context.id.topic_id, context.id.partition),
+                    partition: context.id.partition_id(),
                     log: log.clone(),
                     high_watermark: replica.bounds().high_watermark,
                     is_sparse: replica.cleaned().is_any(),

@@ -7,7 +7,7 @@ use norn_env::{
     task,
 };
 use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
-use norn_protocol::types::{NodeId, Offset, TopicId};
+use norn_protocol::types::{NodeId, Offset, PartitionId};
 use tracing::debug;
 
 use crate::{
@@ -79,7 +79,7 @@ pub(super) struct Rewrite {
 /// A log with corrupt records, at the start of a search.
 pub(super) struct Searcher {
     pub controller: Controller,
-    pub partition: (TopicId, i32),
+    pub partition: PartitionId,
     pub log: LogView,
     pub high_watermark: Offset,
     /// Whether compaction has touched the log, so that other replicas may have other batches.
@@ -231,8 +231,12 @@ impl Searcher {
         range: &CorruptRange,
     ) -> Option<(ReadRecordsResponse, Permit)> {
         let ((topic, partition), cleaned) = (self.partition, self.log.cleaned_for_repair(range).0);
-        let request =
-            ReadRecordsRequest { topic: topic.0.as_bytes().to_vec(), partition, offset: from.0, cleaned };
+        let request = ReadRecordsRequest {
+            topic: topic.0.as_bytes().to_vec(),
+            partition: partition.0,
+            offset: from.0,
+            cleaned,
+        };
         let read = self.controller.calls().call_with_permit(node, request, clock::now() + READ_TIMEOUT).await;
         read.ok().and_then(|(response, permit)| Some((response, permit?)))
     }

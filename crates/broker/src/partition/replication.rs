@@ -10,7 +10,7 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::{LogSnapshot, WrittenBatch};
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId};
 use tracing::trace;
 
 use super::{
@@ -42,7 +42,7 @@ impl Replication {
         control: &Arc<ControlMailbox>,
     ) {
         for node in partition.replicas.iter().filter(|node| **node != context.node) {
-            self.routes.watch(&context.links, *node, (context.id.topic_id, context.id.partition), control);
+            self.routes.watch(&context.links, *node, context.id.partition_id(), control);
         }
     }
 
@@ -97,7 +97,7 @@ impl Replication {
             }
             _ => None,
         };
-        let partition = (context.id.topic_id, context.id.partition);
+        let partition = context.id.partition_id();
         trace!(log = %context.id, %to, ?message, "message for another replica");
         // What a full queue or a closed connection loses is sent again.
         self.routes.send(&context.links, to, ToReplica { partition, message, records, pace });
@@ -121,7 +121,7 @@ impl Replication {
             partition_epoch,
             isr: isr.clone(),
         });
-        let (topic, partition) = (context.id.topic_id, PartitionIndex(context.id.partition));
+        let (topic, partition) = context.id.partition_id();
         let change = IsrChange { topic, partition, leader_epoch, partition_epoch, isr };
         let controller = context.controller.clone();
         let altered = async move {
@@ -152,7 +152,7 @@ impl Replication {
 
     /// How long messages take to each of the other replicas.
     pub fn delays(&self, context: &PartitionContext, now: Instant) -> Vec<(NodeId, Duration)> {
-        let mut delays = self.routes.delays((context.id.topic_id, context.id.partition));
+        let mut delays = self.routes.delays(context.id.partition_id());
         delays.extend(self.paces.delays(now));
         delays
     }

@@ -6,17 +6,14 @@
 use std::{ops::Range, sync::Arc};
 
 use imbl::{ordmap::DiffItem, OrdMap, OrdSet};
-use norn_core::nodes::PartitionId;
 use norn_env::task;
 use norn_log::LogId;
 use norn_protocol::{
-    types::{Offset, TopicId},
+    types::{Offset, PartitionId, PartitionIndex, TopicId},
     ErrorCode,
 };
 
 use super::Partition;
-
-type Id = (TopicId, i32);
 
 /// So many views are read in well below a millisecond.
 const VIEWS_AT_ONCE: usize = 1000;
@@ -25,31 +22,31 @@ const VIEWS_AT_ONCE: usize = 1000;
 /// partition is starting.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionTable {
-    by_id: OrdMap<Id, Arc<Partition>>,
+    by_id: OrdMap<PartitionId, Arc<Partition>>,
     /// The ids of all topics with an open or offline partition here. After a topic was deleted and created again, its name
     /// belongs to the new id.
     ids: OrdMap<Arc<str>, TopicId>,
     /// Partitions whose logs could not be opened, or failed.
-    offline: OrdSet<Id>,
+    offline: OrdSet<PartitionId>,
 }
 
 impl PartitionTable {
     /// Adds an open partition.
     pub(super) fn insert(&mut self, partition: Arc<Partition>) {
         self.ids.insert(partition.topic().clone(), partition.topic_id());
-        self.offline.remove(&(partition.topic_id(), partition.index()));
-        self.by_id.insert((partition.topic_id(), partition.index()), partition);
+        self.offline.remove(&partition.id());
+        self.by_id.insert(partition.id(), partition);
     }
 
     /// Adds an offline partition.
     pub(super) fn insert_offline(&mut self, log: &LogId) {
         self.ids.insert(log.topic.clone(), log.topic_id);
-        self.offline.insert((log.topic_id, log.partition));
+        self.offline.insert(log.partition_id());
     }
 
     /// Removes an open or offline partition.
     pub(super) fn remove(&mut self, log: &LogId) {
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         self.by_id.remove(&id);
         self.offline.remove(&id);
         if !self.has_topic(log.topic_id) && self.ids.get(&log.topic) == Some(&log.topic_id) {
@@ -78,10 +75,16 @@ impl PartitionTable {
             Some(name) => *self.ids.get(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
             None => id,
         };
-        self.by_id.get(&(id, index)).cloned().ok_or_else(|| {
-            if self.offline.contains(&(id, index)) {
+        self.get((id, PartitionIndex(index)))
+    }
+
+    /// Finds an open partition by its id.
+    pub fn get(&self, id: PartitionId) -> Result<Arc<Partition>, ErrorCode> {
+        let (topic, _) = id;
+        self.by_id.get(&id).cloned().ok_or_else(|| {
+            if self.offline.contains(&id) {
                 ErrorCode::KafkaStorageError
-            } else if self.has_topic(id) {
+            } else if self.has_topic(topic) {
                 ErrorCode::UnknownTopicOrPartition
             } else {
                 ErrorCode::UnknownTopicId
@@ -105,14 +108,15 @@ impl PartitionTable {
 
     /// Whether the partition's start is over, with or without success.
     pub fn is_open_or_offline(&self, id: TopicId, index: i32) -> bool {
-        self.by_id.contains_key(&(id, index)) || self.offline.contains(&(id, index))
+        let id = (id, PartitionIndex(index));
+        self.by_id.contains_key(&id) || self.offline.contains(&id)
     }
 
     /// The offsets from the log start to the high watermark, of those partitions that this broker leads.
     pub fn readable_offsets(&self, partitions: &[PartitionId]) -> Vec<(PartitionId, Range<Offset>)> {
-        let of_leader = |&(topic, index): &PartitionId| {
-            let view = self.by_id.get(&(topic, index.0))?.view();
-            view.unavailable.is_none().then_some(((topic, index), view.log_start..view.high_watermark))
+        let of_leader = |id: &PartitionId| {
+            let view = self.by_id.get(id)?.view();
+            view.unavailable.is_none().then_some((*id, view.log_start..view.high_watermark))
         };
         task::compute(partitions.len() > VIEWS_AT_ONCE, || partitions.iter().filter_map(of_leader).collect())
     }
@@ -141,8 +145,8 @@ impl PartitionTable {
 }
 
 /// The range of the ids of all partitions of a topic.
-fn ids_of_topic(id: TopicId) -> std::ops::RangeInclusive<Id> {
-    (id, i32::MIN)..=(id, i32::MAX)
+fn ids_of_topic(id: TopicId) -> std::ops::RangeInclusive<PartitionId> {
+    (id, PartitionIndex(i32::MIN))..=(id, PartitionIndex(i32::MAX))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use norn_core::{
     tier::{TierChange, TierCommit},
 };
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex},
+    types::{LeaderEpoch, Offset},
     ErrorCode,
 };
 
@@ -91,7 +91,7 @@ impl Tiering {
             let _ = reply.send(Err(ErrorCode::RequestTimedOut));
             return;
         };
-        let (topic, partition) = (context.id.topic_id, PartitionIndex(context.id.partition));
+        let (topic, partition) = context.id.partition_id();
         let commit = TierCommit {
             topic,
             partition,

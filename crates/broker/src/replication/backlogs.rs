@@ -12,12 +12,10 @@ use std::{
 use norn_core::{metadata::Image, throttle::Limits};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 use tokio::sync::Notify;
 
 use super::links::ToReplica;
-
-type PartitionId = (TopicId, i32);
 
 /// Parts of one partition that the follower has not acknowledged. A part has up to 1 MiB.
 const PARTS_MAX: usize = 8;
@@ -104,8 +102,7 @@ impl Backlogs {
     /// Ends the backlogs of deleted partitions and of past leader epochs, such as that of a cancelled move. Nobody acknowledges their
     /// parts, which would keep other partitions waiting.
     pub fn end_outdated(&mut self, image: &Image) {
-        let epoch_of =
-            |(topic, index)| Some(image.topic(topic)?.partition(PartitionIndex(index))?.leader_epoch);
+        let epoch_of = |(topic, index)| Some(image.topic(topic)?.partition(index)?.leader_epoch);
         self.end_before_epochs(image.applied(), epoch_of);
     }
 
@@ -283,11 +280,11 @@ mod tests {
         throttle::{Rates, Throttle, MOVE_RATE},
     };
     use norn_env::testing::run;
-    use norn_protocol::types::{LeaderEpoch, NodeId};
+    use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 
     use super::*;
 
-    const P: fn(i32) -> PartitionId = |index| (TopicId::NONE, index);
+    const P: fn(i32) -> PartitionId = |index| (TopicId::NONE, PartitionIndex(index));
 
     fn message(partition: i32, attempt: u32) -> ToReplica {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
@@ -303,7 +300,8 @@ mod tests {
     fn send(backlogs: &mut Backlogs, end: i64) -> Vec<i32> {
         let mut sent = vec![];
         while let Some(append) = backlogs.next() {
-            sent.push(append.partition.1);
+            let (_, index) = append.partition;
+            sent.push(index.0);
             assert!(backlogs.sent(append.partition, Offset(end), Some(append)).is_empty());
         }
         sent
@@ -348,7 +346,7 @@ mod tests {
             assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
             assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
             assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
-            backlogs.review_paused(|append| match append.partition.1 {
+            backlogs.review_paused(|append| match append.partition.1 .0 {
                 2 => Some(Limits::default()),
                 3 => None,
                 _ => Some(limits),
@@ -387,7 +385,8 @@ mod tests {
     fn the_parts_of_a_past_epoch_or_a_deleted_partition_hold_up_no_other() {
         run(|| async {
             let mut backlogs = Backlogs::new(ALL_PARTS_MAX, 1);
-            let epoch_of = |(_, index): PartitionId| (index < 3).then_some(LeaderEpoch(index));
+            let epoch_of =
+                |(_, PartitionIndex(index)): PartitionId| (index < 3).then_some(LeaderEpoch(index));
             backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
             for outdated in [2, 3] {
                 backlogs.sent(P(outdated), Offset(1), Some(message(outdated, 1)));

@@ -8,7 +8,7 @@ use std::{
 
 use norn_core::replica::Body;
 use norn_env::{clock, select, task};
-use norn_protocol::types::TopicId;
+use norn_protocol::types::PartitionId;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -23,7 +23,7 @@ const EARLY_MAX: usize = 64 * 1024;
 
 /// The messages whose partitions are not open yet: the newest for each, since only that one counts then.
 #[derive(Default)]
-struct EarlyMessages(BTreeMap<(TopicId, i32), Received>);
+struct EarlyMessages(BTreeMap<PartitionId, Received>);
 
 impl EarlyMessages {
     /// Passes a message that has arrived, and keeps it if `pass` returns it.
@@ -111,14 +111,14 @@ mod tests {
     use std::cell::RefCell;
 
     use norn_core::replica::{Message, OpenId};
-    use norn_protocol::types::LeaderEpoch;
+    use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
 
     use super::*;
 
     fn message(partition: i32, attempt: u32) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
         let message = Message { id, body: Body::NotYet };
-        Received { partition: (TopicId::NONE, partition), message, batches: vec![] }
+        Received { partition: (TopicId::NONE, PartitionIndex(partition)), message, batches: vec![] }
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         let passed = RefCell::new(vec![]);
         let pass = |open: i32| {
             let passed = &passed;
-            move |received: Received| match received.partition.1 == open {
+            move |received: Received| match received.partition.1 == PartitionIndex(open) {
                 true => {
                     passed.borrow_mut().push(received.message.id.attempt);
                     None

@@ -2,7 +2,7 @@
 //!
 //! Each lane has a task at both ends, so encryption and CRC checks use several cores. The messages of one partition stay in order.
 
-use norn_protocol::types::TopicId;
+use norn_protocol::types::PartitionId;
 
 /// One of `count` connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ impl Lane {
     /// The connection of a broker that opens no other.
     pub const ONLY: Lane = Lane { index: 0, count: 1 };
 
-    pub fn carries(self, partition: (TopicId, i32)) -> bool {
+    pub fn carries(self, partition: PartitionId) -> bool {
         lane_of(partition, self.count) == self.index
     }
 }
@@ -23,14 +23,15 @@ impl Lane {
 /// The lane of a partition among `count`. Both brokers compute it, so it is part of their protocol.
 ///
 /// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a remainder would not.
-pub(super) fn lane_of((topic, partition): (TopicId, i32), count: usize) -> usize {
+pub(super) fn lane_of((topic, partition): PartitionId, count: usize) -> usize {
     let (high, low) = topic.0.as_u64_pair();
-    let hash = (high ^ low).wrapping_add(partition as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let hash = (high ^ low).wrapping_add(partition.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (((hash >> 32) * count as u64) >> 32) as usize
 }
 
 #[cfg(test)]
 mod tests {
+    use norn_protocol::types::{PartitionIndex, TopicId};
     use uuid::Uuid;
 
     use super::*;
@@ -39,15 +40,19 @@ mod tests {
 
     #[test]
     fn all_builds_choose_the_same_lanes() {
-        assert_eq!([0, 1, 2, 3, 4].map(|partition| lane_of((TOPIC, partition), 4)), [3, 1, 0, 2, 1]);
-        assert!(Lane::ONLY.carries((TOPIC, 7)));
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(|partition| lane_of((TOPIC, PartitionIndex(partition)), 4)),
+            [3, 1, 0, 2, 1]
+        );
+        assert!(Lane::ONLY.carries((TOPIC, PartitionIndex(7))));
     }
 
     #[test]
     fn the_partitions_of_one_leader_use_all_lanes() {
         for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, 16)] {
             let mut loads = vec![0; count];
-            (0..100 * count as i32).for_each(|led| loads[lane_of((TOPIC, led * brokers), count)] += 1);
+            (0..100 * count as i32)
+                .for_each(|led| loads[lane_of((TOPIC, PartitionIndex(led * brokers)), count)] += 1);
             assert!(loads.iter().all(|load| (80..120).contains(load)), "{loads:?}");
         }
     }

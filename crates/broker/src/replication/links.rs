@@ -12,7 +12,7 @@ use norn_core::replica::{Body, Message};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use norn_log::{FilePosition, LogView};
-use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 use tokio::sync::mpsc;
 
 use super::{
@@ -33,7 +33,7 @@ const QUEUE_LEN_MAX: usize = 1 << 22;
 /// A message for the replica of a partition on another broker.
 #[derive(Debug)]
 pub(crate) struct ToReplica {
-    pub partition: (TopicId, i32),
+    pub partition: PartitionId,
     pub message: Message,
     /// Where the connection finds the records of an Append.
     pub records: Option<Records>,
@@ -102,7 +102,7 @@ impl Links {
     }
 
     /// Whether the broker has an open connection, on which it sends as the leader of this partition.
-    pub fn is_accepted(&self, node: NodeId, partition: (TopicId, i32)) -> bool {
+    pub fn is_accepted(&self, node: NodeId, partition: PartitionId) -> bool {
         let link = self.to(node);
         let queues = link.queues();
         queues.for_leader(partition).is_some_and(|queue| !queue.is_closed())
@@ -123,7 +123,7 @@ impl Routes {
         &mut self,
         links: &Links,
         node: NodeId,
-        partition: (TopicId, i32),
+        partition: PartitionId,
         control: &Arc<ControlMailbox>,
     ) {
         if self.to(node).is_none() {
@@ -147,7 +147,7 @@ impl Routes {
     }
 
     /// The brokers whose connections deliver the messages of this partition's leader late at present, with the delays.
-    pub fn delays(&self, partition: (TopicId, i32)) -> Vec<(NodeId, Duration)> {
+    pub fn delays(&self, partition: PartitionId) -> Vec<(NodeId, Duration)> {
         let delay = |link: &Arc<Link>| {
             let queues = link.queues();
             queues.for_follower(partition).map(|lane| (link.node, lane.transit.delay(clock::now())))
@@ -196,15 +196,15 @@ struct Watchers {
     /// The broker's epoch, while the connections to it are open.
     epoch: Option<BrokerEpoch>,
     /// The partitions that have a replica there.
-    partitions: Vec<((TopicId, i32), Weak<ControlMailbox>)>,
+    partitions: Vec<(PartitionId, Weak<ControlMailbox>)>,
 }
 
 impl Queues {
-    fn for_follower(&self, partition: (TopicId, i32)) -> Option<&ToFollowers> {
+    fn for_follower(&self, partition: PartitionId) -> Option<&ToFollowers> {
         self.to_followers.get(lane_of(partition, self.to_followers.len()))
     }
 
-    fn for_leader(&self, partition: (TopicId, i32)) -> Option<&mpsc::Sender<ToReplica>> {
+    fn for_leader(&self, partition: PartitionId) -> Option<&mpsc::Sender<ToReplica>> {
         self.to_leaders.get(lane_of(partition, self.to_leaders.len()))?.as_ref()
     }
 }
@@ -228,7 +228,7 @@ impl Link {
         queue.max_capacity() - queue.capacity() < len_max && queue.try_send(message).is_ok()
     }
 
-    fn watch(&self, partition: (TopicId, i32), control: &Arc<ControlMailbox>) {
+    fn watch(&self, partition: PartitionId, control: &Arc<ControlMailbox>) {
         let mut watchers = self.watchers();
         if watchers.partitions.len() == watchers.partitions.capacity() {
             watchers.partitions.retain(|(_, control)| control.strong_count() > 0);
@@ -310,7 +310,7 @@ impl Link {
 mod tests {
     use norn_core::{metadata::PartitionEpoch, replica::OpenId};
     use norn_env::testing::run;
-    use norn_protocol::types::LeaderEpoch;
+    use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
 
     use super::*;
 
@@ -318,7 +318,12 @@ mod tests {
 
     fn message(partition: i32, body: Body) -> ToReplica {
         let message = Message { id: OpenId { leader_epoch: LeaderEpoch(1), attempt: 1 }, body };
-        ToReplica { partition: (TopicId::NONE, partition), message, records: None, pace: None }
+        ToReplica {
+            partition: (TopicId::NONE, PartitionIndex(partition)),
+            message,
+            records: None,
+            pace: None,
+        }
     }
 
     #[test]
@@ -327,7 +332,7 @@ mod tests {
             let (links, control) = (Links::default(), Arc::new(ControlMailbox::default()));
             let partitions = 0..3 * QUEUE_LEN as i32;
             for partition in partitions.clone() {
-                Routes::default().watch(&links, PEER, (TopicId::NONE, partition), &control);
+                Routes::default().watch(&links, PEER, (TopicId::NONE, PartitionIndex(partition)), &control);
             }
             let lanes = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
             for partition in partitions.clone() {
@@ -351,7 +356,7 @@ mod tests {
             let link = links.to(PEER);
             let (lanes, answers) = (link.connected(BrokerEpoch(1), 1, 1), link.accepted(Lane::ONLY));
             for partition in 0..100 {
-                link.watch((TopicId::NONE, partition), &control);
+                link.watch((TopicId::NONE, PartitionIndex(partition)), &control);
             }
             let len = QUEUE_LEN + 100 * QUEUE_LEN_PER_PARTITION;
             for _ in 0..len + 10 {
@@ -365,7 +370,7 @@ mod tests {
     #[test]
     fn a_connection_replaces_that_of_its_lane_or_all_of_another_number() {
         run(|| async {
-            let (links, partition) = (Links::default(), (TopicId::NONE, 1));
+            let (links, partition) = (Links::default(), (TopicId::NONE, PartitionIndex(1)));
             let link = links.to(PEER);
             let only = link.accepted(Lane::ONLY);
             let first = link.accepted(Lane { index: 0, count: 2 });

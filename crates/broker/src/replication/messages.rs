@@ -9,7 +9,7 @@ use norn_core::{
 };
 use norn_protocol::{
     batch::Batch,
-    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId},
+    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, TopicId},
 };
 use prost::Message as _;
 use uuid::Uuid;
@@ -143,10 +143,10 @@ impl Identity {
 }
 
 /// The frame of a message, without the records that end that of an Append.
-pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message) -> Bytes {
+pub(super) fn encode((topic, partition): PartitionId, message: &Message) -> Bytes {
     let mut fields = MessageFields {
         topic: topic.0.as_bytes().to_vec(),
-        partition,
+        partition: partition.0,
         leader_epoch: message.id.leader_epoch.0,
         attempt: message.id.attempt,
         ..MessageFields::default()
@@ -190,7 +190,7 @@ pub(super) fn encode((topic, partition): (TopicId, i32), message: &Message) -> B
 /// A received message, and the records of an Append.
 #[derive(Debug)]
 pub(super) struct Received {
-    pub partition: (TopicId, i32),
+    pub partition: PartitionId,
     pub message: Message,
     pub batches: Vec<Batch>,
 }
@@ -237,7 +237,11 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
     };
-    Ok(Received { partition: (TopicId(topic), fields.partition), message: Message { id, body }, batches })
+    Ok(Received {
+        partition: (TopicId(topic), PartitionIndex(fields.partition)),
+        message: Message { id, body },
+        batches,
+    })
 }
 
 /// An Append with these batches, which say where it ends and which epochs begin in it.
@@ -277,7 +281,7 @@ mod tests {
 
     fn read_back(body: Body, records: &[u8]) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(3), attempt: 7 };
-        let (partition, message) = ((TopicId(Uuid::max()), 5), Message { id, body });
+        let (partition, message) = ((TopicId(Uuid::max()), PartitionIndex(5)), Message { id, body });
         let received = decode([&encode(partition, &message)[..], records].concat().into()).unwrap();
         assert_eq!((&received.partition, &received.message), (&partition, &message));
         received

@@ -105,8 +105,7 @@ impl Receiver {
 
     /// Passes a message to its partition. Returns an Open whose partition is not open.
     fn pass(&self, from: NodeId, received: Received, table: &PartitionTable) -> Option<Received> {
-        let (topic, index) = received.partition;
-        let Ok(partition) = table.resolve(None, topic, index) else {
+        let Ok(partition) = table.get(received.partition) else {
             return matches!(received.message.body, Body::Open { .. }).then_some(received);
         };
         let Received { message, batches, .. } = received;

@@ -70,8 +70,7 @@ fn pass(
     table: &PartitionTable,
     acknowledgements: &[Acknowledgements],
 ) -> Option<Received> {
-    let (topic, index) = received.partition;
-    match table.resolve(None, topic, index) {
+    match table.get(received.partition) {
         Ok(partition) => {
             if let (Body::Ack { flushed, .. }, Some(of_dir)) =
                 (&received.message.body, acknowledgements.get(partition.dir()))
@@ -276,7 +275,7 @@ async fn push_part(
         Ok(next) => next?,
         Err(cause) => {
             // The follower gets no record beyond it, and leaves the ISR in time.
-            if let Ok(leader) = context.partitions.borrow().resolve(None, id.0, id.1) {
+            if let Ok(leader) = context.partitions.borrow().get(id) {
                 leader.log_read_error(&cause);
             }
             return None;
@@ -337,7 +336,7 @@ mod tests {
     };
     use norn_protocol::{
         batch::{build_batch, Batch, BatchOptions, Record},
-        types::{BrokerEpoch, LeaderEpoch, TopicId},
+        types::{BrokerEpoch, LeaderEpoch, PartitionIndex, TopicId},
     };
     use tokio::sync::watch;
 
@@ -376,7 +375,10 @@ mod tests {
 
     fn queued(body: Body, records: Option<Records>) -> Queued {
         let message = Message { id: OpenId { leader_epoch: EPOCH, attempt: 1 }, body };
-        (ToReplica { partition: (TopicId::NONE, 0), message, records, pace: None }, clock::now())
+        (
+            ToReplica { partition: (TopicId::NONE, PartitionIndex(0)), message, records, pace: None },
+            clock::now(),
+        )
     }
 
     #[test]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use norn_core::replica::{Body, Message, OpenId};
 use norn_env::clock::{Duration, Instant};
 use norn_env::sync::{Mutex, MutexGuard};
-use norn_protocol::types::{LeaderEpoch, TopicId};
+use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 
 use super::{
     messages::{encode, Received},
@@ -23,7 +23,7 @@ const RESOLUTION: Duration = Duration::from_millis(50);
 const WRITES_MAX: usize = 4096;
 
 /// A receipt is an answer for a partition that cannot exist, so that a broker which knows no receipts drops it.
-const NO_PARTITION: (TopicId, i32) = (TopicId::NONE, -1);
+const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
 
 /// The frame which says that so many messages have arrived on this connection. The number wraps.
 pub(super) fn receipt(messages: u32) -> Bytes {

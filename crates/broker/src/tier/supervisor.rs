@@ -8,7 +8,7 @@ use std::{
 use futures::future::join;
 use norn_core::metadata::{Image, ImageDelta, Topic};
 use norn_env::task::{self, Handle};
-use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -26,7 +26,7 @@ struct Supervisor {
     image: Arc<Image>,
     /// The topics that use the store, wherever they are led.
     topics: BTreeSet<TopicId>,
-    leaders: BTreeMap<(TopicId, PartitionIndex), LeaderTask>,
+    leaders: BTreeMap<PartitionId, LeaderTask>,
     /// The tasks that belong to no partition, with the id of their store.
     shared: Option<(Uuid, [Handle<()>; 2])>,
 }

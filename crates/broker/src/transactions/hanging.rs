@@ -13,7 +13,7 @@ use norn_env::{
 };
 use norn_protocol::{
     batch::EndMarker,
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, TopicId},
+    types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerEpoch},
     ErrorCode,
 };
 use tokio::sync::{watch, Notify};
@@ -102,12 +102,12 @@ impl HangingTransactions {
 
     /// Updates sightings and gauges. Returns the led partitions with suspects, each with the offset below which overdue
     /// transactions begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
-    fn scan(&self, sightings: &mut BTreeMap<(TopicId, i32), Sighting>) -> Vec<(Arc<Partition>, Offset)> {
+    fn scan(&self, sightings: &mut BTreeMap<PartitionId, Sighting>) -> Vec<(Arc<Partition>, Offset)> {
         let (table, now, earlier) =
             (self.partitions.borrow().clone(), clock::now(), std::mem::take(sightings));
         let (mut overdue, mut late, mut lag_max, mut aborted) = (vec![], 0, 0, 0);
         for partition in table.iter() {
-            let (view, key) = (partition.view(), (partition.topic_id(), partition.index()));
+            let (view, key) = (partition.view(), partition.id());
             aborted += view.aborted.len() as i64;
             let Some(first) = view.oldest_open else { continue };
             let known = earlier.get(&key).copied().filter(|known| known.first == first);

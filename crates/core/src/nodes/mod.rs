@@ -18,7 +18,8 @@ mod usage;
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::NodeId;
+pub use norn_protocol::types::PartitionId;
 
 pub use api::{Answer, Command, MoveStatus, NodeState, NodeStatus};
 pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, Step};
@@ -28,9 +29,6 @@ pub use mover::{Mover, MOVES_PER_BROKER};
 pub use planner::{plan, Plan, PlannedMove};
 pub use status::{blocked_removals, describe, describe_plan, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
-
-/// Names a partition.
-pub type PartitionId = (TopicId, PartitionIndex);
 
 /// The nodes of the metadata quorum, which the image does not contain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

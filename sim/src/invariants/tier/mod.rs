@@ -22,7 +22,7 @@ use norn_env::sim::node;
 use norn_env::sim::objects::{Change, ChangeKind};
 use norn_env::sync::Mutex;
 use norn_log::LogId;
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 
 use self::objects::{end_of, Expected, Verified};
 use self::written::Written;
@@ -38,7 +38,7 @@ const RESTORE: &str = "tier-restore";
 pub(super) struct TierCheck {
     /// The newest image that any node has applied.
     image: Arc<Image>,
-    partitions: BTreeMap<(TopicId, i32), PartitionTier>,
+    partitions: BTreeMap<PartitionId, PartitionTier>,
 }
 
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl TierCheck {
     }
 
     fn of(&mut self, log: &LogId) -> &mut PartitionTier {
-        self.partitions.entry((log.topic_id, log.partition)).or_default()
+        self.partitions.entry(log.partition_id()).or_default()
     }
 
     fn follow(&mut self, image: &Arc<Image>, faults: &FaultLog) -> Checked {
@@ -95,7 +95,7 @@ impl TierCheck {
         }
         for topic in delta.changed.iter().map(|changed| &changed.topic) {
             for (index, assignment) in topic.partitions() {
-                let partition = self.partitions.entry((topic.id, index.0)).or_default();
+                let partition = self.partitions.entry((topic.id, index)).or_default();
                 partition.was_untiered |= !topic.is_tiered();
                 if topic.mirrored().is_some() {
                     partition.exact_from = Offset(i64::MAX);
@@ -125,7 +125,7 @@ impl TierCheck {
         else {
             return Ok(());
         };
-        let partition = self.partitions.entry((topic.id, index)).or_default();
+        let partition = self.partitions.entry((topic.id, PartitionIndex(index))).or_default();
         let checked =
             partition.check_store(topic, &prefix(&self.image, topic, PartitionIndex(index)), faults);
         checked.map_err(|finding| of(format_args!("{}-{index}", topic.name), finding))

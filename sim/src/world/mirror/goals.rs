@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 
 use norn_clients::workload::mirrored::Commit;
 use norn_core::metadata::{MirrorStage, Topic};
+use norn_protocol::types::PartitionIndex;
 
 use super::reader::{Contents, Reader, COMMITTED_HERE};
 use super::writer::CHANGING;
@@ -30,8 +31,12 @@ fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), Str
 pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
     let Some(original) = pair.original() else { return vec![] };
     let ledger = pair.shared.ledger.lock();
-    let of =
-        |index| ledger.originals.get(&(original.id, index)).map_or(0..0, |it| it.start()..it.high_watermark);
+    let of = |index| {
+        ledger
+            .originals
+            .get(&(original.id, PartitionIndex(index)))
+            .map_or(0..0, |it| it.start()..it.high_watermark)
+    };
     (0..original.partition_count()).map(of).collect()
 }
 
@@ -94,7 +99,7 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     }
     let ledger = pair.shared.ledger.lock();
     (0..).zip(contents).find_map(|(index, ours)| {
-        let original = ledger.original_of((copy.id, index))?;
+        let original = ledger.original_of((copy.id, PartitionIndex(index)))?;
         Some((index, ours.records.values().find(|record| !original.continues(record))?.offset))
     })
 }
@@ -158,8 +163,11 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
         let ledger = pair.shared.ledger.lock();
         for (index, end) in (0..).zip(asked_at) {
-            let copied =
-                ledger.copies.get(&(copy.id, index)).and_then(|it| it.local_from).unwrap_or_default();
+            let copied = ledger
+                .copies
+                .get(&(copy.id, PartitionIndex(index)))
+                .and_then(|it| it.local_from)
+                .unwrap_or_default();
             if copied < *end {
                 pair.fail(
                     PROMOTE,

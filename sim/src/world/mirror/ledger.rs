@@ -14,15 +14,12 @@ use norn_clients::client::{decode_batches, Decoded};
 use norn_core::metadata::{Image, Topic};
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker};
-use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 use super::original::{Entry, Original};
 use super::{Checked, EQUAL, MOVED_CLIENT, PROMOTE};
 use crate::report::Finding;
 use crate::tape::mirror::PREFIX;
-
-/// A partition in either cluster.
-pub(super) type Id = (TopicId, i32);
 
 /// What both clusters have done with the mirrored topics.
 #[derive(Default)]
@@ -32,10 +29,10 @@ pub(super) struct Ledger {
     image: Arc<Image>,
     /// Each cleanup policy that a topic of the source has had.
     policies: BTreeMap<TopicId, BTreeSet<String>>,
-    pub originals: BTreeMap<Id, Original>,
+    pub originals: BTreeMap<PartitionId, Original>,
     /// The source's id of each copy.
     origins: BTreeMap<TopicId, TopicId>,
-    pub copies: BTreeMap<Id, Copied>,
+    pub copies: BTreeMap<PartitionId, Copied>,
     /// The highest high watermark of any copy with this name.
     pub high_watermarks: BTreeMap<(String, i32), i64>,
 }
@@ -70,7 +67,7 @@ impl Ledger {
                 self.source = image.clone();
             }
             Observation::Replica(log, observation) if log.topic.starts_with(PREFIX) => {
-                let original = self.originals.entry((log.topic_id, log.partition)).or_default();
+                let original = self.originals.entry(log.partition_id()).or_default();
                 match observation {
                     ReplicaObservation::State(state) => {
                         if let Some(epoch) = state.leads_in {
@@ -85,7 +82,7 @@ impl Ledger {
                 log,
                 DerivedObservation::Appends { epoch, after, batches, log_append_time },
             ) if log.topic.starts_with(PREFIX) => {
-                let original = self.originals.entry((log.topic_id, log.partition)).or_default();
+                let original = self.originals.entry(log.partition_id()).or_default();
                 for written @ (Batch { header, bytes }, base) in batches {
                     let (records, producer) =
                         (decode(written, *log_append_time).records.into_iter(), header.producer_id);
@@ -128,7 +125,7 @@ impl Ledger {
 
     fn follow(&mut self, topic: &Topic) -> Checked {
         for (index, partition) in topic.partitions() {
-            let copied = self.copies.entry((topic.id, index.0)).or_default();
+            let copied = self.copies.entry((topic.id, index)).or_default();
             match topic.mirrored() {
                 Some(_) => copied.mirrored_in = Some(partition.leader_epoch),
                 None => _ = copied.promoted_in.get_or_insert(partition.leader_epoch),
@@ -162,7 +159,7 @@ impl Ledger {
         decoded: Decoded,
     ) -> Checked {
         let fail = |checker: &str, detail: &str| Err(Finding::new(checker, format!("{log}: {detail}")));
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         let copied = self.copies.entry(id).or_default();
         if decoded.records.first().is_some_and(|first| first.content.client == MOVED_CLIENT) {
             copied.local_from = Some(copied.local_from.map_or(base.0, |from| from.min(base.0)));
@@ -184,12 +181,12 @@ impl Ledger {
         self.judge(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
     }
 
-    pub fn original_of(&self, (topic, index): Id) -> Option<&Original> {
+    pub fn original_of(&self, (topic, index): PartitionId) -> Option<&Original> {
         self.originals.get(&(*self.origins.get(&topic)?, index))
     }
 
     /// Compares the batches of a copy from an offset on with its source, up to the first record of a client.
-    pub fn judge(&self, id: Id, from: i64, decoded: &Decoded) -> Result<(), String> {
+    pub fn judge(&self, id: PartitionId, from: i64, decoded: &Decoded) -> Result<(), String> {
         if let Some((offset, what)) = &decoded.bad {
             return Err(format!("offset {offset} has {what}"));
         }

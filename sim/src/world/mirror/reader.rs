@@ -13,7 +13,7 @@ use norn_clients::workload::mirrored::{Commit, Producer, TopicClient};
 use norn_core::metadata::Topic;
 use norn_env::clock;
 use norn_env::sim::Stream;
-use norn_protocol::types::TopicId;
+use norn_protocol::types::{PartitionIndex, TopicId};
 
 use super::{Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
 use crate::world::addresses;
@@ -111,7 +111,7 @@ impl Reader {
     /// Returns the id of the topic, the partition with the records of one response, and the next position.
     async fn read(&mut self, partition: i32, position: i64) -> Option<(TopicId, Contents, i64)> {
         let (topic_id, fetched) = self.client.fetch(partition, position).await?;
-        let (id, pair) = ((TopicId(topic_id), partition), &self.pair);
+        let (id, pair) = ((TopicId(topic_id), PartitionIndex(partition)), &self.pair);
         let mut decoded = decode_batches(&fetched.records, position);
         // A broker does not verify again what it has just written, so the consumer's check of the CRC finds a flipped bit.
         decoded.bad.take_if(|(offset, _)| {

@@ -8,12 +8,13 @@ use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
+use norn_protocol::types::PartitionId;
 use norn_protocol::ErrorCode;
 
 use super::{
     answers::{Answers, Unconfirmed},
     request::ShareRequest,
-    session::{PartitionId, Session},
+    session::Session,
 };
 use crate::{
     api::Yielder,

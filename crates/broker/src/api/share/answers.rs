@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_core::{metadata::Endpoint, share::AckError};
 use norn_protocol::{
     fetch::NodeEndpoint,
-    types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
+    types::{LeaderEpoch, NodeId, PartitionId, TopicId},
     ErrorCode,
 };
 
-use super::{request::ShareRequest, session::PartitionId};
+use super::request::ShareRequest;
 use crate::{
     api::new_leader::{client_endpoint, new_leader},
     share::Delivery,
@@ -78,14 +78,13 @@ impl Answers {
         let (mut topics, mut leaders) = (Vec::<TopicAnswers>::new(), BTreeSet::new());
         for ((topic_id, index), mut answer) in self.0 {
             let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
-            let leader = errors.find_map(|error| {
-                new_leader(&request.replicas, error, (None, topic_id), PartitionIndex(index))
-            });
+            let leader =
+                errors.find_map(|error| new_leader(&request.replicas, error, (None, topic_id), index));
             leaders.extend(leader.map(|(node, _)| node));
             answer.leader = leader.unwrap_or((NodeId::NONE, LeaderEpoch::NONE));
             match topics.last_mut().filter(|(id, _)| *id == topic_id) {
-                Some((_, partitions)) => partitions.push((index, answer)),
-                None => topics.push((topic_id, vec![(index, answer)])),
+                Some((_, partitions)) => partitions.push((index.0, answer)),
+                None => topics.push((topic_id, vec![(index.0, answer)])),
             }
         }
         let endpoint = |node| {

@@ -8,12 +8,12 @@ use norn_core::{
     controller::Failure,
     metadata::{FeatureLevel, GroupSettings},
 };
-use norn_protocol::{types::LeaderEpoch, ErrorCode};
-
-use super::{
-    session::{PartitionId, ShareSessions},
-    sessions::SessionId,
+use norn_protocol::{
+    types::{LeaderEpoch, PartitionId},
+    ErrorCode,
 };
+
+use super::{session::ShareSessions, sessions::SessionId};
 use crate::{
     api::{partition_lookup::PartitionLookup, Access, Call, Client, Replicas},
     partition::Partition,
@@ -84,7 +84,7 @@ impl ShareRequest {
         &self,
         (topic_id, index): PartitionId,
     ) -> Result<(Arc<Partition>, LeaderEpoch), ErrorCode> {
-        let partition = PartitionLookup::new(&self.replicas).resolve(None, topic_id, index)?;
+        let partition = PartitionLookup::new(&self.replicas).resolve(None, topic_id, index.0)?;
         let view = partition.view();
         match view.unavailable {
             None => Ok((partition, view.epoch)),

@@ -12,7 +12,7 @@ use norn_env::{
     budget::{Budget, Permit},
     clock::{Duration, Instant},
 };
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{types::PartitionId, ErrorCode};
 
 use super::sessions::SessionId;
 use crate::{
@@ -23,9 +23,6 @@ use crate::{
 
 /// The partitions of one session.
 const PARTITIONS_MAX: usize = 100_000;
-
-/// A topic's id and a partition's index.
-pub(in crate::api) type PartitionId = (TopicId, i32);
 
 pub(super) struct Slot {
     pub id: PartitionId,
@@ -193,13 +190,15 @@ impl Session {
 
 #[cfg(test)]
 mod tests {
+    use norn_protocol::types::{PartitionIndex, TopicId};
+
     use super::*;
 
     #[test]
     fn sessions_share_one_limit_on_their_partitions() {
         let partitions = Budget::new("partitions", 2);
         let add = |session: &mut Session, index: i32| {
-            session.add((TopicId::NONE, index), &partitions).err().map(|failure| failure.code)
+            session.add((TopicId::NONE, PartitionIndex(index)), &partitions).err().map(|failure| failure.code)
         };
         let (mut first, mut second) = (Session::new(), Session::new());
         assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);

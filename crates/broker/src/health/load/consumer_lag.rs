@@ -7,7 +7,6 @@ use futures::future::join;
 use norn_core::{
     group::{Committed, CommittedKey},
     metadata::Image,
-    nodes::PartitionId,
 };
 use norn_env::{
     budget::Budget,
@@ -15,7 +14,10 @@ use norn_env::{
     sync::Mutex,
     task,
 };
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{
+    types::{Offset, PartitionId},
+    ErrorCode,
+};
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{gauge::ConstGauge, MetricType},

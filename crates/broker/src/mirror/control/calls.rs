@@ -7,10 +7,9 @@ use norn_core::{
     group::CopyMark,
     metadata::{Image, MirrorOptions},
     mirror::{progress::Copied, status::Copies},
-    nodes::PartitionId,
 };
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::types::{NodeId, Offset};
+use norn_protocol::types::{NodeId, Offset, PartitionId};
 use serde::{de::DeserializeOwned, Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
@@ -84,7 +83,7 @@ impl Mirrors {
         }
         let (led, now) = (self.partitions.table().readable_offsets(partitions), clock::now());
         let reports = led.into_iter().map(|((topic, index), readable)| {
-            let progress = self.copying.progress(topic, index.0).unwrap_or_default();
+            let progress = self.copying.progress(topic, index).unwrap_or_default();
             let copied = Copied {
                 end: readable.end,
                 source_end: progress.source_end,

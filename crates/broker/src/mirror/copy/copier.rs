@@ -17,7 +17,7 @@ use norn_env::{
     clock::{self, Duration, Instant},
     select, task,
 };
-use norn_protocol::{frame::FrameError, ErrorCode};
+use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
 
 use super::{
     cursor::{Cursor, Need, Ticket},
@@ -26,7 +26,7 @@ use super::{
     local::Local,
     pace::Pace,
     progress::Reporter,
-    Id, Node,
+    Node,
 };
 use crate::{
     client::{Client, ClientError, Connection, Connector},
@@ -42,11 +42,24 @@ const READS_MAX: usize = 16;
 
 /// The end of some work.
 enum Outcome {
-    Located { id: Id, read: Ticket, position: Result<Position, ErrorCode> },
-    LookedUp { topics: BTreeSet<Arc<str>>, result: Box<Result<(Client, Leaders), ClientError>> },
+    Located {
+        id: PartitionId,
+        read: Ticket,
+        position: Result<Position, ErrorCode>,
+    },
+    LookedUp {
+        topics: BTreeSet<Arc<str>>,
+        result: Box<Result<(Client, Leaders), ClientError>>,
+    },
     Exchanged(Sent, Box<Result<Exchanged, ClientError>>),
-    Appended { id: Id, read: Option<Ticket>, bytes: u64, records: u64, result: Result<(), ErrorCode> },
-    Trimmed(Id),
+    Appended {
+        id: PartitionId,
+        read: Option<Ticket>,
+        bytes: u64,
+        records: u64,
+        result: Result<(), ErrorCode>,
+    },
+    Trimmed(PartitionId),
     HaltAsked,
 }
 
@@ -86,7 +99,7 @@ struct Lookup {
 struct Copier {
     node: Arc<Node>,
     mirror: Arc<Mirror>,
-    cursors: BTreeMap<Id, Cursor>,
+    cursors: BTreeMap<PartitionId, Cursor>,
     brokers: BTreeMap<i32, Broker>,
     lookup: Lookup,
     pace: Pace,
@@ -134,7 +147,7 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
 impl Copier {
     fn tick(&mut self, now: Instant) {
         self.follow_image(now);
-        self.begin_reads(Id::default(), now);
+        self.begin_reads(PartitionId::default(), now);
         self.begin_lookup(now);
         self.begin_halt(now);
         for (&id, cursor) in &mut self.cursors {
@@ -153,9 +166,9 @@ impl Copier {
         for (topic, origin) in topics.into_iter().filter(|(_, origin)| origin.is_copying()) {
             for (index, assignment) in topic.partitions() {
                 leaders.extend(assignment.leader);
-                let (id, epoch) = ((topic.id, index.0), assignment.leader_epoch);
+                let (id, epoch) = ((topic.id, index), assignment.leader_epoch);
                 let is_led = assignment.leader == Some(self.node.controller.node());
-                let open = is_led.then(|| table.resolve(None, id.0, id.1).ok()).flatten();
+                let open = is_led.then(|| table.get(id).ok()).flatten();
                 let Some(partition) = open.filter(|partition| partition.view().epoch == epoch) else {
                     continue;
                 };
@@ -187,7 +200,7 @@ impl Copier {
         }));
     }
 
-    fn begin_reads(&mut self, from: Id, now: Instant) {
+    fn begin_reads(&mut self, from: PartitionId, now: Instant) {
         self.ticket += 1;
         let read = self.ticket;
         for (&id, cursor) in self.cursors.range_mut(from..) {

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use norn_core::mirror::{skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog};
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{
+    types::{Offset, PartitionIndex},
+    ErrorCode,
+};
 use tracing::{debug, warn};
 
 use super::{
@@ -171,7 +174,7 @@ impl Cursor {
 
     pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<Asked> {
         let (id, at, leader) =
-            ((self.local.partition.topic_id(), self.original.index), self.at?, self.leader?);
+            ((self.local.partition.topic_id(), PartitionIndex(self.original.index)), self.at?, self.leader?);
         self.exchange = Some(ticket);
         Some(Asked { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
     }

@@ -24,14 +24,13 @@ use norn_env::{
 };
 use norn_protocol::{
     client::topic_name,
-    types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId},
+    types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId},
     ErrorCode,
 };
 
 use super::{
     leaders::{self, Original},
     pace::FetchSize,
-    Id,
 };
 use crate::client::{by_topic, ClientError, Connection, Connector, Grant};
 
@@ -47,7 +46,7 @@ const LONG_BYTES: usize = 256 << 10;
 /// One partition of an exchange.
 #[derive(Clone)]
 pub(super) struct Asked {
-    pub id: Id,
+    pub id: PartitionId,
     pub original: Original,
     pub leader_epoch: LeaderEpoch,
     pub at: Position,

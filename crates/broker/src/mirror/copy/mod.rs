@@ -18,16 +18,12 @@ use norn_env::{
     clock::Duration,
     task::{self, Handle},
 };
-use norn_protocol::types::TopicId;
 pub(crate) use progress::Copying;
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::source::Sources;
 use crate::{config::Config, controller::Controller, metrics::Metrics, partition::PartitionTable};
-
-/// A partition, by the id of its topic in this cluster.
-type Id = (TopicId, i32);
 
 /// What the copiers of a node share.
 struct Node {

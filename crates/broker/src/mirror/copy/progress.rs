@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::types::{Offset, TopicId};
+use norn_protocol::types::{Offset, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{cursor::Cursor, Id, Node};
+use super::{cursor::Cursor, Node};
 use crate::{budgets::label_value, metrics::MirrorLabel};
 
 /// A failure is a trouble after so many sync intervals. With the default, that outlasts an election at the source.
@@ -39,10 +39,10 @@ pub(super) struct Counts {
 
 /// The progress of the partitions that this broker copies. Each copier writes the entry of its mirror.
 #[derive(Default)]
-pub(crate) struct Copying(watch::Sender<BTreeMap<Uuid, BTreeMap<Id, Progress>>>);
+pub(crate) struct Copying(watch::Sender<BTreeMap<Uuid, BTreeMap<PartitionId, Progress>>>);
 
 impl Copying {
-    pub fn progress(&self, topic: TopicId, index: i32) -> Option<Progress> {
+    pub fn progress(&self, topic: TopicId, index: PartitionIndex) -> Option<Progress> {
         self.0.borrow().values().find_map(|partitions| partitions.get(&(topic, index))).cloned()
     }
 }
@@ -60,7 +60,7 @@ impl Reporter {
         Reporter { node, id, label: [("mirror", label_value(name))], has_trouble: false }
     }
 
-    pub fn report(&mut self, cursors: &mut BTreeMap<Id, Cursor>) {
+    pub fn report(&mut self, cursors: &mut BTreeMap<PartitionId, Cursor>) {
         let (metrics, label) = (&self.node.metrics.copying, &self.label);
         let counts = Vec::from_iter(cursors.values_mut().map(Cursor::take_counts));
         metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|it| it.bytes).sum());

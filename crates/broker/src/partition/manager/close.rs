@@ -8,8 +8,9 @@ use norn_env::{
     select, task,
 };
 use norn_log::{dir::Health, LogId};
+use norn_protocol::types::PartitionId;
 
-use super::{assigned_to, Id, OpenOutcome, PartitionManager};
+use super::{assigned_to, OpenOutcome, PartitionManager};
 use crate::partition::{
     actor::{CloseError, PartitionExit},
     control_mailbox::StopReason,
@@ -36,7 +37,7 @@ impl PartitionManager {
         let image = self.setup.controller.image();
         self.reconcile_image(image.clone());
         let node = self.setup.node;
-        let is_deleted = |log: &LogId| assigned_to(&image, (log.topic_id, log.partition), node).is_none();
+        let is_deleted = |log: &LogId| assigned_to(&image, log.partition_id(), node).is_none();
         // No other log that is still being opened was written to.
         let opening = std::mem::take(&mut self.opening).into_iter();
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
@@ -60,7 +61,7 @@ impl PartitionManager {
         report
     }
 
-    fn timeout_message(&self, logs: &BTreeMap<Id, (LogId, usize)>) -> String {
+    fn timeout_message(&self, logs: &BTreeMap<PartitionId, (LogId, usize)>) -> String {
         let names: Vec<String> = logs.values().take(NAMES_MAX).map(|(log, _)| log.to_string()).collect();
         format!(
             "{} partitions did not close ({}), and {} logs of deleted topics were not renamed, within {CLOSE_TIMEOUT:?}",
@@ -72,7 +73,11 @@ impl PartitionManager {
 
     /// Waits until all tasks have ended and the logs of all deleted topics are renamed. Removes a log from `logs` when its
     /// task has ended. Returns false after a timeout.
-    async fn close_all(&mut self, logs: &mut BTreeMap<Id, (LogId, usize)>, report: &mut CloseReport) -> bool {
+    async fn close_all(
+        &mut self,
+        logs: &mut BTreeMap<PartitionId, (LogId, usize)>,
+        report: &mut CloseReport,
+    ) -> bool {
         let mut deadline = clock::now() + CLOSE_TIMEOUT;
         while !(self.tasks.is_empty() && self.opening.is_empty() && self.deletions.renaming_count() == 0) {
             select! {
@@ -96,7 +101,7 @@ impl PartitionManager {
     }
 
     fn task_closed(&mut self, log: LogId, dir: usize, exit: PartitionExit, report: &mut CloseReport) {
-        let is_gone = assigned_to(&self.image, (log.topic_id, log.partition), self.setup.node).is_none();
+        let is_gone = assigned_to(&self.image, log.partition_id(), self.setup.node).is_none();
         if is_gone || matches!(exit, PartitionExit::Deleted) {
             self.begin_deletion(log, dir);
             return;

@@ -45,7 +45,7 @@ use norn_env::{
     task::{self, Shutdown, Tasks},
 };
 use norn_log::{dir::LogDir, LogId};
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, TopicId};
 use offline::{OfflineCause, OfflinePartitions};
 use open_queue::OpenQueue;
 pub(crate) use strays::identify_logs;
@@ -88,8 +88,6 @@ pub(crate) struct ManagerSetup {
     pub shutdown: Shutdown,
 }
 
-type Id = (TopicId, i32);
-
 /// A partition whose log is open and whose task runs.
 struct OpenPartition {
     partition: Arc<Partition>,
@@ -124,10 +122,10 @@ pub(crate) struct PartitionManager {
     to_open: OpenQueue,
     /// Logs that are being opened. A shutdown drops them, except for those of deleted topics.
     opening: FuturesUnordered<LogOpening>,
-    open: BTreeMap<Id, OpenPartition>,
-    tasks: Tasks<(Id, PartitionExit)>,
+    open: BTreeMap<PartitionId, OpenPartition>,
+    tasks: Tasks<(PartitionId, PartitionExit)>,
     /// Open partitions that are neither leader nor follower yet, by their slots in `started`.
-    starting: BTreeMap<u32, Id>,
+    starting: BTreeMap<u32, PartitionId>,
     next_slot: u32,
     started: Arc<ReadySet>,
 
@@ -259,7 +257,7 @@ impl PartitionManager {
     }
 
     /// Handles a task that ended before the shutdown.
-    fn task_ended(&mut self, id: Id, exit: PartitionExit) {
+    fn task_ended(&mut self, id: PartitionId, exit: PartitionExit) {
         let Some(open) = self.open.remove(&id) else { return };
         self.table.edit().remove(&open.log);
         let cause = match exit {
@@ -291,16 +289,16 @@ impl PartitionManager {
 }
 
 /// The state of a partition in the image, if it has a replica on `node`.
-fn assigned_to(image: &Image, id: Id, node: NodeId) -> Option<&Arc<metadata::Partition>> {
+fn assigned_to(image: &Image, id: PartitionId, node: NodeId) -> Option<&Arc<metadata::Partition>> {
     assigned(image, id).filter(|partition| partition.replicas.contains(&node))
 }
 
 /// The state of a partition in the image.
-fn assigned(image: &Image, (topic, index): Id) -> Option<&Arc<metadata::Partition>> {
-    image.topic(topic)?.partition(PartitionIndex(index))
+fn assigned(image: &Image, (topic, index): PartitionId) -> Option<&Arc<metadata::Partition>> {
+    image.topic(topic)?.partition(index)
 }
 
 /// The tier of a partition in the image, if its topic is tiered.
-fn tier_of(image: &Image, (topic, index): Id) -> Option<Tier> {
-    image.topic(topic).filter(|topic| topic.is_tiered())?.tier(PartitionIndex(index))
+fn tier_of(image: &Image, (topic, index): PartitionId) -> Option<Tier> {
+    image.topic(topic).filter(|topic| topic.is_tiered())?.tier(index)
 }

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use norn_log::LogId;
-
-use super::Id;
+use norn_protocol::types::PartitionId;
 
 #[derive(Debug)]
 pub(super) struct NameReservations {
@@ -14,7 +13,7 @@ pub(super) struct NameReservations {
     /// The number of reserved names in each data directory.
     counts: Vec<usize>,
     /// The partition that waits for a reserved name.
-    waiting: BTreeMap<String, Id>,
+    waiting: BTreeMap<String, PartitionId>,
 }
 
 impl NameReservations {
@@ -25,7 +24,7 @@ impl NameReservations {
     /// Reserves the name of a log in the data directory `dir`. An existing reservation moves to that directory.
     pub fn reserve(&mut self, log: &LogId, dir: usize) {
         // A partition that changes while its log is being opened has waited for its own name.
-        if self.waiting.get(&log.dir_name()) == Some(&(log.topic_id, log.partition)) {
+        if self.waiting.get(&log.dir_name()) == Some(&log.partition_id()) {
             self.waiting.remove(&log.dir_name());
         }
         self.counts[dir] += 1;
@@ -41,11 +40,11 @@ impl NameReservations {
     /// Registers a partition that [`Self::release`] will return. It replaces an earlier one: only the newest topic of a name
     /// exists.
     pub fn wait_for(&mut self, log: &LogId) {
-        self.waiting.insert(log.dir_name(), (log.topic_id, log.partition));
+        self.waiting.insert(log.dir_name(), log.partition_id());
     }
 
     /// Releases the name of a log, and returns the partition that waits for it.
-    pub fn release(&mut self, log: &LogId) -> Option<Id> {
+    pub fn release(&mut self, log: &LogId) -> Option<PartitionId> {
         let name = log.dir_name();
         if let Some(dir) = self.reserved.remove(&name) {
             self.counts[dir] -= 1;
@@ -81,7 +80,7 @@ mod tests {
         assert!(names.is_reserved(&log(2)));
         names.wait_for(&log(2));
         names.wait_for(&log(3));
-        assert_eq!(names.release(&log(1)), Some((log(3).topic_id, 0)));
+        assert_eq!(names.release(&log(1)), Some(log(3).partition_id()));
         assert_eq!(names.counts(), [0, 0]);
         assert!(!names.is_reserved(&log(3)));
         assert_eq!(names.release(&log(1)), None);

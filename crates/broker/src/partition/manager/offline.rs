@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::LogId;
-use norn_protocol::types::LeaderEpoch;
+use norn_protocol::types::{LeaderEpoch, PartitionId};
 
-use super::{Id, OpenQueue};
+use super::OpenQueue;
 use crate::metrics::PartitionCount;
 
 /// Pause before the logs of full disks are opened again.
@@ -40,9 +40,9 @@ pub(super) struct OfflinePartition {
 
 #[derive(Default)]
 pub(super) struct OfflinePartitions {
-    offline: BTreeMap<Id, OfflinePartition>,
+    offline: BTreeMap<PartitionId, OfflinePartition>,
     /// Those whose logs wait to be opened again, or are being opened. They count as offline in the metrics only.
-    reopening: BTreeMap<Id, OfflinePartition>,
+    reopening: BTreeMap<PartitionId, OfflinePartition>,
     reopen_at: Option<Instant>,
 }
 
@@ -52,20 +52,20 @@ impl OfflinePartitions {
         if cause == OfflineCause::DiskFull {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         self.offline.insert(id, OfflinePartition { log, dir, cause, resigned: None, _count: count });
     }
 
-    pub fn get(&self, id: Id) -> Option<&OfflinePartition> {
+    pub fn get(&self, id: PartitionId) -> Option<&OfflinePartition> {
         self.offline.get(&id)
     }
 
-    pub fn remove(&mut self, id: Id) -> Option<OfflinePartition> {
+    pub fn remove(&mut self, id: PartitionId) -> Option<OfflinePartition> {
         self.offline.remove(&id)
     }
 
     /// Notes that an offline replica resigns as leader of `epoch`. Returns false if it has before, or is not offline.
-    pub fn resign(&mut self, id: Id, epoch: LeaderEpoch) -> bool {
+    pub fn resign(&mut self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         let offline = self.offline.get_mut(&id).filter(|offline| offline.resigned < Some(epoch));
         offline.map(|offline| offline.resigned.insert(epoch)).is_some()
     }
@@ -84,11 +84,11 @@ impl OfflinePartitions {
     }
 
     /// Notes that the caller opens the partition's log again.
-    pub fn begin_reopening(&mut self, id: Id) {
+    pub fn begin_reopening(&mut self, id: PartitionId) {
         self.reopening.extend(self.offline.remove_entry(&id));
     }
 
-    pub fn end_reopening(&mut self, id: Id) -> Option<OfflinePartition> {
+    pub fn end_reopening(&mut self, id: PartitionId) -> Option<OfflinePartition> {
         self.reopening.remove(&id)
     }
 

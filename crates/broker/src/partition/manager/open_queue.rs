@@ -2,8 +2,7 @@
 //! logs.
 
 use indexmap::IndexSet;
-
-use super::Id;
+use norn_protocol::types::PartitionId;
 
 /// The logs that are opened at once in one data directory: enough to keep a disk busy, but few enough to bound the memory. A directory with
 /// more threads to open logs has one for each.
@@ -11,7 +10,7 @@ const OPENING_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct OpenQueue {
-    next: IndexSet<Id>,
+    next: IndexSet<PartitionId>,
     dirs: Vec<Dir>,
     opening_max: usize,
 }
@@ -22,7 +21,7 @@ struct Dir {
     /// The logs that are being opened here.
     opening: usize,
     /// Partitions that wait until one of those is open.
-    waiting: IndexSet<Id>,
+    waiting: IndexSet<PartitionId>,
 }
 
 impl OpenQueue {
@@ -34,7 +33,7 @@ impl OpenQueue {
         }
     }
 
-    pub fn contains(&self, id: Id) -> bool {
+    pub fn contains(&self, id: PartitionId) -> bool {
         self.next.contains(&id) || self.dirs.iter().any(|dir| dir.waiting.contains(&id))
     }
 
@@ -42,20 +41,20 @@ impl OpenQueue {
         self.next.len() + self.dirs.iter().map(|dir| dir.waiting.len()).sum::<usize>()
     }
 
-    pub fn insert(&mut self, id: Id) {
+    pub fn insert(&mut self, id: PartitionId) {
         if !self.contains(id) {
             self.next.insert(id);
         }
     }
 
     /// Removes a partition; returns whether it was in the queue.
-    pub fn remove(&mut self, id: Id) -> bool {
+    pub fn remove(&mut self, id: PartitionId) -> bool {
         self.next.swap_remove(&id) || self.dirs.iter_mut().any(|dir| dir.waiting.swap_remove(&id))
     }
 
     /// The next partition to open; the caller then calls [`Self::begin`]. A partition that has waited for one directory may be
     /// opened in another by now. The next call then returns another partition that waits for the first directory.
-    pub fn pop(&mut self) -> Option<Id> {
+    pub fn pop(&mut self) -> Option<PartitionId> {
         if self.next.is_empty() {
             let released = |dir: &usize| self.is_below_limit(*dir) && !self.dirs[*dir].waiting.is_empty();
             let dir = (0..self.dirs.len()).find(released)?;
@@ -70,7 +69,7 @@ impl OpenQueue {
 
     /// Counts an opening in the directory, which must [`end`](Self::end). Returns false if there are too many: then
     /// [`Self::pop`] returns the partition again after one of them.
-    pub fn begin(&mut self, id: Id, dir: usize) -> bool {
+    pub fn begin(&mut self, id: PartitionId, dir: usize) -> bool {
         let is_below_limit = self.is_below_limit(dir);
         if is_below_limit {
             self.dirs[dir].opening += 1;
@@ -87,12 +86,12 @@ impl OpenQueue {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::types::TopicId;
+    use norn_protocol::types::{PartitionIndex, TopicId};
 
     use super::*;
 
-    fn id(partition: i32) -> Id {
-        (TopicId::NONE, partition)
+    fn id(partition: i32) -> PartitionId {
+        (TopicId::NONE, PartitionIndex(partition))
     }
 
     #[test]
@@ -102,7 +101,8 @@ mod tests {
         // Odd partitions are in directory 1, where no opening ever ends.
         (0..200).for_each(|n| queue.insert(id(n)));
         while let Some(next) = queue.pop() {
-            let dir = next.1 as usize % 2;
+            let (_, index) = next;
+            let dir = index.0 as usize % 2;
             if queue.begin(next, dir) {
                 opened[dir] += 1;
                 if dir == 0 {
@@ -115,7 +115,7 @@ mod tests {
         queue.insert(id(3));
         assert_eq!(queue.pop(), None, "it waits for its directory already");
         queue.end(1);
-        assert_eq!(queue.pop().map(|(_, partition)| partition % 2), Some(1));
+        assert_eq!(queue.pop().map(|(_, partition)| partition.0 % 2), Some(1));
     }
 
     #[test]

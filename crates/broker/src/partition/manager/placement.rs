@@ -15,7 +15,7 @@ impl PartitionManager {
     /// of its records. A replica that is not in sync gets a new log, unless one of `log.dirs` could not be opened: that
     /// directory may contain the log.
     pub(super) fn dirs_for_new_log(&self, log: &LogId) -> Vec<usize> {
-        let partition = assigned(&self.image, (log.topic_id, log.partition));
+        let partition = assigned(&self.image, log.partition_id());
         let is_in_sync = partition.is_some_and(|partition| partition.isr.contains(&self.setup.node));
         let assigned_dir = self.assigned_dir(log).filter(|id| !id.is_nil());
         let available =
@@ -63,6 +63,6 @@ impl PartitionManager {
 
     /// The id of the data directory that the image names for this node's replica.
     fn assigned_dir(&self, log: &LogId) -> Option<Uuid> {
-        assigned(&self.image, (log.topic_id, log.partition))?.directory_on(self.setup.node)
+        assigned(&self.image, log.partition_id())?.directory_on(self.setup.node)
     }
 }

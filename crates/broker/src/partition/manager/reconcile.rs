@@ -6,12 +6,10 @@ use futures::FutureExt;
 use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
 use norn_env::task;
 use norn_log::LogId;
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::{PartitionId, PartitionIndex};
 use tracing::info;
 
-use super::{
-    assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, tier_of, Id, PartitionManager,
-};
+use super::{assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, tier_of, PartitionManager};
 use crate::{metrics::PartitionCount, partition::control_mailbox::StopReason};
 
 impl PartitionManager {
@@ -30,7 +28,7 @@ impl PartitionManager {
         for topic in &delta.deleted {
             self.configs.remove(&topic.id);
             for (index, _) in topic.partitions() {
-                let (id, log) = ((topic.id, index.0), log_id(topic, index));
+                let (id, log) = ((topic.id, index), log_id(topic, index));
                 self.table.edit().remove(&log);
                 let was_opened = !self.to_open.contains(id);
                 self.reconcile(id);
@@ -51,18 +49,18 @@ impl PartitionManager {
             let indexes = changed.partitions.iter().copied();
             let all = changed.topic.partitions().map(|(index, _)| index);
             match changed.configs {
-                true => all.for_each(|index| self.reconcile((changed.topic.id, index.0))),
-                false => indexes.for_each(|index| self.reconcile((changed.topic.id, index.0))),
+                true => all.for_each(|index| self.reconcile((changed.topic.id, index))),
+                false => indexes.for_each(|index| self.reconcile((changed.topic.id, index))),
             }
         }
         if broker_configs_changed {
-            let open: BTreeSet<Id> = self.open.keys().copied().collect();
+            let open: BTreeSet<PartitionId> = self.open.keys().copied().collect();
             open.into_iter().for_each(|id| self.reconcile(id));
         }
     }
 
     /// Reconciles one partition with the latest image.
-    pub(super) fn reconcile(&mut self, id: Id) {
+    pub(super) fn reconcile(&mut self, id: PartitionId) {
         let image = self.image.clone();
         match image.topic(id.0) {
             None => self.stop_deleted(id),
@@ -72,8 +70,8 @@ impl PartitionManager {
 
     /// Deletes the replica of a partition that has moved to other brokers, if it is still here. The first image has all partitions
     /// in its delta, and is current, so this also deletes those that left while the broker was stopped.
-    fn stop_departed(&mut self, id: Id, topic: &Topic) {
-        let log = log_id(topic, PartitionIndex(id.1));
+    fn stop_departed(&mut self, id: PartitionId, topic: &Topic) {
+        let log = log_id(topic, id.1);
         let is_on_disk = self.logs_on_disk.contains_key(&log);
         let is_known =
             self.offline.get(id).is_some() || self.to_open.contains(id) || self.names.is_reserved(&log);
@@ -100,7 +98,7 @@ impl PartitionManager {
     }
 
     /// Stops a partition whose replica here is gone. Its log is deleted after its task has ended.
-    fn stop_deleted(&mut self, id: Id) {
+    fn stop_deleted(&mut self, id: PartitionId) {
         let to_reopen = self.to_open.remove(id).then(|| self.offline.end_reopening(id)).flatten();
         if let Some(offline) = self.offline.remove(id).or(to_reopen) {
             self.table.edit().remove(&offline.log);
@@ -114,7 +112,7 @@ impl PartitionManager {
     }
 
     /// Sends changes to the partition's task, or schedules its log to be opened.
-    fn reconcile_existing(&mut self, id: Id, topic: &Topic) {
+    fn reconcile_existing(&mut self, id: PartitionId, topic: &Topic) {
         let node = self.setup.node;
         let Some(assignment) = assigned_to(&self.image, id, node).cloned() else {
             return self.stop_departed(id, topic);
@@ -161,7 +159,7 @@ impl PartitionManager {
 
     /// Registers a partition as offline, and resigns its leadership.
     pub(super) fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         // If the topic was deleted, its name may belong to a new one.
         if self.image.topic(log.topic_id).is_some() {
             self.table.edit().insert_offline(&log);
@@ -172,20 +170,21 @@ impl PartitionManager {
 
     /// Resigns if an offline replica is the leader, so that the controller informs clients and elects another one. The
     /// controller may also elect it later: it knows which brokers are alive, but not which logs are open.
-    fn resign_offline(&mut self, id: Id) {
+    fn resign_offline(&mut self, id: PartitionId) {
         let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
         let Some(epoch) = led.map(|assigned| assigned.leader_epoch) else { return };
         if self.offline.resign(id, epoch) {
             let controller = self.setup.controller.clone();
-            let resigned = async move { controller.resign_leadership(id.0, id.1, epoch, true).await };
+            let (topic, index) = id;
+            let resigned = async move { controller.resign_leadership(topic, index.0, epoch, true).await };
             self.background.push(resigned.map(|_| ()).boxed());
         }
     }
 
     /// Requests that the controller elects a leader for a partition that was offline.
-    pub(super) fn report_online(&mut self, (topic, partition): Id) {
+    pub(super) fn report_online(&mut self, (topic, partition): PartitionId) {
         let controller = self.setup.controller.clone();
-        self.background.push(async move { controller.replica_online(topic, partition).await }.boxed());
+        self.background.push(async move { controller.replica_online(topic, partition.0).await }.boxed());
     }
 
     /// Starts the deletion of a closed log.

@@ -7,7 +7,7 @@ use norn_core::{
     record_rules::RecordRules,
 };
 use norn_log::{LogError, LogId};
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::PartitionId;
 use tokio::sync::mpsc;
 use tracing::error;
 
@@ -17,7 +17,7 @@ use super::{
     lost_records::{Origin, ReplicaToOpen},
     offline::OfflineCause,
     reconcile::log_id,
-    tier_of, Id, OpenPartition, PartitionManager,
+    tier_of, OpenPartition, PartitionManager,
 };
 use crate::partition::{
     actor::{self, ActorSetup},
@@ -36,7 +36,7 @@ impl PartitionManager {
         let image = self.image.clone();
         while let Some((topic_id, partition)) = self.to_open.pop() {
             let Some(topic) = image.topic(topic_id) else { continue };
-            let log = log_id(topic, PartitionIndex(partition));
+            let log = log_id(topic, partition);
             match self.names.is_reserved(&log) {
                 true => self.names.wait_for(&log),
                 false => {
@@ -57,7 +57,7 @@ impl PartitionManager {
             );
             return self.take_offline(log, None, OfflineCause::Failed);
         };
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         if !self.to_open.begin(id, *first) {
             return;
         }
@@ -76,7 +76,7 @@ impl PartitionManager {
     /// Starts the task of a partition whose log is open. If opening failed, the partition is offline.
     pub(super) fn log_opened(&mut self, OpenOutcome { log, first_dir, dir, opened }: OpenOutcome) {
         self.to_open.end(first_dir);
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         let was_offline = self.offline.end_reopening(id).is_some();
         let opened = match opened {
             Ok(opened) => opened,
@@ -121,7 +121,7 @@ impl PartitionManager {
         self.take_offline(log.clone(), Some(dir), cause);
         self.release_name(&log);
         // The topic may have been deleted in the meantime.
-        self.reconcile((log.topic_id, log.partition));
+        self.reconcile(log.partition_id());
     }
 
     fn start_task(
@@ -132,7 +132,7 @@ impl PartitionManager {
         assignment: Arc<metadata::Partition>,
         config: TopicConfig,
     ) {
-        let id = (log.topic_id, log.partition);
+        let id = log.partition_id();
         let view = View::before_start(&opened.log, RecordRules::of(&config));
         let published = Arc::new(PublishedView::new(view));
         self.watch_start(id, &published);
@@ -195,7 +195,7 @@ impl PartitionManager {
     }
 
     /// Wakes the manager when the partition has become leader or follower.
-    fn watch_start(&mut self, id: Id, published: &PublishedView) {
+    fn watch_start(&mut self, id: PartitionId, published: &PublishedView) {
         let slot = self.next_slot;
         self.next_slot = slot.wrapping_add(1);
         published.watch(&self.started, slot);

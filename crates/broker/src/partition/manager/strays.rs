@@ -22,8 +22,7 @@ pub(super) fn unassigned(
     on_disk: &BTreeMap<LogId, usize>,
 ) -> Vec<(LogId, usize)> {
     let is_unassigned = |log: &LogId| {
-        image.topic(log.topic_id).is_some()
-            && assigned_to(image, (log.topic_id, log.partition), node).is_none()
+        image.topic(log.topic_id).is_some() && assigned_to(image, log.partition_id(), node).is_none()
     };
     on_disk.iter().filter(|(log, _)| is_unassigned(log)).map(|(log, dir)| (log.clone(), *dir)).collect()
 }

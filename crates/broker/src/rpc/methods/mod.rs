@@ -15,8 +15,7 @@ mod share_state;
 mod transactions;
 mod usage;
 
-use norn_core::nodes::PartitionId;
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 pub(crate) use self::{

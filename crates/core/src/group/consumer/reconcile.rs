@@ -3,8 +3,10 @@
 //! A member first gives up the partitions that are not in its target, in its old epoch. Then it gets the target's epoch, and
 //! each partition of the target as soon as no other member owns it.
 
+use norn_protocol::types::PartitionId;
+
 use super::request::JOIN_EPOCH;
-use super::state::{Member, PartitionId, State};
+use super::state::{Member, State};
 use crate::assignor::Assignment;
 use crate::group::records::{CurrentAssignment, MemberState, Owned};
 

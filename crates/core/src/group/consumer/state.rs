@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::types::PartitionId;
 
 use super::owners::Owners;
 use crate::assignor::Assignment;
@@ -21,8 +21,6 @@ use crate::group::subscribed::{Counted, Subscribed};
 
 /// The epoch of a new group, whose target assignment is empty. A member has an epoch of 0 only while it joins.
 pub(super) const FIRST_EPOCH: i32 = 1;
-
-pub(super) type PartitionId = (TopicId, PartitionIndex);
 
 /// The three records of a member. A missing one has its default.
 #[derive(Clone, Debug, Default, PartialEq)]
