@@ -4,7 +4,7 @@
 # usage: deploy/package.sh PROGRAM DIRECTORY
 set -euo pipefail
 (($# == 2)) || { echo 'usage: deploy/package.sh PROGRAM DIRECTORY' >&2; exit 2; }
-for tool in objcopy:binutils objdump:binutils dpkg-deb:dpkg tar:tar; do
+for tool in objcopy:binutils objdump:binutils dpkg-deb:dpkg tar:tar python3:python3 "${CARGO:-cargo}:Rust"; do
   command -v "${tool%:*}" > /dev/null || { echo "${tool%:*} is missing: install ${tool#*:}" >&2; exit 1; }
 done
 umask 022
@@ -21,7 +21,7 @@ name=norn-$version-linux-$(uname -m)
 # Lays out the files that both packages have below the prefix $1. The unit starts the program from the prefix $2.
 install_tree() {
   install -D -m 755 "$stage/norn" "$1/bin/norn"
-  install -D -m 644 -t "$1/share/doc/norn" LICENSE ./*.md
+  install -D -m 644 -t "$1/share/doc/norn" LICENSE "$stage/THIRD-PARTY-LICENSES" ./*.md
   cp -R docs "$1/share/doc/norn/"
   install -D -m 644 -t "$1/share/norn" deploy/{server,single-node}.properties deploy/{grafana-dashboard.json,prometheus-rules.yml}
   mkdir -p "$1"/{lib/systemd/system,share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}}
@@ -31,6 +31,7 @@ install_tree() {
   "$program" completions fish > "$1/share/fish/vendor_completions.d/norn.fish"
 }
 
+deploy/licenses.py > "$stage/THIRD-PARTY-LICENSES"
 objcopy --only-keep-debug "$program" "$out/$name.debug"
 objcopy --strip-all --add-gnu-debuglink="$out/$name.debug" "$program" "$stage/norn"
 
