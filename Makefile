@@ -16,6 +16,10 @@ NSIM  := target/sim/release/norn-sim
 # The releases that upgrades are tested from: 0.2, whose highest feature level is 1, and 0.3.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
+# The commit whose Rust API the libraries keep.
+API_COMMIT := 1b733355
+# For builds that deploy/package.sh packs: it moves the line tables into a file of their own.
+LINE_TABLES := CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 JOBS  ?= $(shell nproc)
 SEEDS ?= 1..2001
 COVERED ?= 1..201
@@ -44,11 +48,12 @@ demo: chart build-sim ## put two deadlocks back; see the simulator find, replay,
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
-package: build ## pack it as a tarball and a .deb, in target/package
+package: ## build it with line tables, and pack it as a tarball and a .deb in target/package
+	$(LINE_TABLES) $(MAKE) build
 	deploy/package.sh target/release/norn target/package
 
 build-pgo: tools kafka-libs ## build the broker with profile-guided optimisation: target/pgo/norn
-	$(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
+	$(LINE_TABLES) $(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
 
 book: ## build the manual as a site with search in target/book, and check its links
 	@book/build.sh
@@ -74,16 +79,17 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-ci test-all check fmt clippy lint-python unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
+.PHONY: test test-ci test-all check fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs mirror-test monitoring-test minio-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes, and 20 seeds; needs only Rust and a C compiler
 	@tests/all.sh test
 
 test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the corpus, more seeds
 	@tests/all.sh test-ci
 
-test-all: ## run both, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
+test-all: ## run both, then the API check, fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
 	$(MAKE) test
 	$(MAKE) test-ci
+	$(MAKE) semver
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
@@ -106,6 +112,18 @@ clippy: ## run clippy on the broker and the simulator
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	$(SIM) clippy --locked --workspace --all-targets -- -D warnings
 
+lint-standalone: ## run clippy on the fuzz targets and on sim/build.rs
+	set -o pipefail; $(STAMP) $(CARGO) test $(BROKER) --no-run --message-format json-render-diagnostics | tests/lint-standalone.sh
+
+lint-docs: ## build the libraries' documentation in target/lint-docs, and fail on a warning
+	RUSTDOC=$(CURDIR)/tests/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
+
+semver: ## check that the libraries keep their released Rust API; ARGS=norn-log checks one (needs jq)
+	tests/semver.sh $(API_COMMIT) $(ARGS)
+
+deny: ## check the dependencies' advisories and licences; ARGS=licenses skips the download of advisories
+	program=$$(tests/install-tool.sh cargo-deny 0.19.0 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
+
 lint-python: tools ## run ruff and mypy
 	tests/lint-python.sh
 
@@ -119,7 +137,8 @@ tools: ## install the test tools: Kafka clients, Python linters, a browser, the 
 	@tests/tools.sh
 
 blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
-	$(PYTEST) -n 3 --dist worksteal --ignore tests/page tests
+	$(PYTEST) -n 3 --dist worksteal -m "not timed" --ignore tests/page tests
+	$(PYTEST) -m timed --ignore tests/page tests
 
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
 	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
@@ -154,8 +173,7 @@ deadlocks: build-sim ## put the two deadlocks of `make demo` back, and check tha
 tidy: ## check crate dependencies, banned calls and file lengths
 	$(STAMP) $(CARGO) test $(BROKER) --test tree
 
-ratchet: ## lower the exceptions to the length limits after shortening code
-	NORN_RATCHET=write $(STAMP) $(CARGO) test $(BROKER) --test tree files_and_functions
+ratchet: tidy ## the same as tidy: the length limits have no exceptions
 
 reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/support/reference.py

@@ -11,11 +11,12 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-PARTS=(prerequisites prerequisites-ci format patches tools python book tidy build unit lints hashes seeds
-  build-drive blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+PARTS=(prerequisites prerequisites-ci format patches tools python book tidy build unit lints docs hashes seeds
+  build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep deadlocks)
 TEST=(prerequisites tidy build unit hashes seeds)
 # After `make test`, the part `build` finds nothing to do.
-TEST_CI=(prerequisites-ci format patches tools python book build lints build-drive blackbox build-sim unit-sim blackbox-sim corpus sweep deadlocks)
+TEST_CI=(prerequisites-ci format patches tools python book build lints docs
+  build-drive blackbox build-sim unit-sim blackbox-sim blackbox-timed corpus sweep deadlocks)
 
 SIM=target/sim/release/norn-sim
 # The first seeds need no optimised simulator. CI uses one for them too, since its later parts need that build.
@@ -61,23 +62,28 @@ part_build-drive() { with_lints_in_ci make build-drive; }
 part_unit() { with_lints_in_ci make unit ARGS=--no-fail-fast; }
 part_lints() {
   if [[ ${CI:-} ]]; then
-    lints_are_denied && part_build
+    lints_are_denied && part_build || return
   else
-    "${CARGO:-cargo}" clippy --locked --workspace --exclude norn-sim --all-targets -- -D warnings
+    "${CARGO:-cargo}" clippy --locked --workspace --exclude norn-sim --all-targets -- -D warnings || return
   fi
+  with_lints_in_ci make lint-standalone
 }
+part_docs() { with_lints_in_ci make lint-docs; }
 # This builds norn-sim, and none of the simulator's other tests.
 part_hashes() { sim/cargo.sh test --profile $FIRST_PROFILE --locked --test hashes "$@"; }
 # The results of sweeps stay, so that CI can make pages of the failures.
 part_seeds() { rm -rf target/sweep && mkdir target/sweep && $FIRST_SIM sweep --seeds 1..21 --jobs "$JOBS" --json target/sweep/first.json; }
-part_blackbox() { run_pytest -n "$WORKERS" --dist worksteal $(tests_with_simulator | sed 's/^/--ignore=/') tests; }
+part_blackbox() { run_pytest -m 'not timed' -n "$WORKERS" --dist worksteal $(tests_with_simulator | sed 's/^/--ignore=/') tests; }
+# Clippy compiles these tests, and with them the code under cfg(madsim): see sim/rustc-for-tests.sh.
 # Cargo repeats the warnings of what it has compiled before.
 part_build-sim() {
   CARGO_TERM_COLOR=never make unit-sim ARGS=--no-run 2>&1 | tee target/build-sim.log || return 1
   ! grep -E '^warning: `norn.* generated [0-9]+ warning' target/build-sim.log
 }
 part_unit-sim() { make unit-sim ARGS=--no-fail-fast; }
-part_blackbox-sim() { run_pytest -n 3 --dist loadfile $(tests_with_simulator); }
+part_blackbox-sim() { run_pytest -m 'not timed' -n 3 --dist loadfile $(tests_with_simulator); }
+# Tests about time or memory run one by one, and run_part lets the work in the background end first.
+part_blackbox-timed() { run_pytest -m timed tests; }
 part_corpus() { $SIM corpus run --jobs "$JOBS"; }
 # Skips the seeds that the same binary has passed in the part `seeds`. The requirements of a sweep apply to all hundred.
 part_sweep() {
@@ -113,9 +119,9 @@ start_ahead() {
 }
 
 run_part() {
-  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|book|tidy|build|unit|lints|build-drive|blackbox)$ ]]; then
+  if [[ -z $ahead && $1 =~ ^(format|patches|tools|python|book|tidy|build|unit|lints|docs|build-drive|blackbox)$ ]]; then
     start_ahead
-  elif [[ $ahead && $1 == "$awaited" ]]; then
+  elif [[ $ahead && ($1 == "$awaited" || $1 == blackbox-timed) ]]; then
     echo "waiting for the work in the background: $AHEAD/*.log"
     wait "$ahead"
     ahead=''; trap - EXIT

@@ -1,5 +1,5 @@
-# The slow checks of `make test-all`, side by side. New seeds are split over eight machines, and failed seeds leave a page each among the
-# run's artifacts.
+# The slow checks of `make test-all` and the check of advisories, side by side. New seeds are split over eight machines, and failed seeds
+# leave a page each among the run's artifacts.
 name: nightly sweep
 on:
   schedule:
@@ -76,6 +76,30 @@ jobs:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
       - run: make model-mutants
+  deny:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - uses: actions/cache@v5
+        with:
+          path: target/cargo-deny
+          key: cargo-deny-${{ hashFiles('Makefile') }}
+      - run: make deny
+  semver:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/toolchain
+      - uses: actions/cache@v5
+        with:
+          path: target/cargo-semver-checks
+          key: cargo-semver-checks-${{ hashFiles('tests/semver.sh') }}
+      - run: make semver
   demo:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
