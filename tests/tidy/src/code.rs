@@ -90,6 +90,19 @@ fn is_char(text: &[u8]) -> bool {
     }
 }
 
+/// The position of the bracket that closes the one with which `code` begins.
+pub(crate) fn closing_bracket(code: &str) -> Option<usize> {
+    let mut depth = 0_usize;
+    code.find(|c| {
+        match c {
+            '{' | '(' | '[' => depth += 1,
+            '}' | ')' | ']' => depth = depth.saturating_sub(1),
+            _ => return false,
+        }
+        depth == 0
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::blank;

@@ -1,11 +1,7 @@
-//! Checks the lengths of files and functions: no new one may exceed the limit, and the existing exceptions may not
-//! grow.
-//!
-//! `ratchet.txt` contains the length of each exception. `make ratchet` updates it, but only lowers or removes lines.
-
-use std::collections::BTreeMap;
+//! Checks the lengths of files and functions.
 
 use crate::{
+    code::closing_bracket,
     source::{find, Source},
     Violation,
 };
@@ -18,21 +14,20 @@ pub const FUNCTION_LINES_MAX: usize = 100;
 /// The maximum lines of a block or a call in an arm of a flat `match`.
 const ARM_LINES_MAX: usize = 10;
 
-/// The length of a file (`path`) or of a function (`path name`).
-pub type Lengths = BTreeMap<String, usize>;
-
 /// Finds files and functions above their limits.
-pub fn measure(tree: &[Source]) -> Lengths {
-    let mut found = Lengths::new();
+pub fn check(tree: &[Source]) -> Vec<Violation> {
+    let mut found = vec![];
     for source in tree {
         let lines = source.text.lines().count();
         if lines > FILE_LINES_MAX {
-            found.insert(source.path.clone(), lines);
+            let what = format!("a file of {lines} lines; at most {FILE_LINES_MAX}: split it");
+            found.push(Violation::new(&source.path, what));
         }
-        for (name, lines) in functions(&source.code).filter(|(_, lines)| *lines > FUNCTION_LINES_MAX) {
-            // The longer of two functions with the same name counts.
-            let known = found.entry(format!("{} {name}", source.path)).or_default();
-            *known = lines.max(*known);
+        for (name, lines) in functions(&source.code) {
+            if lines > FUNCTION_LINES_MAX {
+                let what = format!("a function of {lines} lines; at most {FUNCTION_LINES_MAX}: split it");
+                found.push(Violation::new(format!("{} {name}", source.path), what));
+            }
         }
     }
     found
@@ -75,67 +70,9 @@ fn is_flat_match(body: &str) -> bool {
     arms.match_indices(['{', '(', '[']).all(|(at, _)| is_short(&arms[at..]))
 }
 
-/// The position of the bracket that closes the one with which `code` begins.
-fn closing_bracket(code: &str) -> Option<usize> {
-    let mut depth = 0_usize;
-    code.find(|c| {
-        match c {
-            '{' | '(' | '[' => depth += 1,
-            '}' | ')' | ']' => depth = depth.saturating_sub(1),
-            _ => return false,
-        }
-        depth == 0
-    })
-}
-
 /// The number of lines that a piece of code touches.
 fn lines(code: &str) -> usize {
     1 + code.matches('\n').count()
-}
-
-/// Finds lengths above the ratchet's values.
-pub fn check(measured: &Lengths, allowed: &Lengths) -> Vec<Violation> {
-    let mut found = vec![];
-    for (what, lines) in measured {
-        let (noun, limit) =
-            if what.contains(' ') { ("function", FUNCTION_LINES_MAX) } else { ("file", FILE_LINES_MAX) };
-        match allowed.get(what) {
-            Some(allowed) if lines <= allowed => {}
-            Some(allowed) => {
-                found.push(Violation::new(
-                    what,
-                    format!("{lines} lines; it may not grow past {allowed}: split it"),
-                ));
-            }
-            None => found
-                .push(Violation::new(what, format!("a {noun} of {lines} lines; at most {limit}: split it"))),
-        }
-    }
-    found
-}
-
-/// Parses `ratchet.txt`: a number and a name on each line; `#` starts a comment.
-pub fn parse(text: &str) -> Result<Lengths, String> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let entry = |line: &str| {
-        let (lines, what) = line.split_once(' ')?;
-        Some((what.trim().to_owned(), lines.parse().ok()?))
-    };
-    lines.map(|line| entry(line).ok_or_else(|| format!("not `LINES NAME`: {line}"))).collect()
-}
-
-/// The updated ratchet: the current exceptions, as far as the tree still needs them.
-pub fn tightened(measured: &Lengths, allowed: &Lengths) -> String {
-    let mut text = format!(
-        "# Files over {FILE_LINES_MAX} lines and functions over {FUNCTION_LINES_MAX}, and how long each may be at most.\n\
-         # `make ratchet` lowers and drops lines; none is ever raised or added: split what grew.\n"
-    );
-    for (what, lines) in measured {
-        if let Some(allowed) = allowed.get(what) {
-            text.push_str(&format!("{} {what}\n", lines.min(allowed)));
-        }
-    }
-    text
 }
 
 #[cfg(test)]
@@ -149,19 +86,19 @@ mod tests {
     #[test]
     fn a_long_function_or_file_is_reported() {
         let source = Source::new("a.rs", function(FUNCTION_LINES_MAX + 1));
-        let found = check(&measure(&[source]), &Lengths::new());
+        let found = check(&[source]);
         assert_eq!(found, [Violation::new("a.rs long", "a function of 101 lines; at most 100: split it")]);
         let source = Source::new("a.rs", "// a line\n".repeat(FILE_LINES_MAX + 1));
-        assert_eq!(check(&measure(&[source]), &Lengths::new()).len(), 1);
+        assert_eq!(check(&[source]).len(), 1);
         let source = Source::new("a.rs", function(FUNCTION_LINES_MAX));
-        assert_eq!(measure(&[source]), Lengths::new());
+        assert_eq!(check(&[source]), []);
     }
 
     /// Whether a function is reported that has a long `match` with this first arm, between `before` and `after`.
     fn is_reported(before: &str, arm: &str, after: &str) -> bool {
         let arms = "        A::B { c } => d(c),\n".repeat(FUNCTION_LINES_MAX);
         let text = format!("fn table(a: A) {{\n{before}    match a {{\n{arm}{arms}    }}{after}\n}}\n");
-        !measure(&[Source::new("a.rs", text)]).is_empty()
+        !check(&[Source::new("a.rs", text)]).is_empty()
     }
 
     #[test]
@@ -183,32 +120,9 @@ mod tests {
     }
 
     #[test]
-    fn an_exception_may_shrink_but_not_grow() {
-        let allowed = parse("# remark\n170 a.rs long\n").unwrap();
-        let measured = |lines| measure(&[Source::new("a.rs", function(lines))]);
-        assert_eq!(check(&measured(170), &allowed), []);
-        assert_eq!(check(&measured(165), &allowed), []);
-        assert_eq!(check(&measured(171), &allowed).len(), 1);
-    }
-
-    #[test]
-    fn tightening_never_raises_or_adds() {
-        let allowed = parse("170 a.rs long\n600 gone.rs\n").unwrap();
-        let of = |text: &str| parse(text).unwrap();
-        let now = of("165 a.rs long\n501 new.rs\n");
-        assert_eq!(parse(&tightened(&now, &allowed)), Ok(of("165 a.rs long\n")));
-        assert_eq!(parse(&tightened(&of("180 a.rs long\n"), &allowed)), Ok(of("170 a.rs long\n")));
-    }
-
-    #[test]
     fn braces_in_literals_and_declarations_do_not_count() {
         let code =
             crate::code::blank("trait A { fn a(); }\nfn b() {\n    c(\"}\");\n}\ntype F = fn(u8) -> u8;");
         assert_eq!(functions(&code).collect::<Vec<_>>(), [("b", 3)]);
-    }
-
-    #[test]
-    fn a_broken_ratchet_is_an_error() {
-        assert!(parse("a.rs 70").is_err());
     }
 }

@@ -4,7 +4,9 @@
 
 use std::{collections::BTreeMap, fs};
 
-use norn_tidy::{builds, deps, documents, layers, lengths, links, probes, source, terms, words, Violation};
+use norn_tidy::{
+    builds, deps, documents, idioms, layers, lengths, links, probes, source, terms, words, Violation,
+};
 
 #[track_caller]
 fn nothing(mut found: Vec<Violation>) {
@@ -71,17 +73,14 @@ fn probe_names_are_unique() {
     nothing(probes::check(&tree()));
 }
 
-/// With `NORN_RATCHET=write` (`make ratchet`), the test lowers the exceptions to the current lengths.
 #[test]
-fn files_and_functions_do_not_grow_past_the_ratchet() {
-    let path = "tests/tidy/ratchet.txt";
-    let allowed = lengths::parse(&text_of(path)).expect("a valid ratchet");
-    let measured = lengths::measure(&tree());
-    if std::env::var("NORN_RATCHET").is_ok_and(|value| value == "write") {
-        fs::write(source::root().join(path), lengths::tightened(&measured, &allowed))
-            .expect("it can be written");
-    }
-    nothing(lengths::check(&measured, &allowed));
+fn statements_and_comments_are_plain() {
+    nothing(idioms::check(&tree()));
+}
+
+#[test]
+fn files_and_functions_stay_within_their_limits() {
+    nothing(lengths::check(&tree()));
 }
 
 /// Every change of the broker has to keep these patches applying.
