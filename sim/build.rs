@@ -28,7 +28,8 @@ fn main() -> io::Result<()> {
         println!("cargo:rerun-if-changed={}", here.join(input).display());
     }
     println!("cargo:rustc-env=NORN_COMMIT={}", commit(&here).unwrap_or("unknown".to_owned()));
-    let (mut names, mut files) = (vec![], vec![]);
+    let mut names = vec![];
+    let mut files = vec![];
     for (dir, krate) in SOURCES {
         let root = here.join("..").join(dir);
         for path in rust_files(&root)? {

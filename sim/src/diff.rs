@@ -46,7 +46,8 @@ struct Side {
 impl Side {
     /// Interprets an argument. `which` is for a build.
     fn of(text: &str, which: &Which) -> Result<Side> {
-        let (own, path) = (Job::own(0, WALL_LIMIT_S, STALL_LIMIT_S)?, Path::new(text));
+        let own = Job::own(0, WALL_LIMIT_S, STALL_LIMIT_S)?;
+        let path = Path::new(text);
         let job = match text.parse() {
             Ok(seed) => Job { seed, ..own },
             Err(_) if is_program(path) => {

@@ -93,7 +93,8 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
 
 /// The lines of the brokers about the thing, with the ends of their processes. Empty if no line is about it.
 fn of_brokers(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
-    let (mut follower, mut has_it) = (Follower { thing: thing.clone(), seen: BTreeSet::new() }, false);
+    let mut follower = Follower { thing: thing.clone(), seen: BTreeSet::new() };
+    let mut has_it = false;
     let listed = log.iter().filter(|(_, line)| {
         let concerns = follower.concerns(line);
         has_it |= concerns;
@@ -141,7 +142,8 @@ impl Follower {
         match line.message.as_str() {
             "partition state changed" | "leader epoch started" => true,
             "records appended" => {
-                let (first, end) = (number(line, "first"), number(line, "end"));
+                let first = number(line, "first");
+                let end = number(line, "end");
                 first.is_some_and(|first| first <= offset) && end.is_some_and(|end| offset < end)
             }
             "log truncated" => {

@@ -5,7 +5,8 @@ include!(concat!(env!("OUT_DIR"), "/functions.rs"));
 /// The full name of the function that contains a location such as `crates/log/src/lib.rs:7:1`.
 pub fn function_at(location: &str) -> Option<&'static str> {
     let mut parts = location.split(':');
-    let (file, line) = (parts.next()?, parts.next()?.parse::<u32>().ok()?);
+    let file = parts.next()?;
+    let line = parts.next()?.parse::<u32>().ok()?;
     let known = FUNCTIONS.binary_search_by_key(&file, |(path, _)| *path).ok()?;
     let functions = FUNCTIONS[known].1;
     let after = functions.partition_point(|(begins, _)| *begins <= line);

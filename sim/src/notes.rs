@@ -19,7 +19,8 @@ impl Note {
 
     /// The hash of the trace of this tape. The note is named after the whole path, since two directories may use one name.
     pub fn hash_of(tape: &Path) -> Self {
-        let (root, tape) = (root(), fs::canonicalize(tape).unwrap_or_else(|_| tape.to_owned()));
+        let root = root();
+        let tape = fs::canonicalize(tape).unwrap_or_else(|_| tape.to_owned());
         let name = tape.strip_prefix(&root).or_else(|_| tape.strip_prefix("/")).unwrap_or(&tape);
         Self(root.join("target/hashes").join(name).with_extension("hash"))
     }

@@ -76,7 +76,8 @@ pub struct Finding {
 impl Finding {
     /// A finding of this moment, about the running host, or else about the first broker that `detail` names.
     pub fn new(checker: &str, detail: impl Into<String>) -> Self {
-        let (detail, world) = (detail.into(), sim::try_world());
+        let detail = detail.into();
+        let world = sim::try_world();
         let mut words = detail.split(|c: char| !c.is_alphanumeric() && c != '-');
         let named =
             words.find(|word| word.strip_prefix("broker-").is_some_and(|id| id.parse::<u8>().is_ok()));
@@ -217,7 +218,8 @@ pub struct Report {
 impl Report {
     /// A report with a verdict and a finding only.
     pub fn bare(seed: u64, verdict: Verdict, finding: Finding) -> Self {
-        let (commit, hash) = (COMMIT.to_owned(), "none".to_owned());
+        let commit = COMMIT.to_owned();
+        let hash = "none".to_owned();
         Self { seed, commit, verdict, findings: vec![finding], hash, ..Self::default() }
     }
 
@@ -233,7 +235,8 @@ impl Report {
 
     /// The last line of a run's output.
     pub fn line(&self) -> String {
-        let (id, Self { verdict, hash, events, virtual_s, wall_s, judged_percent, .. }) = (self.id(), self);
+        let id = self.id();
+        let Self { verdict, hash, events, virtual_s, wall_s, judged_percent, .. } = self;
         format!("{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%")
     }
 

@@ -34,7 +34,8 @@ fn masked_word(word: &str, before: &str) -> String {
     let is_mark = |c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '#');
     let core = word.trim_matches(is_mark);
     let Some(at) = word.find(core).filter(|_| !core.is_empty()) else { return word.to_owned() };
-    let (start, end) = (&word[..at], &word[at + core.len()..]);
+    let start = &word[..at];
+    let end = &word[at + core.len()..];
     let is_code = matches!(before, "error" | "code") && core.bytes().all(|b| b.is_ascii_digit());
     let masked = match core {
         _ if is_code => core.to_owned(),

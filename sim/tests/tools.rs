@@ -78,7 +78,8 @@ fn a_diff_shows_where_two_runs_part() {
 #[test]
 fn unneeded_parts_are_removed() {
     let dir = Dir::new("shrink");
-    let (tape, small) = (dir.tape("tape.json", in_no_time), dir.path("small.json"));
+    let tape = dir.tape("tape.json", in_no_time);
+    let small = dir.path("small.json");
     let before = read(Path::new(&tape)).expect("it was just written");
     assert_eq!(norn_sim(&["run", "--tape", &tape]).0, LIVENESS);
     let (code, output) = norn_sim(&["shrink", "--tape", &tape, "--out", &small]);
@@ -126,7 +127,8 @@ fn an_invalid_tape_fails_the_harness() {
 fn corpus_tapes_are_compared_with_their_expected_results() {
     let dir = Dir::new("corpus");
     let at = dir.path("");
-    let (passes, fails) = (dir.tape("tape", |_| {}), dir.tape("other", in_no_time));
+    let passes = dir.tape("tape", |_| {});
+    let fails = dir.tape("other", in_no_time);
     for (name, tape, expect) in [("good", &passes, "pass"), ("late", &fails, "liveness")] {
         let added = norn_sim(&["corpus", "add", name, "--tape", tape, "--about", "a test", "--dir", &at]);
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
@@ -177,13 +179,15 @@ fn removing_a_fault_changes_nothing_before_it() {
         serde_json::from_str(report).expect("a report is JSON")
     };
     let chain = |tape: &str| run(tape, &["--chain"])["chain"].as_array().cloned().unwrap_or_default();
-    let (whole, affected_client) = (chain(&both), chain(&first));
+    let whole = chain(&both);
+    let affected_client = chain(&first);
     let same = whole.iter().zip(&affected_client).take_while(|(one, other)| one == other).count();
     // The first difference lies between two intermediate hashes, 4,096 events apart.
     let span = format!("{}..{}", same * 4_096, (same + 1) * 4_096);
     let events =
         |tape: &str| run(tape, &["--capture", &span])["captured"].as_array().cloned().unwrap_or_default();
-    let (whole, affected_client) = (events(&both), events(&first));
+    let whole = events(&both);
+    let affected_client = events(&first);
     let differs = whole.iter().zip(&affected_client).find(|(one, other)| one != other).map(|(one, _)| one);
     // `#12345 5.012345s Poll { ... }`
     let at = differs.and_then(Value::as_str).and_then(|event| event.split(' ').nth(1)).unwrap_or_default();
@@ -253,7 +257,8 @@ fn each_kind_of_thing_is_followed_through_the_brokers_log() {
     // The request that has carried this record. The line begins with `0.855463s client 2`.
     let sent = record.lines().find(|line| line.contains(" is sent")).expect("the record was sent");
     let words = Vec::from_iter(sent.split_whitespace());
-    let (at, client) = (words[0].trim_end_matches('s').parse::<f64>().expect("a time"), words[2]);
+    let at = words[0].trim_end_matches('s').parse::<f64>().expect("a time");
+    let client = words[2];
     follow(
         &format!("request:{client}/{:.6}", at + 1e-6),
         &[&format!("client-{client}: sends Produce"), "records appended", ": answered"],

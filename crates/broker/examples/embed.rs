@@ -22,7 +22,8 @@ pub async fn with_broker(
     let (stop, shutdown) = task::shutdown();
     let broker: Broker =
         norn_broker::start(config, shutdown, watch::Sender::new(StartStep::default())).await?;
-    let (address, monitor) = (broker.listeners()[0].1, broker.monitor());
+    let address = broker.listeners()[0].1;
+    let monitor = broker.monitor();
     let running = task::spawn("broker", broker.run());
 
     work(address, monitor).await;

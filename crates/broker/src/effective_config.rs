@@ -181,8 +181,11 @@ mod tests {
     use super::*;
 
     fn config_with(name: &str, value: &str) -> TopicConfig {
-        let (id, mut state) = (TopicId(Uuid::max()), State::new());
-        let (resource, name, value) = (ConfigResource::Topic(id), name.to_owned(), Some(value.to_owned()));
+        let id = TopicId(Uuid::max());
+        let mut state = State::new();
+        let resource = ConfigResource::Topic(id);
+        let name = name.to_owned();
+        let value = Some(value.to_owned());
         let records = vec![Record::Topic { id, name: "t".into() }, Record::Config { resource, name, value }];
         state.apply(1, &Batch { records }).unwrap();
         EffectiveConfig::new(&Config::default()).topic_config(state.image(), state.image().topic(id).unwrap())

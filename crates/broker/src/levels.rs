@@ -27,7 +27,8 @@ pub(crate) fn protocol(config: &Config) -> ProtocolVersions {
 
 /// Tells the operator if the cluster's level is below that of this build.
 pub(crate) fn log_pending_upgrade(config: &Config, image: &Image) {
-    let (level, highest) = (image.feature_level(), config.feature_level_max);
+    let level = image.feature_level();
+    let highest = config.feature_level_max;
     if level < highest {
         info!(
             "the cluster is at feature level {level}, and this build supports {highest}: `norn cluster upgrade` raises it, after \

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_rejects_new_batches_and_still_answers_duplicates() {
-        let (config, mut producers) = (TopicConfig::default(), ProducerTable::new());
+        let config = TopicConfig::default();
+        let mut producers = ProducerTable::new();
         let mut first = batch(0).header;
         first.base_offset = Offset::ZERO;
         producers.record(&first, crate::Millis(0));
@@ -160,9 +161,11 @@ mod tests {
 
     #[test]
     fn a_batch_does_not_overtake_one_that_had_to_wait_for_a_repair() {
-        let (config, producers) = (TopicConfig::default(), ProducerTable::new());
+        let config = TopicConfig::default();
+        let producers = ProducerTable::new();
         let mut rejections = Rejections::default();
-        let (open, rejected) = (admitting(&config), Verdict::Rejected(ErrorCode::KafkaStorageError));
+        let open = admitting(&config);
+        let rejected = Verdict::Rejected(ErrorCode::KafkaStorageError);
         let blocked = Admission { blocks_producers: true, ..open };
         assert_eq!(blocked.verdict(&batch(0), &producers, &mut rejections), rejected);
         assert_eq!(open.verdict(&batch(1), &producers, &mut rejections), rejected);

@@ -190,7 +190,8 @@ impl CorruptRecords {
 
     fn end_searches(&mut self) -> Restored {
         self.deadline = None;
-        let (hidden_from, has_all) = (self.hidden_from(), self.missing.is_empty());
+        let hidden_from = self.hidden_from();
+        let has_all = self.missing.is_empty();
         self.hidden = hidden_from.filter(|_| !has_all).map_or(Hidden::None, Hidden::Missing);
         let log = match self.completeness {
             Completeness::Complete => false,

@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn an_idle_bucket_saves_little_and_a_credit_is_sent_at_once() {
-        let (mut bucket, later) = (Bucket::new(start()), start() + Duration::from_secs(60));
+        let mut bucket = Bucket::new(start());
+        let later = start() + Duration::from_secs(60);
         assert!(bucket.has_paid(100, 1_000, later) && !bucket.has_paid(101, 1_000, later));
         bucket.credit(5_000);
         assert!(bucket.has_paid(5_100, 1_000, later) && !bucket.has_paid(5_101, 1_000, later));
@@ -263,7 +264,8 @@ mod tests {
             steps_ms in prop::collection::vec(1..90_u64, 1..20),
         ) {
             let began = start();
-            let (mut bucket, mut now) = (Bucket::new(began), began);
+            let mut bucket = Bucket::new(began);
+            let mut now = began;
             // For each sender the size of its messages, its total, and how many it has sent.
             let mut senders: Vec<_> = tenths.iter().map(|tenths| (rate * tenths / 10, 0, 0_u64)).collect();
             for step in steps_ms.iter().cycle() {

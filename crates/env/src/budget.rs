@@ -218,7 +218,8 @@ mod tests {
         crate::testing::run(|| async {
             let budget = Budget::new("bytes", 10);
             let mut whole = budget.acquire(8).await;
-            let (first, second) = (whole.split(5), whole.split(6));
+            let first = whole.split(5);
+            let second = whole.split(6);
             assert_eq!((whole.amount(), budget.in_flight()), (0, 11));
             drop(first);
             assert_eq!(budget.in_flight(), 6);

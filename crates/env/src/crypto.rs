@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn a_signature_holds_only_for_its_message() {
         crate::testing::run(|| async {
-            let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+            let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+            let random = SystemRandom::new();
             let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
             let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
             let (x, y) = pair.public_key().as_ref()[1..].split_at(P256_COORDINATE_LEN);

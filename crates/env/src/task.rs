@@ -55,7 +55,8 @@ pub fn spawn_urgent<T: Send + 'static>(
 /// Treats a process's main future, which is not spawned, as a task: it is in the wait-for report, and its polls are watched.
 #[track_caller]
 pub fn supervised<F: Future>(name: impl Into<Cow<'static, str>>, f: F) -> impl Future<Output = F::Output> {
-    let (at, name) = (Location::caller(), name.into());
+    let at = Location::caller();
+    let name = name.into();
     // A simulated task belongs to the node on which it first runs.
     async move { Supervised::new(at, name, Box::pin(f)).await }
 }

@@ -80,7 +80,8 @@ impl HangingDisk {
     pub fn fill(&self, root: &std::path::Path) {
         #[cfg(madsim)]
         {
-            let (disk, node) = (crate::sim::disk::DiskCtl::current(), crate::sim::node::current());
+            let disk = crate::sim::disk::DiskCtl::current();
+            let node = crate::sim::node::current();
             let root = root.display().to_string();
             disk.limit(node, &root, disk.used(node, &root));
         }

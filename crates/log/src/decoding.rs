@@ -79,7 +79,8 @@ impl Decoding {
     /// The offset of a batch's last record, which compaction may have left below its last offset. `None` if the records cannot be
     /// decoded. The caller sets the deadline, as for [`run`](Self::run).
     pub async fn last_record_offset(&self, batch: &Batch) -> Option<Offset> {
-        let (header, bytes) = (batch.header, batch.bytes.clone());
+        let header = batch.header;
+        let bytes = batch.bytes.clone();
         let search = move |limit| {
             let mut last = None;
             let scanned = scan_records(&header, &bytes, limit, |record| {

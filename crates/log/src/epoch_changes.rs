@@ -101,9 +101,11 @@ mod tests {
     proptest! {
         #[test]
         fn the_changes_applied_to_the_file_give_the_epochs(steps in prop::collection::vec(step(), 0..40)) {
-            let (mut model, mut file, mut changes) =
-                (EpochCache::default(), EpochCache::default(), EpochChanges::default());
-            let (mut epoch, mut end) = (0, 0);
+            let mut model = EpochCache::default();
+            let mut file = EpochCache::default();
+            let mut changes = EpochChanges::default();
+            let mut epoch = 0;
+            let mut end = 0;
             for step in steps {
                 match step {
                     Step::Start { appended } => {

@@ -407,7 +407,8 @@ mod tests {
         let list = SERVE_HELP.lines().skip_while(|line| !line.contains("most common ones")).skip(1);
         for line in list.take_while(|line| line.starts_with("  ")) {
             let mut words = line.split_whitespace();
-            let (name, default) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+            let name = words.next().unwrap_or_default();
+            let default = words.next().unwrap_or_default();
             let values = config::Config::default();
             let shown = values.values().value(name).unwrap_or("as");
             assert!(config::setting(name).is_some(), "{name}");

@@ -210,8 +210,8 @@ pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<S
             number_of(&|partition| partition.isr_nodes.contains(&id)),
         ]));
     }
-    let (dedicated, mut controllers) =
-        (cluster.controllers(), Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]));
+    let dedicated = cluster.controllers();
+    let mut controllers = Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]);
     for (node, at, is_fenced) in &dedicated {
         controllers.values(json!([
             node,
@@ -252,13 +252,15 @@ pub(crate) async fn health_as(client: &mut Client, format: Format) -> Result<Str
 /// What is printed to standard output, and the problems.
 async fn health_report(client: &mut Client, format: Format) -> Result<(String, Vec<String>), ClientError> {
     let cluster = Cluster::read(client).await?;
-    let (brokers, partitions) = (cluster.brokers.brokers.len(), cluster.partitions.len());
+    let brokers = cluster.brokers.brokers.len();
+    let partitions = cluster.partitions.len();
     let troubles::Troubles { lines, silent } = troubles::of_all(&cluster.brokers, client.settings()).await;
     let problems = [cluster.problems(), lines].concat();
     let is_healthy = problems.is_empty();
     let json = || json!({ "healthy": is_healthy, "brokers": brokers, "partitions": partitions, "problems": problems, "notAsked": silent });
     let text = || {
-        let (brokers, partitions) = (count(brokers, "broker"), count(partitions, "partition"));
+        let brokers = count(brokers, "broker");
+        let partitions = count(partitions, "partition");
         let silent = silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
         format!("healthy: {brokers}, {partitions}, all replicas in sync\n{}", String::from_iter(silent))
     };

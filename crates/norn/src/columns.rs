@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_very_long_cell_is_complete_and_pads_no_other_row() {
-        let (mut columns, long) = (Columns::new(&["ID", "STATE"]), "x".repeat(100_000));
+        let mut columns = Columns::new(&["ID", "STATE"]);
+        let long = "x".repeat(100_000);
         columns.row([long.clone(), "Empty".to_owned()]);
         assert_eq!(columns.to_string(), format!("ID  STATE\n{long}  Empty\n"));
     }

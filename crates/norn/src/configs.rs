@@ -153,7 +153,8 @@ impl<'a> Resource<'a> {
                     8 => ("group", true),
                     _ => ("default", false),
                 };
-                let (name, value) = (config.name.to_string(), config.value.map(|value| value.to_string()));
+                let name = config.name.to_string();
+                let value = config.value.map(|value| value.to_string());
                 settings.push(Setting { name, value, source, is_own });
             }
         }

@@ -17,7 +17,8 @@ const INTERRUPTED: i32 = 130;
 pub fn catch() -> Result<(Handle<()>, Shutdown), Failed> {
     let listen =
         |kind| signal(kind).map_err(|error| Failed::because(format!("could not catch signals: {error}")));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let (trigger, interrupted) = task::shutdown();
     let watch = task::spawn::<()>("signals", async move {
         norn_env::select! {

@@ -32,7 +32,8 @@ impl Sample<'_> {
 
 /// The text between the quotes at the start of `quoted`, and what follows them.
 fn unquote(quoted: &str) -> Option<(String, &str)> {
-    let (mut chars, mut text) = (quoted.strip_prefix('"')?.chars(), String::new());
+    let mut chars = quoted.strip_prefix('"')?.chars();
+    let mut text = String::new();
     loop {
         match chars.next()? {
             '"' => return Some((text, chars.as_str())),

@@ -125,7 +125,8 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
             Ok(format.table(&table(&quotas)))
         }
         QuotaCommand::Delete { names, if_exists, whose, at } => {
-            let (entity, mut client) = (whose.required()?, at.connect().await?);
+            let entity = whose.required()?;
+            let mut client = at.connect().await?;
             let found = read(&mut client, &entity).await?.remove(&entity).unwrap_or_default();
             if let Some(missing) = names.iter().find(|name| !if_exists && !found.contains_key(*name)) {
                 return Err(Failed::because(format!("{} has no quota {missing}", described(&entity))));

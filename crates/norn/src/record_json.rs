@@ -47,7 +47,8 @@ pub enum RecordJsonError {
 
 /// Appends the record's line to `out`.
 pub fn write(out: &mut Vec<u8>, topic: &str, partition: i32, record: &Record) {
-    let ((key, key_base64), (value, value_base64)) = (encode(&record.key), encode(&record.value));
+    let (key, key_base64) = encode(&record.key);
+    let (value, value_base64) = encode(&record.value);
     let header = |header: &Header| {
         let (value, value_base64) = encode(&header.value);
         HeaderField { key: header.key.to_string(), value, value_base64 }

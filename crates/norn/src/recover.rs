@@ -158,7 +158,8 @@ fn describe_refounding(founding: &Refounding) -> Vec<String> {
             Outlook::Offline => "no survivor: offline until a replica returns, or until an unclean election",
         };
         let end = partition.end.map(|end| end.offset.to_string()).unwrap_or_default();
-        let (topic, index) = (partition.topic.to_string(), partition.index.to_string());
+        let topic = partition.topic.to_string();
+        let index = partition.index.to_string();
         columns.row([topic, index, list(&partition.in_sync), end, state.to_owned()]);
     }
     lines.push(format!("Partitions with a survivor that was in sync: {in_sync} of {}.", partitions.len()));

@@ -53,7 +53,8 @@ pub(crate) async fn run(command: TransactionCommand) -> Result<String, ClientErr
 async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<String, ClientError> {
     let states = OPEN_STATES.into_iter().filter(|_| only_open).map(str_bytes).collect();
     let request = ListTransactionsRequest::default().with_state_filters(states);
-    let (mut found, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut found = BTreeMap::new();
+    let mut errors = Vec::new();
     for broker in client.brokers().await? {
         let listed = until_ready(async || {
             let response = client.broker(broker).await?.call(&request).await?;
@@ -77,7 +78,8 @@ async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<St
 
 /// Describes the named ids: state, producer, timeout, and the age and the partitions of an open transaction.
 async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result<String, ClientError> {
-    let (mut described, mut errors) = (Vec::new(), Vec::new());
+    let mut described = Vec::new();
+    let mut errors = Vec::new();
     for id in ids {
         match until_ready(async || state_of(client, id).await).await {
             Ok(found) => described.push(found),

@@ -101,7 +101,8 @@ pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
 }
 
 async fn set(asked: &SetArgs) -> Result<String, Failed> {
-    let (mut client, name) = (asked.at.connect().await?, &asked.name);
+    let mut client = asked.at.connect().await?;
+    let name = &asked.name;
     let before = credentials(&mut client, Some(name), Operation::Alter).await?;
     let password = password(asked).await?;
     let rounds = NonZeroU32::new(asked.iterations).expect("the argument has a range");
@@ -187,7 +188,8 @@ async fn credentials(
 ) -> Result<Vec<Credential>, ClientError> {
     let users = user.map(|name| vec![UserName::default().with_name(str_bytes(name))]);
     let response = client.call(&DescribeUserScramCredentialsRequest::default().with_users(users)).await?;
-    let (what, grant) = (|| "could not read the users".to_owned(), Grant::cluster(operation));
+    let what = || "could not read the users".to_owned();
+    let grant = Grant::cluster(operation);
     grant.check(what, response.error_code, response.error_message.as_deref())?;
     let mut credentials = Vec::new();
     for result in

@@ -33,7 +33,8 @@ impl Embedded {
         let (config, _) = Config::from_layers(layers.into()).unwrap();
         let (stop, shutdown) = task::shutdown();
         let broker: Broker = norn_broker::start(config, shutdown, Default::default()).await.unwrap();
-        let (address, monitor) = (broker.listeners()[0].1, broker.monitor());
+        let address = broker.listeners()[0].1;
+        let monitor = broker.monitor();
         Embedded { address, monitor, stop, running: task::spawn("broker", broker.run()) }
     }
 
@@ -77,7 +78,8 @@ fn the_commands_are_functions() {
     let dir = root.path().to_owned();
     norn_env::testing::run(move || async move {
         let broker = Embedded::start(&dir).await;
-        let (client, names) = (&mut broker.connect().await, ["orders".to_owned()]);
+        let client = &mut broker.connect().await;
+        let names = ["orders".to_owned()];
 
         assert!(topic::create(client, &orders(), false).await.unwrap().starts_with("created topic orders"));
         assert!(matches!(topic::create(client, &orders(), false).await, Err(ClientError::Rejected { .. })));

@@ -100,7 +100,8 @@ impl RequestHead {
 /// before it.
 pub fn first_partition(prefix: &[u8]) -> Option<(TopicRef, PartitionIndex)> {
     peek(prefix, |decoder| {
-        let (flexible, reader) = (decoder.flexible, &mut decoder.reader);
+        let flexible = decoder.flexible;
+        let reader = &mut decoder.reader;
         reader.i16().ok()?;
         reader.i32().ok()?;
         reader.long_len(flexible).ok().flatten().filter(|topics| *topics > 0)?;

@@ -27,7 +27,8 @@ impl ApiVersionRange {
 /// The versions that the handler serves. They do not follow the crate, so that its update advertises nothing new.
 const fn entry<R: Request>(key: ApiKey, min: i16, max: i16) -> ApiVersionRange {
     use kafka_protocol::protocol::Message;
-    let (request, response) = (R::VERSIONS, <R::Response as Message>::VERSIONS);
+    let request = R::VERSIONS;
+    let response = <R::Response as Message>::VERSIONS;
     assert!(request.min <= min && max <= request.max, "a request that the crate cannot decode");
     assert!(response.min <= min && max <= response.max, "a response that the crate cannot encode");
     assert!(R::KEY == key as i16, "an API with another's request");

@@ -50,7 +50,9 @@ pub(crate) async fn replay<S: StateMachine>(
             "truncated the torn tail of the metadata WAL, which was never acknowledged"
         );
     }
-    let (segments, snapshot, entries) = (report.segments, replayed.snapshot.index, replayed.entries.len());
+    let segments = report.segments;
+    let snapshot = replayed.snapshot.index;
+    let entries = replayed.entries.len();
     norn_env::sometimes!("metadata WAL recovered");
     tracing::info!(dir, segments, snapshot, entries, "recovered the metadata WAL");
     Ok((wal, replayed))

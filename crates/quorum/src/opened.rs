@@ -158,7 +158,8 @@ impl<S: StateMachine> MetadataLog<S> {
         let proposal_bytes_max = config.proposal_bytes_max;
         let driver = driver::Driver::new(core, config.dir, disk, config.tick, channels);
         let task = task::spawn("quorum", driver.run());
-        let (closing, has_rejected) = (Arc::new(trigger), Arc::default());
+        let closing = Arc::new(trigger);
+        let has_rejected = Arc::default();
         let quorum = Quorum { proposals, has_rejected, reads, proposal_bytes_max, status, members, closing };
         Ok((quorum, task))
     }

@@ -102,7 +102,8 @@ pub async fn finish_installation(disk: &Disk, dir: &str) -> Result<(), QuorumErr
     if !has_files(disk, dir).await? {
         return Ok(());
     }
-    let (mut replay, mut replayed) = (Replay::default(), Ok(()));
+    let mut replay = Replay::default();
+    let mut replayed = Ok(());
     wal::read(disk, dir, &mut |record| replay_record(&mut replay, &mut replayed, &record)).await?;
     replayed.map_err(replay_error(dir))?;
     match replay.installed() {

@@ -199,7 +199,8 @@ async fn write(
     let file = disk.open_file(temporary, Open::Create).await.map_err(disk_error("creating", temporary))?;
     file.truncate(0).await.map_err(disk_error("truncating", temporary))?;
     let mut count = 0_u64;
-    let (mut at, mut sequence) = (0, FIRST_SEQUENCE);
+    let mut at = 0;
+    let mut sequence = FIRST_SEQUENCE;
     let counted = chunks.inspect(|_| count += 1).map(|chunk| [Bytes::from_static(&[CHUNK]), chunk]);
     for pieces in std::iter::once(head(&metadata)).chain(counted) {
         at = write_frame(&file, temporary, at, sequence, pieces).await?;

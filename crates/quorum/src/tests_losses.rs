@@ -50,7 +50,8 @@ fn only_the_only_voter_starts_from_an_older_copy() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let disk = Disk::open(root.path()).unwrap();
-        let (older, newer) = (commit(&disk, config()).await, commit(&disk, config()).await);
+        let older = commit(&disk, config()).await;
+        let newer = commit(&disk, config()).await;
         let voter = QuorumConfig { had_log: true, ..config() };
         let alone = QuorumConfig { is_only_voter: true, ..voter.clone() };
         let rejected = open_with(&disk, voter.clone(), older.clone()).await.unwrap_err();

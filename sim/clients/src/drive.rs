@@ -78,7 +78,8 @@ pub fn main() -> ExitCode {
 }
 
 async fn drive(args: &Args) -> io::Result<HistoryFile> {
-    let (history, began_ms) = (History::new(), clock::wall_ms());
+    let history = History::new();
+    let began_ms = clock::wall_ms();
     let (phases, phase) = watch::channel(Phase::Chaos);
     let plan = Arc::new(plan(args));
     let workload = Workload { plan, bootstrap: args.brokers.clone(), history: history.clone(), phase };

@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn a_corpus_entry_can_be_saved_loaded_and_replayed() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        let (about, expect) = ("x".to_owned(), "pass".to_owned());
+        let about = "x".to_owned();
+        let expect = "pass".to_owned();
         let finds = Some(Finds { mutant: "canary".to_owned(), by: "acked-durable".to_owned() });
         let json = serde_json::to_value(Tape::draw(7)).unwrap();
         let entry = Entry { about, expect, hash: None, probe: None, finds, tape: json.clone() };

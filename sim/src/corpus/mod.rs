@@ -131,7 +131,8 @@ impl Case {
 
     /// The report with the mutant, if the expected check fails with it and passes without it.
     fn detect_mutant(&self) -> Option<Report> {
-        let (report, control) = (self.job.run_confirmed(), Job { mutant: None, ..self.job.clone() });
+        let report = self.job.run_confirmed();
+        let control = Job { mutant: None, ..self.job.clone() };
         let fails = |report: &Report| is_as_expected(&self.expect, report);
         (fails(&report) && !fails(&control.run_confirmed())).then_some(report)
     }
@@ -209,7 +210,8 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     verdicts.iter().for_each(|(_, lines)| println!("{lines}"));
     let wrong = || verdicts.iter().map(|(verdict, _)| *verdict).filter(|verdict| *verdict != Verdict::Pass);
     let changed = compare_hashes(&entries, &reports, args.update)?;
-    let (tapes, runs) = (entries.len(), cases.len());
+    let tapes = entries.len();
+    let runs = cases.len();
     println!("{tapes} kept tapes, {runs} runs, {} wrong, {changed} with another hash", wrong().count());
     let by_hashes = if args.same_hashes && changed > 0 { Verdict::Nondeterminism } else { Verdict::Pass };
     Ok(wrong().min().unwrap_or(by_hashes))
@@ -251,7 +253,8 @@ fn add(args: &AddArgs) -> Result<Verdict> {
     let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
-    let (about, probe) = (args.about.clone(), args.probe.clone());
+    let about = args.about.clone();
+    let probe = args.probe.clone();
     let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, tape };
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = tempfile::NamedTempFile::with_prefix("norn-sim-corpus-")?;

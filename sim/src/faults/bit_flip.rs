@@ -108,12 +108,15 @@ impl FaultInjector {
     /// Damage can spread only from a leader whose follower has yet to copy the batch. And a repair can bring other records than were
     /// lost only if the replica has copied what another one had cleaned.
     fn uneven(&self, broker: usize, choice: u64) -> Option<(Candidate, (usize, BatchHeader))> {
-        let (host, image) = (&self.brokers[broker], self.log(|log| log.newest.image()));
-        let (mut files, mut found) = (candidates(host.key), vec![]);
+        let host = &self.brokers[broker];
+        let image = self.log(|log| log.newest.image());
+        let mut files = candidates(host.key);
+        let mut found = vec![];
         files.retain(|file| segment_name(&file.path).is_some_and(|name| name.rewritten.is_none()));
         self.log(|log| files.retain(|file| !log.has_flipped(&file.topic, file.partition)));
         for log in files.chunk_by(|one, next| (&one.topic, one.partition) == (&next.topic, next.partition)) {
-            let (topic, newest) = (image.topic_by_name(&log[0].topic), &log[log.len() - 1]);
+            let topic = image.topic_by_name(&log[0].topic);
+            let newest = &log[log.len() - 1];
             let Some(partition) = topic.and_then(|it| it.partition(PartitionIndex(newest.partition))) else {
                 continue;
             };
@@ -143,7 +146,8 @@ impl FaultInjector {
         if self.needs_all_records() {
             return;
         }
-        let (key, is_cluster) = (self.brokers[broker].key, self.brokers.len() > 1);
+        let key = self.brokers[broker].key;
+        let is_cluster = self.brokers.len() > 1;
         let mut candidates = candidates(key);
         candidates.retain(|file| !file.topic.starts_with("__") || is_cluster);
         let any = || {
@@ -186,7 +190,8 @@ impl FaultInjector {
 
     pub(super) async fn segment_loss(&self, fault: &Fault) {
         let Fault::SegmentLoss { broker, of_offsets, file, down_ms, ref log } = *fault else { return };
-        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        let host = &self.brokers[broker];
+        let disks = DiskCtl::current();
         if !host.is_running() || !host.served() || host.met_failing_disk() || self.needs_all_records() {
             return;
         }

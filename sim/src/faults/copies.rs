@@ -76,11 +76,9 @@ impl FaultInjector {
             }
             hosts.push(host);
         }
-        let (mut tools, until, newest) = (
-            Tools::new(first as u64, "drill", addresses(&hosts)),
-            self.after_ms(for_ms),
-            self.log(|log| log.newest.clone()),
-        );
+        let mut tools = Tools::new(first as u64, "drill", addresses(&hosts));
+        let until = self.after_ms(for_ms);
+        let newest = self.log(|log| log.newest.clone());
         let produce = async move {
             loop {
                 for topic in Vec::from_iter(newest.image().topics().filter(|it| !it.is_internal()).cloned()) {

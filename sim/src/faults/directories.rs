@@ -82,32 +82,38 @@ impl FaultInjector {
 
     /// `None` if the broker lacks what the mistake needs.
     fn make(&self, mistake: Mistake, broker: usize, choice: u64) -> Option<Repair> {
-        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
-        let (key, mut dirs) = (host.key, host.data_dirs());
+        let host = &self.brokers[broker];
+        let disks = DiskCtl::current();
+        let key = host.key;
+        let mut dirs = host.data_dirs();
         let last = dirs.pop()?;
         match mistake {
             Mistake::MissingDir => {
-                let (op, when) = (DiskOp::Meta, When::Next(u64::MAX));
+                let op = DiskOp::Meta;
+                let when = When::Next(u64::MAX);
                 let rule = disks.fail(key, Failure { op, path: last, when, errno: libc::EACCES });
                 Some(Box::new(move || _ = disks.end_failure(key, rule)))
             }
             Mistake::SwappedDirs => {
                 let before = dirs.pop()?;
                 Some(twice(move || {
-                    let (one, other) = (disks.copy(key, &before), disks.copy(key, &last));
+                    let one = disks.copy(key, &before);
+                    let other = disks.copy(key, &last);
                     disks.restore(key, &before, other);
                     disks.restore(key, &last, one);
                 }))
             }
             Mistake::ForeignDir => {
                 let is_sound = |other: &&BrokerHost| other.serves() && !other.met_failing_disk();
-                let (other, own) = (self.brokers.iter().find(is_sound)?, disks.copy(key, &last));
+                let other = self.brokers.iter().find(is_sound)?;
+                let own = disks.copy(key, &last);
                 disks.restore(key, &last, disks.copy(other.key, &last));
                 Some(Box::new(move || disks.restore(key, &last, own)))
             }
             Mistake::LostSnapshot | Mistake::LostWal => {
                 let first = dirs.into_iter().next().unwrap_or(last);
-                let (whole, mut lost) = (disks.copy(key, &first), disks.files(key));
+                let whole = disks.copy(key, &first);
+                let mut lost = disks.files(key);
                 lost.retain(|file| mistake.concerns(&file.path) && disks.remove(key, &file.path));
                 disks.sync_all(key);
                 (!lost.is_empty()).then(|| Box::new(move || disks.restore(key, &first, whole)) as Repair)
@@ -125,7 +131,8 @@ impl FaultInjector {
 
     pub(super) async fn disk_restore(&self, fault: &Fault) {
         let Fault::DiskRestore { broker, dir, age_ms, down_ms } = *fault else { return };
-        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        let host = &self.brokers[broker];
+        let disks = DiskCtl::current();
         // A voter must not forget its votes, so the directory of the metadata log is never restored.
         if dir == 0 || host.met_failing_disk() {
             return;

@@ -67,8 +67,8 @@ pub fn partitions(topic: &Topic) -> impl Iterator<Item = Subject> + '_ {
 }
 
 pub fn subjects(fault: &Fault, image: &Image) -> Vec<Subject> {
-    let (client, is_alive) =
-        (fault.client().map(|it| it as u32), |index: usize| image.is_alive(BrokerHost::node_of(index)));
+    let client = fault.client().map(|it| it as u32);
+    let is_alive = |index: usize| image.is_alive(BrokerHost::node_of(index));
     match (fault, &fault.isolated()[..]) {
         _ if client.is_some() || fault.kind().starts_with("link-") => {
             vec![Subject::Link(fault.broker(), client)]

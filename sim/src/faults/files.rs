@@ -46,7 +46,8 @@ impl FileKind {
 impl FaultInjector {
     pub(super) async fn file_damage(&self, fault: &Fault) {
         let Fault::FileDamage { broker, file: kind, is_lost, choice, down_ms } = *fault else { return };
-        let (host, disks) = (&self.brokers[broker], DiskCtl::current());
+        let host = &self.brokers[broker];
+        let disks = DiskCtl::current();
         if !host.serves() {
             return;
         }

@@ -179,7 +179,8 @@ impl FaultInjector {
             faults.into_iter().filter(|it| !operator::is_change(it.fault.kind()))
         {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
-            let (injector, fault) = (self.clone(), self.cast(fault, role.as_ref()));
+            let injector = self.clone();
+            let fault = self.cast(fault, role.as_ref());
             running.spawn(format!("fault {}", fault.kind()), async move {
                 match fault {
                     Fault::SecureCluster => injector.secure_cluster().await,

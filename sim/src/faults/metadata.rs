@@ -110,7 +110,8 @@ impl FaultInjector {
     /// Flips a bit in each snapshot that the node has in the next moments, unless it has the name of the last one. Returns whether
     /// there was any.
     async fn flip_new_snapshots(&self, host: &BrokerHost, choice: u64) -> bool {
-        let (disks, until) = (DiskCtl::current(), self.after_ms(FLIPPED_FOR_MS));
+        let disks = DiskCtl::current();
+        let until = self.after_ms(FLIPPED_FOR_MS);
         let flip = |file: &DiskFile| {
             disks.flip_bit(host.key, &file.path, choice % file.len.max(1), (choice >> 61) as u8)
         };
@@ -167,7 +168,8 @@ impl FaultInjector {
 
 /// Harms the log of a stopped node. Returns whether it has certainly lost something that the node needs.
 fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
-    let (disks, files) = (DiskCtl::current(), log_files(host));
+    let disks = DiskCtl::current();
+    let files = log_files(host);
     let Some(file) = pick(&files, choice) else { return false };
     let position = (choice >> 16).checked_rem(file.len).unwrap_or(0);
     let is_positioned = matches!(harm, MetadataHarm::TruncateFile | MetadataHarm::FlipBit);
@@ -214,7 +216,8 @@ fn log_dir(host: &BrokerHost) -> String {
 
 /// The files of the metadata log, by name.
 fn log_files(host: &BrokerHost) -> Vec<DiskFile> {
-    let (mut files, prefix) = (DiskCtl::current().files(host.key), format!("{}/", log_dir(host)));
+    let mut files = DiskCtl::current().files(host.key);
+    let prefix = format!("{}/", log_dir(host));
     files.retain(|file| file.path.starts_with(&prefix));
     files
 }

@@ -36,7 +36,8 @@ impl FaultInjector {
         let (Role::Leader(log) | Role::Follower(log)) = role else {
             return self.brokers.iter().position(|host| host.monitor().is_some_and(|it| it.is_controller()));
         };
-        let (image, (topic, index)) = (self.log(|log| log.newest.image()), LogId::parse_dir_name(log)?);
+        let image = self.log(|log| log.newest.image());
+        let (topic, index) = LogId::parse_dir_name(log)?;
         let partition = image.topic_by_name(topic)?.partition(PartitionIndex(index))?;
         let follower = || partition.replicas.iter().copied().rfind(|node| Some(*node) != partition.leader);
         let node = if matches!(role, Role::Leader(_)) { partition.leader } else { follower() };

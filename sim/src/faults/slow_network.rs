@@ -22,8 +22,9 @@ pub fn draw(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms: u
 impl FaultInjector {
     /// Delays or prevents the new connections of a broker.
     pub(super) async fn hinder_connections(&self, fault: &Fault, broker: usize) {
-        let (net, key, until) =
-            (NetCtl::current(), self.brokers[broker].key, self.after_ms(fault.lasts_ms()));
+        let net = NetCtl::current();
+        let key = self.brokers[broker].key;
+        let until = self.after_ms(fault.lasts_ms());
         self.note(fault);
         match *fault {
             Fault::SlowResolver { delay_ms, .. } => {

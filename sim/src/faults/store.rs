@@ -36,7 +36,8 @@ impl FaultInjector {
 
     /// Gives the broker all faults that have not ended yet.
     fn update_store(&self, broker: usize) {
-        let (now, mut all) = (world().elapsed(), ObjectFaults::default());
+        let now = world().elapsed();
+        let mut all = ObjectFaults::default();
         self.log(|log| {
             let active =
                 log.periods.iter().filter(|it| now < *it.span.end() && it.fault.broker() == Some(broker));

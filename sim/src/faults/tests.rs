@@ -210,7 +210,8 @@ fn a_log_on_a_full_disk_gets_a_leader_and_a_durable_epoch() {
     simulate(1, Options::default(), || async {
         let host = Host::new();
         let key = node::key(host.0);
-        let (op, when) = (DiskOp::Write, When::Probability(1.0));
+        let op = DiskOp::Write;
+        let when = When::Probability(1.0);
         let full = Failure { op, path: ".journal".to_owned(), when, errno: libc::ENOSPC };
         let led = host.process(move |disk| async move {
             DiskCtl::current().fail(key, full.clone());

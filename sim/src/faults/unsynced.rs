@@ -19,7 +19,8 @@ const DOWN_MS_MAX: u64 = 2_000;
 /// sync is left, and the broker has begun to rely on it.
 pub fn draw(rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     let after_us_max = *rng.pick(&[3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end, 100_000, 3_000_000]);
-    let (choice, after_us) = (rng.u64(), rng.range(0..after_us_max));
+    let choice = rng.u64();
+    let after_us = rng.range(0..after_us_max);
     Fault::AtUnsynced { choice, within_ms: WITHIN_MS, after_us, down_ms: for_ms.min(DOWN_MS_MAX) }
 }
 

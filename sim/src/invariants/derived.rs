@@ -48,7 +48,8 @@ impl DerivedCheck {
             DerivedObservation::State { start, dense_from, last, epochs, producers } => {
                 let runs = self.log(*start, *last);
                 for (header, _) in runs.iter().flat_map(|run| run.first().into_iter().chain(run.last())) {
-                    let (offset, epoch) = (header.base_offset, header.leader_epoch);
+                    let offset = header.base_offset;
+                    let epoch = header.leader_epoch;
                     ensure(epochs.epoch_at(offset) == Some(epoch), CHECK, || {
                         format!("offset {offset} was written in epoch {epoch}\n  the replica has {epochs:?}")
                     })?;

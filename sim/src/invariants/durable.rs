@@ -65,7 +65,8 @@ impl DurableCheck {
             // Faults may have changed any file while no process ran.
             Observation::Recovered { root } => _ = dirs.remove(root),
             Observation::Opens { root, id } => {
-                let (key, name) = (id.partition_id(), id.dir_name());
+                let key = id.partition_id();
+                let name = id.dir_name();
                 dirs.values_mut().for_each(|dir| _ = dir.logs.remove(&key));
                 let dir = dirs.entry(root.clone()).or_default();
                 dir.forget(&name);
@@ -159,7 +160,8 @@ impl Log {
 
 impl Append {
     fn check_segment(&self, host: u64, journal: &str) -> Checked {
-        let (Extent { path, position, .. }, end) = (&self.extent, self.end);
+        let Extent { path, position, .. } = &self.extent;
+        let end = self.end;
         // Other checks judge whether retention, the cleaner or the tier may remove a segment.
         let holds =
             self.extent.is_durable(host) || DiskCtl::current().read_cached(host, path, 0, 1).is_empty();
@@ -230,7 +232,8 @@ mod tests {
     /// The findings about four logs with this many flushed appends, if `last` follows one more append to the first log.
     fn findings(appends: usize, last: Vec<Observation>) -> String {
         simulate(1, Options::default(), move || async move {
-            let (check, found) = (Mutex::new(DurableCheck::default()), Arc::new(Mutex::new(String::new())));
+            let check = Mutex::new(DurableCheck::default());
+            let found = Arc::new(Mutex::new(String::new()));
             let shared = found.clone();
             probes::add_observer(move |value| {
                 let checked = check.lock().observe(node::current(), value);
@@ -276,7 +279,8 @@ mod tests {
 
     #[test]
     fn overwriting_the_only_durable_copy_is_found() {
-        let (root, path) = ("/data".into(), ".journal/0000".into());
+        let root = "/data".into();
+        let path = ".journal/0000".into();
         let write = Observation::WritesJournal { root, path, position: 0, bytes: vec![0] };
         assert!(findings(10, vec![write]).ends_with("gives up its copy"));
     }

@@ -213,7 +213,8 @@ mod tests {
         let ack = |offset| ReplicaObservation::AcknowledgedByLeader(Offset(offset));
         let steps = [(1, leads(0, 0), 0), (1, ack(4), 0), (2, leads(1, end), 1)];
         steps.into_iter().chain(late_s.map(|at| (1, ack(5), at))).find_map(|(node, observation, seconds)| {
-            let (now, session) = (Duration::from_secs(seconds), &|| Duration::from_secs(9));
+            let now = Duration::from_secs(seconds);
+            let session = &|| Duration::from_secs(9);
             let moment = Moment { now, fault_log: &fault_log, brokers: 2, session };
             check.observe(process(node), &observation, &moment).err().map(|finding| finding.checker)
         })
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn only_a_failover_with_a_fault_may_lose_a_record() {
-        let (kill, stop) = (Fault::Restart { broker: 0 }, Fault::GracefulStop { broker: 0, down_ms: 1 });
+        let kill = Fault::Restart { broker: 0 };
+        let stop = Fault::GracefulStop { broker: 0, down_ms: 1 };
         let lost = Some("leader-acked".to_owned());
         assert_eq!(failed(None, &[2], 5, None), None);
         assert_eq!(failed(None, &[2], 4, None), lost);

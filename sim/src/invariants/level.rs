@@ -75,14 +75,17 @@ impl LevelCheck {
 /// Describes the first kind, version or field that the first level lacks.
 fn first_new(mut records: &[u8]) -> Option<String> {
     while !records.is_empty() {
-        let (kind, version, len) = (varint(&mut records), varint(&mut records), varint(&mut records));
+        let kind = varint(&mut records);
+        let version = varint(&mut records);
+        let len = varint(&mut records);
         let (mut fields, rest) = records.split_at(records.len().min(len as usize));
         records = rest;
         let Some((_, tag_max)) = KINDS.iter().find(|(known, _)| *known == kind && version == 1) else {
             return Some(format!("a record of kind {kind} and version {version}"));
         };
         while !fields.is_empty() {
-            let (key, value) = (varint(&mut fields), varint(&mut fields));
+            let key = varint(&mut fields);
+            let value = varint(&mut fields);
             // The first level has only the wire types of varints (0) and of bytes with their length (2).
             if key >> 3 > *tag_max || key & 0b101 != 0 {
                 return Some(format!("a record of kind {kind} with the field {}", key >> 3));

@@ -120,7 +120,8 @@ impl Invariants {
         }));
         let shared = cluster.clone();
         crate::world::observe(&brokers.clone(), move |value| {
-            let (key, mut cluster) = (node::current(), shared.lock());
+            let key = node::current();
+            let mut cluster = shared.lock();
             let checked = cluster.of_any_world(key, value, &fault_log);
             cluster.note(checked);
             let checked = cluster.tiers.as_mut().map_or(Ok(()), |tiers| tiers.observe(value, &fault_log));
@@ -222,7 +223,8 @@ impl Cluster {
         };
         if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, is_damaged) {
             // The former leader commits on until it hears of its successor.
-            let (now, unclean) = (world().elapsed(), fault_log.unclean);
+            let now = world().elapsed();
+            let unclean = fault_log.unclean;
             let isolations = fault_log
                 .periods
                 .iter()
@@ -266,7 +268,8 @@ impl Cluster {
 
     /// Notes how long the node has lacked entries up to this index. Meanwhile it may have answered for a partition that another one led.
     fn note_lag(&mut self, host: &BrokerHost, index: u64, fault_log: &Mutex<FaultLog>) {
-        let (now, known) = (world().elapsed(), self.applied.entry(host.node()).or_default());
+        let now = world().elapsed();
+        let known = self.applied.entry(host.node()).or_default();
         if index <= *known {
             return;
         }

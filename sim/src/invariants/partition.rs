@@ -86,8 +86,8 @@ impl PartitionCheck {
                 if matches!(self.unclean, Some((_, true))) {
                     replica.kept = replica.kept.min(state.flushed);
                 }
-                let (in_order, in_epoch) =
-                    (replica.advance(process.node, state), self.check_epochs(process, state));
+                let in_order = replica.advance(process.node, state);
+                let in_epoch = self.check_epochs(process, state);
                 let kept = former.map_or(Ok(()), |former| self.check_restart(process.node, &former, state));
                 let committed = self.check_high_watermark(process.node, state);
                 return in_order
@@ -117,7 +117,8 @@ impl PartitionCheck {
             }
             ReplicaObservation::CoordinatorLoads(number) => replica.coordinator = *number,
             ReplicaObservation::CoordinatorAppends(number) => {
-                let (node, newest) = (process.node, replica.coordinator);
+                let node = process.node;
+                let newest = replica.coordinator;
                 return ensure(*number >= newest, "one-coordinator", || {
                     format!("node {node} appends for coordinator {number}, which its successor {newest} does not load")
                 });
@@ -208,7 +209,8 @@ impl PartitionCheck {
     }
 
     fn check_epochs(&mut self, process: Process, state: &ReplicaState) -> Checked {
-        let (node, last) = (process.node, state.last);
+        let node = process.node;
+        let last = state.last;
         let replica = self.replicas.entry(node).or_default();
         if let Some(former) = replica
             .wrote_in
@@ -278,7 +280,8 @@ impl PartitionCheck {
     }
 
     fn check_cleaned(&self, node: NodeId, end: Offset, image: &Image) -> Checked {
-        let (committed, level) = (self.committed(), image.feature_level());
+        let committed = self.committed();
+        let level = image.feature_level();
         ensure(end <= committed && level >= FeatureLevel::EXACTLY_ONCE, "compaction", || {
             format!("node {node} cleans up to {end} at feature level {level}, and the records up to {committed} are committed")
         })
@@ -289,7 +292,8 @@ impl PartitionCheck {
         let Some(partition) = &self.assignment else { return Ok(()) };
         let is_async = [former, state].iter().all(|state| state.flush_mode == FlushMode::Async);
         let electable = || partition.isr.union(&partition.elr);
-        let (had, has) = (former.high_watermark, state.last.end);
+        let had = former.high_watermark;
+        let has = state.last.end;
         let is_rival = electable().any(|other| *other == node) && electable().any(|other| *other != node);
         ensure(!is_async || has >= had || !is_rival, "committed-prefix", || {
             format!("node {node} had committed records up to {had}, has started with those up to {has}, and is as electable as others")

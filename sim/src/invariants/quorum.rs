@@ -79,7 +79,8 @@ impl QuorumCheck {
 
     /// The first and the last term that had a leader.
     pub fn terms(&self) -> Option<Terms> {
-        let (first, last) = (self.leaders.keys().next()?, self.leaders.keys().next_back()?);
+        let first = self.leaders.keys().next()?;
+        let last = self.leaders.keys().next_back()?;
         Some(Terms { first: *first, last: *last })
     }
 

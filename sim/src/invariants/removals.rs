@@ -52,7 +52,8 @@ impl RemovalCheck {
     /// Compares what two nodes know at the same index. One may have restored it from a snapshot, whose checksum shows nothing that the
     /// snapshot lacks.
     pub fn compare(node: NodeId, first: &Image, own: &Image) -> Checked {
-        let (expected, found) = (first.node_changes(), own.node_changes());
+        let expected = first.node_changes();
+        let found = own.node_changes();
         ensure(expected == found, CHECKER, || {
             format!("node {node} has {found:?}, and another one {expected:?}")
         })

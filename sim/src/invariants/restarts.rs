@@ -58,7 +58,8 @@ impl RestartCheck {
         state: &ReplicaState,
         is_intact: impl FnOnce(u64) -> bool,
     ) -> Checked {
-        let (id, has) = ((node, partition), state.high_watermark);
+        let id = (node, partition);
+        let has = state.high_watermark;
         let former = self.replicas.remove(&id);
         let kept = former.as_ref().filter(|former| former.incarnation == incarnation).map_or(
             Offset::ZERO,

@@ -57,7 +57,8 @@ pub(super) fn assignment(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition
 }
 
 fn assign(check: &mut PartitionCheck, epoch: i32, isr: &[i32], elr: &[i32]) -> Option<String> {
-    let (partition_epoch, elr) = (PartitionEpoch(epoch), elr.iter().copied().map(NodeId).collect());
+    let partition_epoch = PartitionEpoch(epoch);
+    let elr = elr.iter().copied().map(NodeId).collect();
     let partition = Partition { partition_epoch, elr, ..assignment(0, &[1, 2, 3], isr) };
     failed(check.assign(Some(Arc::new(partition)), &Image::default()))
 }
@@ -247,18 +248,22 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
     let mut check = DerivedCheck::default();
     // The second leader lacks the last batch of the first.
     for (epoch, after, id) in [(0, end(-1, 0), 1), (0, end(0, 1), 2), (1, end(0, 1), 3)] {
-        let (epoch, batches) = (LeaderEpoch(epoch), vec![(marker(id).batch(0), after.end)]);
+        let epoch = LeaderEpoch(epoch);
+        let batches = vec![(marker(id).batch(0), after.end)];
         check.observe(&Appends { epoch, after, batches, log_append_time: None }).unwrap();
     }
     let mut holds = |ids: [i64; 2], second_epoch_at| {
-        let (mut producers, mut epochs) = (norn_core::producer::ProducerTable::new(), EpochCache::default());
+        let mut producers = norn_core::producer::ProducerTable::new();
+        let mut epochs = EpochCache::default();
         for (offset, marker) in (0..).map(Offset).zip(ids.map(marker)) {
             let header = BatchHeader { base_offset: offset, ..marker.batch(0).header };
             producers.record_marker(&header, &marker, norn_core::Millis(0));
         }
         epochs.assign(LeaderEpoch(0), Offset(0));
         epochs.assign(LeaderEpoch(1), Offset(second_epoch_at));
-        let (start, dense_from, epochs) = (Offset(0), Offset(0), Arc::new(epochs));
+        let start = Offset(0);
+        let dense_from = Offset(0);
+        let epochs = Arc::new(epochs);
         check
             .observe(&State { start, dense_from, last: end(1, 2), epochs, producers: Box::new(producers) })
             .is_ok()
@@ -270,7 +275,8 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
 fn an_unclean_leader_declares_what_it_lacks_and_later_commits_count_again() {
     let start = |node, end| {
         let mut check = partition();
-        let (leader, epoch) = (Some(NodeId(node)), LeaderEpoch(1));
+        let leader = Some(NodeId(node));
+        let epoch = LeaderEpoch(1);
         let next = Partition { leader, last_unclean_epoch: epoch, ..assignment(1, &[1, 2, 3], &[node]) };
         assert_eq!(failed(check.assign(Some(Arc::new(next)), &Image::default())), None);
         let state = ReplicaState { leads_in: Some(epoch), ..follower(end, 0) };

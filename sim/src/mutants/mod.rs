@@ -266,7 +266,9 @@ fn begin_next<'a>(
 fn controls(path: &Path, exe: &Path, build: &str) -> Result<Vec<Report>> {
     let (mut reports, of_others) = sweep::resumed(path, &(0..u64::MAX), build);
     reports.retain(|report| report.verdict == Verdict::Pass);
-    let (is_ours, path, exe) = (!reports.is_empty() && of_others == 0, path.display(), exe.display());
+    let is_ours = !reports.is_empty() && of_others == 0;
+    let path = path.display();
+    let exe = exe.display();
     ensure!(is_ours, "{path} is no sweep of this build: make one with `{exe} sweep --json {path}`");
     Ok(reports)
 }

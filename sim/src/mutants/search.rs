@@ -173,11 +173,13 @@ pub(super) mod tests {
 
     /// The seeds that a search with a budget of 5 runs after `done`, and its result.
     fn search(header: &str, detections: usize, detecting: &[u64], done: Vec<Trial>) -> (Vec<u64>, Status) {
-        let (mutant, mut seeds) = (mutant(header), vec![]);
+        let mutant = mutant(header);
+        let mut seeds = vec![];
         let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, detections, done);
         while let Some(next) = search.next() {
             search.begin(&next);
-            let (seed, is_counted) = (next.0.seed, next.1);
+            let seed = next.0.seed;
+            let is_counted = next.1;
             search.end(Trial { is_counted, ..trial(seed, detecting.contains(&seed)) }, 1.0);
             seeds.push(seed);
         }

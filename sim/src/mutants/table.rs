@@ -50,7 +50,9 @@ pub fn board(trials: &[Trial]) -> String {
 
 /// A row for each mutant with trials in both ledgers.
 pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
-    let (after, mut table, mut found) = (by_mutant(after), HEAD_OF_TWO.to_owned(), vec![]);
+    let after = by_mutant(after);
+    let mut table = HEAD_OF_TWO.to_owned();
+    let mut found = vec![];
     for (id, first) in by_mutant(before) {
         let Some(second) = after.get(id) else { continue };
         table += &format!("| `{id}` | {} | {} |\n", counts(&first), counts(second));

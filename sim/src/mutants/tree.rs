@@ -91,7 +91,8 @@ impl Tree {
         mutants: impl IntoIterator<Item = &'a Mutant>,
     ) -> Result<(Vec<&'a Mutant>, Vec<&'a Mutant>)> {
         let stage = self.stage()?;
-        let (mut together, mut alone) = (vec![], vec![]);
+        let mut together = vec![];
+        let mut alone = vec![];
         for mutant in mutants {
             match mutant.own_build || apply(&stage, mutant, &[]).is_err() {
                 true => alone.push(mutant),
@@ -183,7 +184,8 @@ fn copy_dependencies(to: &Path) -> Result<()> {
     for part in [".fingerprint", "build", "deps"].into_iter().filter(|part| from.join(part).is_dir()) {
         for name in files_below(&from, &from.join(part))? {
             let entry = name.iter().nth(1).unwrap_or_default().to_string_lossy();
-            let (source, target) = (from.join(&name), to.join(&name));
+            let source = from.join(&name);
+            let target = to.join(&name);
             // The simulator's build script describes its own tree, and no executable is needed.
             if entry.starts_with("norn-sim-") || (part == "deps" && entry.starts_with("norn")) {
                 continue;

@@ -20,8 +20,8 @@ impl RecordPosition {
         let wrong = || "expected TOPIC-PARTITION@OFFSET, as in t0-3@17".to_owned();
         let (partition, offset) = text.rsplit_once('@').ok_or_else(wrong)?;
         let (topic, partition) = partition.rsplit_once('-').ok_or_else(wrong)?;
-        let (partition, offset) =
-            (partition.parse().map_err(|_| wrong())?, offset.parse().map_err(|_| wrong())?);
+        let partition = partition.parse().map_err(|_| wrong())?;
+        let offset = offset.parse().map_err(|_| wrong())?;
         Ok(Self { topic: topic.to_owned(), partition, offset })
     }
 
@@ -135,7 +135,8 @@ impl Narrator<'_> {
                 (span.done, format!("{record} is acknowledged {place}{}{}", sent(*span), id(tp)))
             }
             Event::SequenceRejected { tp, first, error, at, .. } if self.target.is_of(tp) => {
-                let (record, error) = (self.among(first, u64::MAX)?, names::with_names(error));
+                let record = self.among(first, u64::MAX)?;
+                let error = names::with_names(error);
                 (*at, format!("{record}, or one before it, is rejected for its sequence: {error}"))
             }
             _ => return None,
@@ -150,7 +151,8 @@ impl Narrator<'_> {
             let what = format!("{who} reads {content}, leader epoch {epoch}, high watermark {hw}");
             self.line(span.done, &format!("{what}{}{}", sent(*span), id(tp)));
         }
-        let (first, last) = (records.first().map(|seen| seen.offset), records.last().map(|seen| seen.offset));
+        let first = records.first().map(|seen| seen.offset);
+        let last = records.last().map(|seen| seen.offset);
         let past = position <= offset && last.is_some_and(|last| last > offset);
         if past && records.iter().all(|seen| seen.offset != offset) {
             let got = format!("{}..={}", first.unwrap_or_default(), last.unwrap_or_default());
@@ -259,7 +261,8 @@ mod tests {
     }
 
     fn acked(first: u64, base: i64, at: u64) -> Event {
-        let (first, span) = (content(first), until(at));
+        let first = content(first);
+        let span = until(at);
         Event::Acked { tp: tp(2), first, count: 4, base: Some(base), append_time: None, span }
     }
 

@@ -21,7 +21,8 @@ pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 /// Feeds the watchdog, reseeds the world at the times of its tape, judges new error lines, and notes when probes are hit.
 /// Beats until the task is dropped.
 pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mutex<FaultLog>>) {
-    let (chaos_ms, mut reseeds) = (tape.world.phases.chaos(), tape.reseeds);
+    let chaos_ms = tape.world.phases.chaos();
+    let mut reseeds = tape.reseeds;
     let mut judged = 0;
     loop {
         pulse.beat();

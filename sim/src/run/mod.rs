@@ -76,7 +76,8 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
     // The filter of a replay creates hash maps. They must not influence the hash seeds of the simulation's thread.
     logs::install(run_options.trace.as_deref(), run_options.records);
     let shared = SharedWorld::default();
-    let (kept, options) = (shared.clone(), run_options.clone());
+    let kept = shared.clone();
+    let options = run_options.clone();
     // madsim can seed only the hash maps of a thread that has not created any yet.
     let simulation = move |pulse| simulate(tape, options, pulse, kept);
     let mut report = match watchdog::watch(format!("{THREAD}{seed}"), run_options.stall_limit, simulation) {
@@ -96,7 +97,8 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
 /// The report of a world whose thread is stuck in a task of `node`, with all that happened until then.
 fn hang(seed: u64, stack: &str, node: Option<u64>, shared: SharedWorld, run_options: RunOptions) -> Report {
     let top = stack.lines().next().unwrap_or_default();
-    let (top, stack) = (format!("virtual time stands still in {top}"), stack.to_owned());
+    let top = format!("virtual time stands still in {top}");
+    let stack = stack.to_owned();
     let bare = move |place: &str| {
         Report::bare(seed, Verdict::Hang, Finding::new("hang", format!("{top}\nthe stack{place}:\n{stack}")))
     };
@@ -122,7 +124,8 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
         rt.block_on(async move {
             let started = Started::now();
-            let (history, faults) = (started.history.clone(), started.faults.clone());
+            let history = started.history.clone();
+            let faults = started.faults.clone();
             let heartbeat = heartbeat::run(tape.clone(), pulse, started.moments.clone(), faults.clone());
             *keep.lock() = Some(started);
             let heartbeat = task::spawn("watchdog's beat", heartbeat);
@@ -228,7 +231,8 @@ impl Started {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();
             report.timeline = run_options.records.then(|| {
-                let (world, lines) = (&*world, std::mem::take(&mut *lines.lock()));
+                let world = &*world;
+                let lines = std::mem::take(&mut *lines.lock());
                 Box::new(Timeline::of(Recording { world, lines, faults, history, history_began }))
             });
         });

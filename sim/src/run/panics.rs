@@ -29,7 +29,8 @@ pub fn record() {
         let mut first = FIRST.lock();
         if first.is_none() {
             let stack = own_frames(&Backtrace::force_capture().to_string());
-            let (checker, detail) = ("no-panic".to_owned(), format!("{message} at {location}\n{stack}"));
+            let checker = "no-panic".to_owned();
+            let detail = format!("{message} at {location}\n{stack}");
             // Other code also runs between tasks, where a question for the node would panic again.
             let is_in_task = location.starts_with("crates/") && !location.starts_with("crates/env/");
             let node = is_in_task.then(|| node::name(node::current()));

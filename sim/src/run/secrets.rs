@@ -29,7 +29,8 @@ pub fn finding() -> Option<Finding> {
 
 /// Whether the check reads the lines of this call site.
 pub(super) fn reads(metadata: &Metadata<'_>) -> bool {
-    let (level, target) = (*metadata.level(), metadata.target());
+    let level = *metadata.level();
+    let target = metadata.target();
     let handles_secrets = ["security", "config", "tls", "login"].iter().any(|part| target.contains(part));
     metadata.is_event()
         && !target.starts_with("norn_sim")

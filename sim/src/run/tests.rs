@@ -48,7 +48,8 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
     tape.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
     let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
     let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
-    let (one, all) = (judged(1), judged(3));
+    let one = judged(1);
+    let all = judged(3);
     assert!(one > 70 && all == 0, "{one} % with one node down, {all} % with all");
 }
 
@@ -107,7 +108,9 @@ fn a_fault_without_a_target_is_not_counted() {
 
 #[test]
 fn a_fault_that_no_client_or_write_meets_is_not_counted() {
-    let (broker, client, for_ms) = (0, Some(99), 1_000);
+    let broker = 0;
+    let client = Some(99);
+    let for_ms = 1_000;
     let nothing = vec![
         Fault::LinkSlow { broker, client, factor: 5, for_ms },
         Fault::LinkLoss { broker, client, percent: 30, for_ms },
@@ -153,7 +156,8 @@ fn draws<const N: usize>(tape: &Tape, streams: [&str; N]) -> [Vec<String>; N] {
 fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
     let mut whole = with_faults(busy(3), vec![Fault::Kill { broker: 0, down_ms: 500 }]);
     whole.world.phases.chaos_ms = 6_000;
-    let (mut no_fault, mut no_client) = (whole.clone(), whole.clone());
+    let mut no_fault = whole.clone();
+    let mut no_client = whole.clone();
     no_fault.faults.clear();
     no_client.clients = whole.clients.with_clients(&[1]);
     let streams = ["client/1/0", "setup", "disk/1", "node/1"];
@@ -175,7 +179,8 @@ fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
 fn a_fork_at_the_moment_of_a_probe_strikes_there() {
     let mut tape = with_faults(empty(5), vec![Fault::Kill { broker: 0, down_ms: 500 }]);
     tape.world.phases.chaos_ms = 10_000;
-    let (parent, probe) = (passes(tape.clone()), "broker started");
+    let parent = passes(tape.clone());
+    let probe = "broker started";
     let at_ms = parent.moments[probe];
     assert!((4_000..6_000).contains(&(at_ms - tape.world.phases.chaos().start)), "{at_ms}");
     Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe(probe.to_owned())) }.apply(&mut tape);

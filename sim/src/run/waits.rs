@@ -31,7 +31,8 @@ fn lines_of(waits: Vec<TaskWait>) -> Vec<String> {
 
 /// The most important waits of one node.
 pub async fn culprits(node: u64) -> String {
-    let (mut waits, name) = (snapshot().await, node::name(node));
+    let mut waits = snapshot().await;
+    let name = node::name(node);
     waits.retain(|wait| wait.node == name);
     summarise(waits).into_iter().take(CULPRITS).collect::<Vec<_>>().join("\n")
 }
@@ -101,7 +102,8 @@ fn chains(waits: &[TaskWait]) -> Vec<String> {
     let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
     // A chain begins best at a client, for which nobody waits.
     edges.sort_by_key(|edge| (edge.wait.node.starts_with("broker-"), Reverse(edge.wait.age)));
-    let (mut lines, mut shown) = (vec![], BTreeSet::new());
+    let mut lines = vec![];
+    let mut shown = BTreeSet::new();
     for first in &edges {
         if shown.contains(&first.to) {
             continue;

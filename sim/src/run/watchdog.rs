@@ -58,7 +58,8 @@ pub fn watch<T: Send + 'static>(
     let beats = pulse.0.clone();
     let thread = Builder::new().name(name).spawn(move || _ = done.send(work(pulse)));
     let thread = thread.expect("the system has a thread for us");
-    let (mut last, mut since) = (0, Instant::now());
+    let mut last = 0;
+    let mut since = Instant::now();
     loop {
         match result.recv_timeout(LOOK) {
             Ok(value) => return Ok(value),

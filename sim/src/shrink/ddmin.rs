@@ -11,7 +11,8 @@ pub fn minimise(count: usize, mut first_failing: impl FnMut(&[Vec<usize>]) -> Op
     let mut kept: Vec<usize> = (0..count).collect();
     let mut size = count;
     while !kept.is_empty() {
-        let (before, mut untried) = (kept.len(), kept.len());
+        let before = kept.len();
+        let mut untried = kept.len();
         while untried > 0 {
             let parts = (1..=untried).rev().step_by(size).map(|end| end.saturating_sub(size)..end);
             let (starts, mut candidates): (Vec<_>, Vec<_>) =

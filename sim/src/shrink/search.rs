@@ -120,7 +120,8 @@ impl Search {
 
     /// Removes everything from a part that the symptom does not need.
     fn without(&self, part: Part, tape: Tape, symptom: &Symptom, others: u64) -> Result<Tape> {
-        let (mut best, mut failed) = (tape.clone(), Ok(()));
+        let mut best = tape.clone();
+        let mut failed = Ok(());
         ddmin::minimise(part.count(&tape), |candidates| {
             let keep = |kept: &Vec<_>| Tape { reseeds: best.reseeds.clone(), ..part.keep(&tape, kept) };
             let tapes = Vec::from_iter(candidates.iter().map(keep));
@@ -145,13 +146,15 @@ impl Search {
         what: &str,
     ) -> Result<Option<(usize, Tape)>> {
         let candidate = |number: usize| {
-            let (mut tape, salt) = (tapes[number % tapes.len()].clone(), (number / tapes.len()) as u64);
+            let mut tape = tapes[number % tapes.len()].clone();
+            let salt = (number / tapes.len()) as u64;
             tape.reseeds.extend((salt > 0).then_some(Reseed { at_ms: 0, salt }));
             tape
         };
         let found = pool::first(self.jobs, tapes.len() * (1 + others as usize), |number| {
             let shows = self.shows(&candidate(number), symptom);
-            let (runs, elapsed) = (self.runs(), self.elapsed_s());
+            let runs = self.runs();
+            let elapsed = self.elapsed_s();
             self.progress().show(|| format!("{what} left, {runs} runs, {elapsed:.0} s"));
             shows
         });

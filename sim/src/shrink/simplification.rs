@@ -76,7 +76,8 @@ impl Simplification {
 
     /// All that can be tried with a tape.
     pub fn all(tape: &Tape) -> Vec<Self> {
-        let (brokers, topics) = (&tape.world.brokers, &tape.clients.topics);
+        let brokers = &tape.world.brokers;
+        let topics = &tape.clients.topics;
         let mut all = Self::large(tape);
         all.extend([
             step("the random choices of its seed", |tape| tape.reseeds.clear()),

@@ -68,7 +68,8 @@ impl Job {
 
     /// The same by another binary.
     pub fn new(exe: PathBuf, seed: u64, wall_s: u64, stall_s: u64) -> Self {
-        let (wall_limit, stall_limit) = (Duration::from_secs(wall_s), Duration::from_secs(stall_s));
+        let wall_limit = Duration::from_secs(wall_s);
+        let stall_limit = Duration::from_secs(stall_s);
         let mutant = std::env::var(MUTANT_VAR).ok();
         let confirmed = Arc::default();
         Self { exe, seed, fork: None, aslr: false, wall_limit, stall_limit, mutant, args: vec![], confirmed }
@@ -98,7 +99,8 @@ impl Job {
     /// The command that reproduces the result, with its commit. Nondeterminism needs two runs.
     pub fn again(&self, verdict: Verdict) -> String {
         let mutant = self.mutant.as_ref().map_or(String::new(), |mutant| format!("{MUTANT_VAR}={mutant} "));
-        let (exe, seed) = (self.exe.display(), self.seed);
+        let exe = self.exe.display();
+        let seed = self.seed;
         let how = match verdict {
             Verdict::Nondeterminism => format!("sweep --seeds {seed}..{} --twice-one-in 1", seed + 1),
             _ => format!("replay --seed {seed}"),
@@ -136,7 +138,8 @@ impl Job {
         let stdout = drain(child.stdout.take());
         let stderr = drain(child.stderr.take());
         let (status, cpu_s) = wait(&mut child, began + self.wall_limit);
-        let (stdout, stderr) = (stdout.join().unwrap_or_default(), stderr.join().unwrap_or_default());
+        let stdout = stdout.join().unwrap_or_default();
+        let stderr = stderr.join().unwrap_or_default();
         let found = stdout.lines().rev().find_map(|line| line.strip_prefix(REPORT_MARK));
         let mut report = match (found.and_then(|json| serde_json::from_str(json).ok()), status) {
             (Some(report), Some(_)) => report,
@@ -216,7 +219,8 @@ fn wait(child: &mut Child, deadline: Instant) -> (Option<ExitStatus>, f64) {
 
 /// The exit status and CPU time of a child that has ended.
 fn reap(child: &Child, options: libc::c_int) -> Option<(ExitStatus, f64)> {
-    let (mut status, pid) = (0, child.id() as libc::pid_t);
+    let mut status = 0;
+    let pid = child.id() as libc::pid_t;
     // SAFETY: wait4 fills what it is given; zeros are a `rusage`.
     let (reaped, usage) = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
@@ -255,7 +259,8 @@ mod tests {
     #[test]
     fn one_hang_is_confirmed_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (exe, runs) = (dir.path().join("hangs"), dir.path().join("runs"));
+        let exe = dir.path().join("hangs");
+        let runs = dir.path().join("runs");
         let hang = Report::bare(7, Verdict::Hang, Finding::new("hang", "virtual time stands still in x"));
         let json = serde_json::to_string(&hang).expect("a report is JSON");
         let script = format!("#!/bin/sh\necho run >> {}\necho '{REPORT_MARK}{json}'\n", runs.display());

@@ -173,7 +173,8 @@ mod tests {
         assert_eq!(added.len(), 600);
         assert!((480..540).contains(&added.iter().filter(|(_, more)| more.is_light).count()));
         for (seed, more) in added {
-            let (mut tape, More { focus, kinds, .. }) = (Tape::draw(seed), more.clone());
+            let mut tape = Tape::draw(seed);
+            let More { focus, kinds, .. } = more.clone();
             let has_focus = focus.and_then(focus::named).is_some_and(|focus| focus.suits(&tape.world));
             assert_eq!(has_focus, kinds.is_empty(), "{seed}: {focus:?}, {kinds:?}");
             assert!(kinds.iter().all(|kind| tape.world.permits(kind)), "{seed}: {kinds:?}");
@@ -196,7 +197,8 @@ mod tests {
 
     #[test]
     fn a_guide_begins_with_a_plain_seed_and_ends_with_the_last_seed() {
-        let (mut guide, mut seeds) = (Guide::new(1), 5..25);
+        let mut guide = Guide::new(1);
+        let mut seeds = 5..25;
         let runs = Vec::from_iter(std::iter::from_fn(|| guide.next(&mut seeds)));
         assert_eq!(runs[0], 5.into());
         assert!(runs.iter().map(|run| run.seed).eq(5..25));

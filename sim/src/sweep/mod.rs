@@ -127,7 +127,8 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let build = build::id(&own.exe).map_err(in_file(&own.exe))? + if args.no_faults { NO_FAULTS } else { "" };
     let job = if args.no_faults { own.clone().arg("--no-faults") } else { own.clone() };
     let again = |report: &Report| job.of(&report.id()).again(report.verdict);
-    let (mut earlier, mut json) = (vec![], None);
+    let mut earlier = vec![];
+    let mut json = None;
     if let Some(path) = &args.json {
         if args.resume {
             earlier = resume(path, &seeds, &build);
@@ -218,8 +219,10 @@ fn each_run(
     until: Option<Instant>,
     take: impl FnMut(Report, bool) -> Result<()> + Send,
 ) -> Result<()> {
-    let (runs, take) = (Mutex::new(runs), Mutex::new(take));
-    let (stops, is_first) = (AtomicBool::new(false), AtomicBool::new(true));
+    let runs = Mutex::new(runs);
+    let take = Mutex::new(take);
+    let stops = AtomicBool::new(false);
+    let is_first = AtomicBool::new(true);
     let runs = || runs.lock();
     pool::workers(jobs(args.jobs), || {
         while !stops.load(Relaxed) && until.is_none_or(|until| Instant::now() < until) {

@@ -7,7 +7,8 @@ use norn_env::sync::Mutex;
 
 /// The first of `count` items for which `test` holds. Items after a known match are not tested.
 pub fn first(jobs: usize, count: usize, test: impl Fn(usize) -> bool + Sync) -> Option<usize> {
-    let (next, found) = (AtomicUsize::new(0), AtomicUsize::new(usize::MAX));
+    let next = AtomicUsize::new(0);
+    let found = AtomicUsize::new(usize::MAX);
     std::thread::scope(|threads| {
         for _ in 0..jobs.min(count) {
             threads.spawn(|| loop {

@@ -250,7 +250,8 @@ impl Summary {
             self.virtual_s, self.cpu_s, self.virtual_per_cpu, self.virtual_per_cpu_median
         );
         for (kind, Cost { seeds, virtual_s, cpu_s }) in &self.worlds {
-            let (each, speed) = (cpu_s / f64::from(*seeds), virtual_s / cpu_s.max(1e-9));
+            let each = cpu_s / f64::from(*seeds);
+            let speed = virtual_s / cpu_s.max(1e-9);
             println!("  {kind}: {seeds} seeds, {each:.2} CPU s each, {speed:.0} virtual s per CPU s");
         }
         let Idle { virtual_s, cpu_s, virtual_per_cpu } = self.idle;
@@ -382,7 +383,8 @@ mod tests {
 
     #[test]
     fn what_no_seed_reaches_is_named_and_fails_a_large_sweep() {
-        let (mut report, probe) = (passed(1, 5_000), crate::probes::KNOWN[0]);
+        let mut report = passed(1, 5_000);
+        let probe = crate::probes::KNOWN[0];
         report.faults.remove("bit-flip");
         report.probes.remove(probe);
         let [small, large] = [200, 2_000].map(|seeds| Summary::of(&vec![report.clone(); seeds], true, again));

@@ -52,7 +52,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     }
     for (acts_as, _, think_ms) in CLIENTS.into_iter().filter(|(_, share, _)| rng.chance(*share)) {
         let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
-        let (number, role) = (tape.clients.client_count(), Role::Access { acts_as });
+        let number = tape.clients.client_count();
+        let role = Role::Access { acts_as };
         tape.clients.clients.push(ClientPlan { number, style, think_ms, idle_ms: vec![], role });
     }
 }

@@ -64,7 +64,8 @@ impl Shape {
                 if index < self.controllers { "controller" } else { "broker" },
             );
         }
-        let (founders, all) = (hosts.len(), hosts.len() + self.spares);
+        let founders = hosts.len();
+        let all = hosts.len() + self.spares;
         for index in founders..all {
             // Its rack is that of a founder.
             let like = self.controllers + (index - founders) % (founders - self.controllers);
@@ -100,7 +101,8 @@ impl Shape {
 
     /// The changes of nodes, in order. No node gets a vote after it has lost one, which a late request could take again.
     fn of_nodes(self, rng: &Stream, world: &World) -> Vec<Fault> {
-        let (hosts, mut changes) = (&world.brokers, vec![]);
+        let hosts = &world.brokers;
+        let mut changes = vec![];
         let founders = hosts.len() - self.spares;
         let mut staying = Vec::from_iter(0..founders);
         for broker in founders..hosts.len() {
@@ -170,7 +172,8 @@ pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fa
 }
 
 pub(super) fn reassign(rng: &Stream, topic: &str) -> Fault {
-    let (replicas, choice) = (*rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]), rng.u64());
+    let replicas = *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]);
+    let choice = rng.u64();
     Fault::Reassign { topic: topic.to_owned(), replicas, choice, cancel_after_ms: cancel_after_ms(rng) }
 }
 
@@ -216,7 +219,8 @@ fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
 
 /// Nodes know each other by names, and clients know them by addresses.
 pub fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
-    let (ip, id) = (broker_ip(index), index + 1);
+    let ip = broker_ip(index);
+    let id = index + 1;
     let for_clients = if is_broker { format!("PLAINTEXT://{ip}:9092,") } else { String::new() };
     config.insert("listeners".to_owned(), format!("{for_clients}CONTROLLER://{ip}:5001"));
     config.insert("advertised.listeners".to_owned(), format!("{for_clients}CONTROLLER://broker-{id}:5001"));

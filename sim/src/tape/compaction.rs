@@ -22,7 +22,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
-    let (count, for_ms) = (tape.world.brokers.len(), tape.world.phases.chaos_ms);
+    let count = tape.world.brokers.len();
+    let for_ms = tape.world.phases.chaos_ms;
     if !has_faults || count == 1 || !rng.chance(UNEVEN) {
         return;
     }

@@ -25,7 +25,8 @@ impl Tape {
     }
 
     pub(super) fn of_class(seed: u64, class: &Class) -> Self {
-        let (stream, count) = (|name: &str| Stream::detached(seed, name), class.broker_count(seed));
+        let stream = |name: &str| Stream::detached(seed, name);
+        let count = class.broker_count(seed);
         let mut features = features::draw(&stream("tape/features"), class, count);
         features.extend(features::is_tiered(seed).then_some(Feature::Tiering));
         let changes = Shape::draw(&stream("tape/changing"), count, &features);
@@ -110,7 +111,8 @@ impl Tape {
     /// Such an election loses nothing unless a leader commits alone, and the quorum can spare its followers.
     pub(super) fn fit_unclean_elections(&mut self, rng: &Stream) {
         let has = |kind| self.faults.iter().any(|timed| timed.fault.kind() == kind);
-        let (has_election, has_recovery) = (has("unclean-election"), has("lost-majority"));
+        let has_election = has("unclean-election");
+        let has_recovery = has("lost-majority");
         // A transaction that its coordinator has lost stays open for this long.
         if has_recovery || has_election && rng.chance(0.3) {
             self.world

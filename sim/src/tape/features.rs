@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn each_feature_meets_each_other_one_unless_the_pair_is_excluded() {
-        let (tapes, features) =
-            (Vec::from_iter((0..5_000).map(Tape::draw)), SHARES.map(|(feature, _)| feature));
+        let tapes = Vec::from_iter((0..5_000).map(Tape::draw));
+        let features = SHARES.map(|(feature, _)| feature);
         for (one, other) in features.into_iter().flat_map(|one| features.map(|other| (one, other))) {
             let meets = tapes.iter().any(|tape| has(tape, one) && has(tape, other));
             let is_excluded = EXCLUDED.contains(&(one, other)) || EXCLUDED.contains(&(other, one));

@@ -106,7 +106,8 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
         let target = (rng.below(tape.world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
-        let (kind, subject) = (*rng.pick(&kinds), Subject::draw(rng, tape, false));
+        let kind = *rng.pick(&kinds);
+        let subject = Subject::draw(rng, tape, false);
         if !subject.permits(kind, tape) {
             at_ms += rng.below(MORE_EVERY_MS / 4);
             continue;
@@ -228,7 +229,8 @@ mod tests {
 
     #[test]
     fn an_aimed_fork_adds_faults_only_from_its_time_on() {
-        let (seed, mut forked) = (Tape::large(1), Tape::large(1));
+        let seed = Tape::large(1);
+        let mut forked = Tape::large(1);
         let at_ms = seed.world.phases.chaos().start + 30_000;
         Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe("ISR shrinks".to_owned())) }
             .apply(&mut forked);
@@ -258,7 +260,8 @@ mod tests {
     #[test]
     fn a_fork_adds_the_kinds_that_the_world_permits() {
         for seed in 1..20 {
-            let (own, tape) = (Tape::large(seed), forked(seed, "30000/1/disk-full+peer-cut"));
+            let own = Tape::large(seed);
+            let tape = forked(seed, "30000/1/disk-full+peer-cut");
             let added = Vec::from_iter(tape.faults.iter().filter(|timed| !own.faults.contains(timed)));
             assert_eq!(tape.faults.len(), own.faults.len() + added.len());
             assert!(added[0].at_ms + own.world.phases.chaos().start >= 30_000);
@@ -281,8 +284,8 @@ mod tests {
     #[test]
     fn the_clock_jumps_of_a_fork_do_not_add_up() {
         for seed in 1..20 {
-            let (own, mut jumped_ms) =
-                (Tape::large(seed).faults, vec![0; Tape::large(seed).world.brokers.len()]);
+            let own = Tape::large(seed).faults;
+            let mut jumped_ms = vec![0; Tape::large(seed).world.brokers.len()];
             for timed in forked(seed, "0/1/clock-jump").faults.iter().filter(|timed| !own.contains(timed)) {
                 let Fault::ClockJump { broker, by_ms } = timed.fault else { panic!("{timed:?}") };
                 jumped_ms[broker] += by_ms;

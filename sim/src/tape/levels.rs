@@ -34,7 +34,8 @@ pub(super) fn install_old_build(rng: &Stream, founders: &mut [BrokerNode]) {
 /// Returns the time of the end (ms), and lets the faults last beyond it.
 pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) -> u64 {
     let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
-    let (old, new) = (&world.brokers[0].config[LEVEL_MAX], &FeatureLevel::HIGHEST.0.to_string());
+    let old = &world.brokers[0].config[LEVEL_MAX];
+    let new = &FeatureLevel::HIGHEST.0.to_string();
     let builds = if rng.chance(0.3 * world.phases.scale()) { vec![new, old, new] } else { vec![new] };
     let mut at_ms = world.phases.scaled(rng.range(2_000..12_000));
     for (round, build) in builds.into_iter().enumerate() {

@@ -162,7 +162,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         ("mirror.sync.interval.ms", &interval_ms),
         ("mirror.config.dir", CONFIG_DIR),
     ]));
-    let (count, chaos) = (*rng.pick(&[1, 3]), tape.world.phases.chaos());
+    let count = *rng.pick(&[1, 3]);
+    let chaos = tape.world.phases.chaos();
     let mut topics = Vec::from_iter(["plain", "keyed", "txn"].map(|kind| topic(rng, tape, kind)));
     if rng.chance(0.6) {
         topics.remove(rng.below(3) as usize);
@@ -204,7 +205,8 @@ fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
     let mut configs = settings(&[("internal.segment.bytes", &rng.range(1_200..3_000).to_string())]);
-    let (mut local_configs, chaos) = (BTreeMap::new(), tape.world.phases.chaos());
+    let mut local_configs = BTreeMap::new();
+    let chaos = tape.world.phases.chaos();
     if kind == "keyed" {
         configs.extend(settings(&[
             ("cleanup.policy", *rng.pick(&["compact", "compact,delete"])),
@@ -217,7 +219,8 @@ fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
     if rng.chance(0.25) {
         configs.insert("retention.bytes".to_owned(), "4000".to_owned());
     }
-    let (name, partitions) = (format!("{PREFIX}{kind}"), rng.range(1..3) as i32);
+    let name = format!("{PREFIX}{kind}");
+    let partitions = rng.range(1..3) as i32;
     MirroredTopic {
         plan: TopicPlan { name, partitions, auto: false, sync: true, trim: TrimPlan::Records, configs },
         create_ms: if rng.chance(0.25) { rng.below(chaos.end / 2) } else { 0 },
@@ -253,7 +256,8 @@ fn hosts(rng: &Stream, tape: &Tape, count: usize) -> Vec<BrokerNode> {
         ("super.users", "User:ANONYMOUS;User:mirror"),
     ]));
     let host = |index: usize| {
-        let (ip, mut config) = (source_ip(index), common.clone());
+        let ip = source_ip(index);
+        let mut config = common.clone();
         let for_peers = if count > 1 { format!(",CONTROLLER://{ip}:5001") } else { String::new() };
         let listeners = format!("PLAINTEXT://{ip}:9092,SASL_PLAINTEXT://{ip}:{LOGIN_PORT}{for_peers}");
         config.extend(settings(&[

@@ -168,7 +168,8 @@ pub(super) fn fault(
         "log-damage" => log_damage::draw(rng, broker, for_ms),
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
-            let (file, is_lost) = (*rng.pick(FileKind::ALL), rng.chance(0.4));
+            let file = *rng.pick(FileKind::ALL);
+            let is_lost = rng.chance(0.4);
             Fault::FileDamage { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
         }
         "bad-start" => Fault::BadStart {

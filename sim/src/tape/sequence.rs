@@ -144,7 +144,8 @@ impl Step {
 
     /// Two to five steps.
     fn sequence(rng: &Stream, tape: &Tape, subject: &Subject) -> Vec<Self> {
-        let (count, mut steps) = (rng.range(2..5) as usize, vec![]);
+        let count = rng.range(2..5) as usize;
+        let mut steps = vec![];
         while steps.len() < count {
             let step = Self::draw(rng, tape, subject);
             // Damage spreads when a replica catches up.
@@ -163,10 +164,8 @@ impl Step {
                 continue;
             }
             let next = if step.kind == "graceful-stop" { Next::AtOnce } else { Next::During };
-            let (kind, other) = (
-                *rng.pick(&["kill", "power-loss", "power-loss"]),
-                *rng.pick(&[Target::Leader, Target::Controller, Target::All]),
-            );
+            let kind = *rng.pick(&["kill", "power-loss", "power-loss"]);
+            let other = *rng.pick(&[Target::Leader, Target::Controller, Target::All]);
             let target = if rng.chance(0.6) && step.kind != "fail-point" { step.target } else { other };
             steps.extend([
                 Self { next, ..step },
@@ -181,8 +180,8 @@ impl Step {
         let setting = |name: &str, default_ms| {
             tape.world.brokers[0].config.get(name).and_then(|ms| ms.parse().ok()).unwrap_or(default_ms)
         };
-        let (session_ms, lag_ms) =
-            (setting("broker.session.timeout.ms", 2_000), setting("replica.lag.time.max.ms", 2_000));
+        let session_ms = setting("broker.session.timeout.ms", 2_000);
+        let lag_ms = setting("replica.lag.time.max.ms", 2_000);
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
             "fail-point" => rng.range(1_000..5_000),
@@ -205,7 +204,8 @@ impl Step {
         subject: &Subject,
         (mut at_ms, for_ms): (u64, u64),
     ) -> u64 {
-        let (count, log) = (tape.world.brokers.len(), subject.log());
+        let count = tape.world.brokers.len();
+        let log = subject.log();
         let rack = |broker: usize| tape.world.brokers[broker].config.get("broker.rack");
         let (brokers, role) = match self.target {
             Target::Node => (vec![subject.node], None),
@@ -218,8 +218,9 @@ impl Step {
             }
             Target::All | Target::InTurn => (Vec::from_iter(0..count), None),
         };
-        let (fail_point, isolates, mut end_ms) =
-            (subject.fail_point(rng), brokers.len() == 1 && rng.chance(0.6), at_ms);
+        let fail_point = subject.fail_point(rng);
+        let isolates = brokers.len() == 1 && rng.chance(0.6);
+        let mut end_ms = at_ms;
         for broker in brokers {
             let kind = if self.kind == "fail-point" { fail_point } else { self.kind };
             let faults = match subject.fault(kind, rng, tape, (broker, for_ms)) {
@@ -245,7 +246,8 @@ impl Step {
 fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at_ms: u64) -> u64 {
     let mut last_ms = at_ms;
     for step in steps {
-        let (mut began_ms, mut end_ms) = (at_ms, at_ms);
+        let mut began_ms = at_ms;
+        let mut end_ms = at_ms;
         for _ in 0..step.times {
             let for_ms = step.lasts_ms(rng, tape);
             (began_ms, end_ms) = (at_ms, step.strike(rng, tape, subject, (at_ms, for_ms)));
@@ -263,7 +265,8 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
 
 /// Adds one step of this kind at a random time, if the world permits it.
 pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
-    let (end_ms, subject) = (tape.world.phases.chaos_ms - CALM_MS, Subject::draw(rng, tape, false));
+    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+    let subject = Subject::draw(rng, tape, false);
     if tape.world.permits(kind) && subject.permits(kind, tape) {
         let step = Step::of_kind(kind, rng, tape, &subject);
         play(rng, tape, &subject, &[step], rng.below(end_ms));
@@ -274,14 +277,16 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
 
 /// Adds the faults of a seed.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
-    let (end_ms, only_delays) = (tape.world.phases.chaos_ms - CALM_MS, weather == Weather::Delays);
+    let end_ms = tape.world.phases.chaos_ms - CALM_MS;
+    let only_delays = weather == Weather::Delays;
     let mut sequences = vec![];
     for _ in 0..rng.range(1..3) + end_ms / 25_000 {
         let subject = Subject::draw(rng, tape, only_delays);
         subject.prepare(rng, tape);
         sequences.push((Step::sequence(rng, tape, &subject), subject));
     }
-    let (mut at_ms, mut busy_ms) = (rng.below(2_000), 0);
+    let mut at_ms = rng.below(2_000);
+    let mut busy_ms = 0;
     for (steps, subject) in sequences.iter().cycle() {
         let ended_ms = play(rng, tape, subject, steps, at_ms);
         busy_ms += ended_ms - at_ms + RECOVERS_MS;
@@ -312,7 +317,8 @@ mod tests {
         let class = |timed: &Timed| {
             CLASSES.iter().position(|(_, kinds)| kinds.split(' ').any(|it| it == timed.fault.kind()))
         };
-        let (mut pairs, mut met) = (BTreeSet::new(), BTreeSet::new());
+        let mut pairs = BTreeSet::new();
+        let mut met = BTreeSet::new();
         for tape @ Tape { clients, world, .. } in &Vec::from_iter((0..3_000).map(Tape::draw)) {
             pairs.extend(tape.faults.windows(2).filter_map(|pair| class(&pair[0]).zip(class(&pair[1]))));
             let has = [

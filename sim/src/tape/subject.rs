@@ -44,8 +44,8 @@ pub(super) struct Subject {
 impl Subject {
     pub fn draw(rng: &Stream, tape @ Tape { world, clients, .. }: &Tape, only_delays: bool) -> Self {
         let any = &rng.pick(&clients.topics).name;
-        let (has_cleaner, has_shares) =
-            (clients.is_compacted(COMPACTED_TOPIC), !clients.share_groups().is_empty());
+        let has_cleaner = clients.is_compacted(COMPACTED_TOPIC);
+        let has_shares = !clients.share_groups().is_empty();
         let candidates: [(Feature, &[&str], bool); 7] = [
             (Feature::Records, &["t0", any], true),
             (Feature::Metadata, &["t0"], true),
@@ -192,7 +192,9 @@ impl Subject {
     /// A fault of this kind, or at the fail point with this name. It strikes `broker` for at most `for_ms`, as far as its kind has a
     /// broker and a duration.
     pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, (broker, for_ms): (usize, u64)) -> Fault {
-        let (topic, partition, world) = (self.topic.clone(), self.partition, &tape.world);
+        let topic = self.topic.clone();
+        let partition = self.partition;
+        let world = &tape.world;
         let own_log = || rng.chance(OWN).then(|| self.log());
         let mut fault = match kind {
             "fail-point" => return self.fault(self.fail_point(rng), rng, tape, (broker, for_ms)),

@@ -74,7 +74,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     tape.clients.clients.iter_mut().for_each(|client| client.think_ms += client.think_ms / 3);
     tape.clients.topics.push(trimmed_topic(rng, tape.clients.default_sync));
 
-    let (is_old, mut tiered, mut later) = (tape.world.may_lack_level(), vec![], vec![]);
+    let is_old = tape.world.may_lack_level();
+    let mut tiered = vec![];
+    let mut later = vec![];
     let is_later = || is_old || has_operator && rng.chance(LATER);
     for (index, topic) in tape.clients.topics.iter_mut().enumerate() {
         let is_suited = !topic.auto && !topic.is_compacted() && topic.partitions <= PARTITIONS_MAX;
@@ -114,12 +116,14 @@ fn switch_on(rng: &Stream, tape: &mut Tape, topics: Vec<String>) {
 
 /// Adds a producer and an administrator of the last topic, and a consumer that goes back in all `tiered` ones.
 fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>) {
-    let (last, first_added) = (clients.topics.len() - 1, clients.clients.len());
+    let last = clients.topics.len() - 1;
+    let first_added = clients.clients.len();
     clients.add_client(
         rng,
         Role::Idempotent { topics: vec![last], window: 2, acks: -1, records_max: 6, padding_max: 300 },
     );
-    let (max_wait_ms, max_bytes) = (*rng.pick(&[0, 100, 500]), *rng.pick(&[1, 2_000, 6_000, 1 << 20]));
+    let max_wait_ms = *rng.pick(&[0, 100, 500]);
+    let max_bytes = *rng.pick(&[1, 2_000, 6_000, 1 << 20]);
     let sessions = rng.chance(0.6);
     clients.add_client(
         rng,

@@ -73,7 +73,8 @@ pub(super) fn fault(kind: &str, rng: &Stream, world: &World, (broker, for_ms): (
         "tls-rotation" => Fault::TlsRotation { is_new_authority: rng.chance(0.7) },
         "tls-expiry" => Fault::TlsExpiry { broker, for_ms: 2 * reloaded_ms + tls::EXPIRES_AFTER_MS + for_ms },
         "tls-file-damage" => {
-            let (harm, choice) = (*rng.pick(&KeyHarm::ALL), rng.u64());
+            let harm = *rng.pick(&KeyHarm::ALL);
+            let choice = rng.u64();
             Fault::TlsFileDamage { broker, harm, choice, for_ms: reloaded_ms + for_ms }
         }
         "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },

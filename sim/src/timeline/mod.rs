@@ -94,7 +94,8 @@ fn library() -> Result<String> {
 
 fn page(report: &Report, line: String, library: &str) -> String {
     let Report { commit, findings, waits, errors, timeline, .. } = report;
-    let (wait_graph, timeline) = (waits::graph(waits), timeline.as_deref());
+    let wait_graph = waits::graph(waits);
+    let timeline = timeline.as_deref();
     let data = Data { line, commit, findings, waits, wait_graph, errors, timeline };
     // Within a script element, only its end would be interpreted.
     let data = serde_json::to_string(&data).unwrap_or_default().replace("</", "<\\/");

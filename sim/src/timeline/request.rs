@@ -20,12 +20,14 @@ impl Timeline {
         });
         let (_, sent, done, api, ended, asked) =
             under_way.min_by_key(|(_, sent, ..)| sent.abs_diff(at_us))?;
-        let (span, asked) = (*sent..=*done, (*asked)?);
+        let span = *sent..=*done;
+        let asked = (*asked)?;
         let broker = &self.lanes[asked];
         let mut lines = vec![(*sent, format!("{client}: sends {api} to {broker}"))];
         for (src, dst, left, arrived, bytes) in &self.messages {
             if span.contains(left) && [(own, asked), (asked, own)].contains(&(*src, *dst)) {
-                let (src, dst) = (&self.lanes[*src], &self.lanes[*dst]);
+                let src = &self.lanes[*src];
+                let dst = &self.lanes[*dst];
                 lines.push(match arrived {
                     Some(at) => {
                         (*at, format!("{dst}: receives {bytes} bytes from {src} after {} µs", at - left))

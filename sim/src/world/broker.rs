@@ -121,9 +121,12 @@ impl BrokerHost {
         if !spec.is_newcomer() {
             (state.presence, state.process, state.incarnation) = (Presence::Member, Process::Running, 1);
         }
-        let (state, changed) = (Arc::new(Mutex::new(state)), Arc::new(watch::Sender::new(0)));
+        let state = Arc::new(Mutex::new(state));
+        let changed = Arc::new(watch::Sender::new(0));
         let process = {
-            let (state, changed, is_source) = (state.clone(), changed.clone(), spec.is_source());
+            let state = state.clone();
+            let changed = changed.clone();
+            let is_source = spec.is_source();
             move || {
                 task::supervised("process", process::run(index, is_source, state.clone(), changed.clone()))
             }

@@ -56,8 +56,8 @@ impl Moved {
         if !is_changing || up.len() < needed || !newest.image().has_level(FeatureLevel::NODE_CHANGES) {
             return None;
         }
-        let (tools, nodes) =
-            (Tools::new(seed, name, addresses(&up)), up.iter().map(|host| host.node().0).collect());
+        let tools = Tools::new(seed, name, addresses(&up));
+        let nodes = up.iter().map(|host| host.node().0).collect();
         Some(Self { name, tools, newest: newest.clone(), nodes })
     }
 
@@ -125,7 +125,8 @@ impl Moved {
 
     async fn beside(mut self, down: Option<NodeId>, spare: Option<BrokerHost>) -> Result<(), String> {
         let on = |node: i32| Vec::from_iter([node].into_iter().chain(down.map(|down| down.0)));
-        let (first, second) = (on(self.nodes[0]), on(self.nodes[1]));
+        let first = on(self.nodes[0]);
+        let second = on(self.nodes[1]);
         self.create(&first).await;
         self.aim_at(&second, false).await;
         self.until_moved().await;

@@ -36,7 +36,8 @@ pub async fn check(
     history: &History,
     fault_log: &FaultLog,
 ) -> Option<Finding> {
-    let (mut observed, deadline) = (history.with(observations), clock::now() + AGREED_WITHIN);
+    let mut observed = history.with(observations);
+    let deadline = clock::now() + AGREED_WITHIN;
     for ((topic, partition), start) in &fault_log.mirrored_starts {
         observed.entry(TopicPartition::new(&topic.as_str().into(), *partition)).or_default().start = *start;
     }

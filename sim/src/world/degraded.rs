@@ -121,7 +121,8 @@ impl World {
     async fn produce(&self, turn: u64, topic: &str, acks: i16, len: usize, until: Instant) -> Answers {
         let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
         let batch = build_batch(&[record], BatchOptions::default()).unwrap();
-        let (mut client, mut answers) = (self.client(), vec![]);
+        let mut client = self.client();
+        let mut answers = vec![];
         client.leader(topic, 0).await;
         while clock::now() < until {
             await_turn(turn).await;
@@ -145,7 +146,8 @@ impl World {
 
     /// Changes a setting again and again. Each change is one Raft commit.
     async fn commit(&self, turn: u64, topic: &'static str, until: Instant) -> Answers {
-        let (mut client, mut answers) = (self.client(), vec![]);
+        let mut client = self.client();
+        let mut answers = vec![];
         let connection = client.any().await;
         while clock::now() < until {
             let value = (1_000_000_000 + answers.len()).to_string();
@@ -178,7 +180,8 @@ impl World {
     }
 
     async fn check_bounds(&self, until: Instant) {
-        let (history, mut former_files) = (History::new(), gauges::FormerFiles::default());
+        let history = History::new();
+        let mut former_files = gauges::FormerFiles::default();
         while clock::now() < until {
             gauges::record(&Tape::idle(1).clients, &self.brokers, &history, &mut former_files);
             clock::sleep(Duration::from_secs(2)).await;
@@ -204,7 +207,8 @@ fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
         }
         let struck = world.measure().await;
         for (what, at) in [("Raft commits", 0), ("a partition without it", 1)] {
-            let (healthy, struck) = (healthy[at].p99(), struck[at].p99());
+            let healthy = healthy[at].p99();
+            let struck = struck[at].p99();
             println!("p99 of {what}: {struck:?}, and {healthy:?} in a healthy cluster");
             assert!(struck <= healthy.mul_f64(1.1));
         }
@@ -245,7 +249,8 @@ fn partitions_leave_a_slow_disk(is_controller: bool) {
         DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
         let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(1);
         for (healthy, struck) in healthy.iter().zip(measure(60).await) {
-            let (healthy, later) = (healthy.longest(), struck.since(moved).longest());
+            let healthy = healthy.longest();
+            let later = struck.since(moved).longest();
             println!("longest ack: {healthy:?} before, {:?} at first, {later:?} later", struck.longest());
             assert!(struck.longest() > healthy * 10 && later < healthy * 2);
         }
@@ -266,8 +271,8 @@ fn partitions_leave_the_slow_disk_of_the_controller() {
 fn a_disk_may_be_as_slow_as_the_setting_permits() {
     in_world(&[("log.dir.slow.factor", "1000")], |world| async move {
         world.create("followed", &[world.controller, world.second, world.third]).await;
-        let (host, moved) =
-            (&world.brokers[world.third], clock::now() + STALL_TIMEOUT + Duration::from_secs(2));
+        let host = &world.brokers[world.third];
+        let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(2);
         DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
         let answers = world.produce(0, "followed", -1, 100, moved + Duration::from_secs(2)).await;
         assert!(answers.since(moved).longest() > Duration::from_millis(40));
@@ -279,7 +284,8 @@ fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
     in_world(&[("metadata.log.stall.timeout.ms", "3000")], |world| async move {
         let World { controller, second, third, .. } = world;
         world.create("led", &[controller, second, third]).await;
-        let (host, mut client) = (&world.brokers[controller], world.client());
+        let host = &world.brokers[controller];
+        let mut client = world.client();
         let connection = client.any().await;
         let ends = clock::now() + Duration::from_secs(60);
         DiskCtl::current().stall(host.key, "", ends);
@@ -298,7 +304,8 @@ fn a_leader_whose_only_disk_hangs_turns_clients_away_soon_after_it_resigns() {
     in_world(&[], |world| async move {
         let World { controller, second, third, .. } = world;
         world.create("led", &[controller, second, third]).await;
-        let (connection, began) = (world.client().any().await, clock::now());
+        let connection = world.client().any().await;
+        let began = clock::now();
         DiskCtl::current().stall(world.brokers[controller].key, "", began + Duration::from_secs(60));
         let is_open_after = |seconds| {
             let connection = &connection;

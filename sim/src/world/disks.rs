@@ -16,7 +16,8 @@ const LENGTH_AT: std::ops::Range<usize> = 8..12;
 /// The batches in the bytes of a segment, with their positions. The last may be incomplete. A batch whose header a flipped bit has
 /// made invalid is left out, and does not hide those after it.
 pub fn stored_batches(bytes: &[u8]) -> Vec<(usize, BatchHeader)> {
-    let (mut found, mut at) = (vec![], 0);
+    let mut found = vec![];
+    let mut at = 0;
     while let Some(rest) = bytes.get(at..) {
         match BatchHeader::parse(rest) {
             Ok(header) => found.push((at, header)),
@@ -31,7 +32,8 @@ pub fn stored_batches(bytes: &[u8]) -> Vec<(usize, BatchHeader)> {
 /// Waits until the files of deleted topics are or must have been removed, and records the remaining logs. `began` is the
 /// virtual time at which the history started.
 pub async fn record_logs(brokers: &[BrokerHost], history: &History, began: Duration) {
-    let (mut deleted, mut ids) = (None, vec![]);
+    let mut deleted = None;
+    let mut ids = vec![];
     history.with(|events| {
         for event in events {
             if let Event::DeleteTopicAcked { id, at, .. } = event {

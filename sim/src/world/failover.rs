@@ -133,7 +133,8 @@ pub async fn check(
     let index = without_vote(brokers, fault_log).unwrap_or(draw_lost(brokers, loss, &rng));
     let loss =
         if loss == Loss::Wiped && has_only_replica(&brokers[index], fault_log) { Loss::Killed } else { loss };
-    let (had_outage, latency) = (rng.chance(OUTAGE), super::latencies_max(tape)[1]);
+    let had_outage = rng.chance(OUTAGE);
+    let latency = super::latencies_max(tape)[1];
     if had_outage {
         if let Some(fenced_early) = part(brokers, index, &rng, latency).await {
             return vec![fenced_early];
@@ -218,7 +219,8 @@ async fn go_on(
     if !matches!(loss, Loss::Killed | Loss::Stopped) {
         return Ok(());
     }
-    let (brokers, failed) = (super::brokers(hosts), |detail: String| Finding::new("failover", detail));
+    let brokers = super::brokers(hosts);
+    let failed = |detail: String| Finding::new("failover", detail);
     if lost.is_broker() {
         let others =
             brokers.iter().filter(|host| host.key != lost.key).map(|host| (host.node().0, host.address()));
@@ -258,7 +260,8 @@ fn release(broker: &BrokerHost, loss: Loss) {
 
 /// The end of a finding. The page of the run opens with the two times in view.
 fn occasion(lost: &BrokerHost, loss: Loss, lost_at: Option<Duration>) -> String {
-    let (broker, now_s) = (lost.name(), norn_env::sim::world().elapsed().as_secs_f64());
+    let broker = lost.name();
+    let now_s = norn_env::sim::world().elapsed().as_secs_f64();
     match lost_at.map(|at| at.as_secs_f64()) {
         Some(at_s) => format!("when {broker} was {loss:?} at {at_s:.3} s (checked at {now_s:.3} s)"),
         None => format!("even before {broker} is {loss:?} (checked at {now_s:.3} s)"),
@@ -293,8 +296,10 @@ fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
 /// Parts the broker from the others for some time, with or without a reset of its connections, and returns some time later. It must not
 /// be fenced while its session lasts.
 async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Duration) -> Option<Finding> {
-    let (outage, resets) = (Duration::from_millis(rng.range(OUTAGE_FOR_MS)), rng.chance(0.5));
-    let (net, own) = (NetCtl::current(), brokers[index].key);
+    let outage = Duration::from_millis(rng.range(OUTAGE_FOR_MS));
+    let resets = rng.chance(0.5);
+    let net = NetCtl::current();
+    let own = brokers[index].key;
     let others = || brokers.iter().map(|host| host.key).filter(|key| *key != own);
     let fenced_before = stability::fenced_brokers(brokers);
     others().for_each(|other| net.cut_both(own, other));
@@ -314,7 +319,8 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
 
 /// Returns when the broker is lost, and the others have power.
 async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
-    let (broker, name) = (&brokers[index], brokers[index].name());
+    let broker = &brokers[index];
+    let name = brokers[index].name();
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is {loss:?} by the check `failover`");
     broker.keep_stopped();
     match loss {

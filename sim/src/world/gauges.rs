@@ -43,7 +43,8 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     };
     let count = brokers.iter().filter(|host| host.presence() != Presence::Spare).count();
     let count = count + norn_env::testing::provided::<super::mirror::SourceHosts>().map_or(0, |it| it.0);
-    let (count, clients) = (count as u64, plan.clients.len() as u64);
+    let count = count as u64;
+    let clients = plan.clients.len() as u64;
     let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
     gauge("connections", NetCtl::current().connections() as u64, connections_max);
     let tasks_max = (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count;
@@ -66,7 +67,8 @@ fn of_disks(
     former: &mut FormerFiles,
     gauge: impl Fn(&str, u64, u64),
 ) {
-    let (disks, dirs) = (DiskCtl::current(), broker.spec.dir_count() as u64);
+    let disks = DiskCtl::current();
+    let dirs = broker.spec.dir_count() as u64;
     let files = disks.files(broker.key);
     let with = |part: &'static str| files.iter().filter(move |file| file.path.contains(part));
     let recent = former.0.insert(broker.key, files.len()).unwrap_or_default().max(files.len());

@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn a_table_is_busy_until_it_was_empty_once_or_its_owner_has_ended() {
         simulate(1, Options::default(), || async {
-            let (task, budget) = (PendingWork::of("task"), Budget::of_pending_work("budget", 2));
+            let task = PendingWork::of("task");
+            let budget = Budget::of_pending_work("budget", 2);
             task.show(|| [("requests", 2), ("syncs", 0), ("reads", 1)]);
             let permit = budget.try_acquire(1);
             let mut busy = Busy::now(|_| true);

@@ -126,7 +126,8 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
 pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
     let others = || other_members(brokers, broker);
     let processes = || Vec::from_iter(others().map(|other| other.monitor().map(|_| other.incarnation())));
-    let (before, node) = (processes(), broker as u64 + 1);
+    let before = processes();
+    let node = broker as u64 + 1;
     for other in others() {
         let all_vote =
             move |stored: StoredMetadata| Ok(stored.members().replacements().all(|it| it.node == node));
@@ -265,7 +266,8 @@ mod tests {
             (index, StoredBatch { index, term: *term, committed: index <= committed, records })
         };
         let entries: BTreeMap<_, _> = (1..).zip(terms).map(entry).collect();
-        let (broker, last) = (broker_name(broker), terms.len() as u64);
+        let broker = broker_name(broker);
+        let last = terms.len() as u64;
         StoredLog { broker, committed, last, entries, digest, ..StoredLog::default() }
     }
 

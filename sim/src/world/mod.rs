@@ -164,14 +164,16 @@ async fn run_phases(
     began: Duration,
     ending: Ending,
 ) -> Outcome {
-    let (phases, ms) = (&tape.world.phases, Duration::from_millis);
+    let phases = &tape.world.phases;
+    let ms = Duration::from_millis;
     let (phase, phases_seen) = watch::channel(Phase::Start);
     let enter = |next: Phase| {
         tracing::info!(target: PHASES, "{next:?}");
         phase.send_replace(next);
     };
     let mirror = mirror::start(tape, &brokers, &fault_log, &phases_seen);
-    let (plan, bootstrap) = (Arc::new(plan(tape)), addresses(brokers.iter()));
+    let plan = Arc::new(plan(tape));
+    let bootstrap = addresses(brokers.iter());
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
     let mut drive = task::spawn("workload", client_hosts::drive(workload.clone(), brokers.clone()));
 
@@ -311,12 +313,14 @@ async fn inspect(
     began: Duration,
     findings: &mut Vec<Finding>,
 ) -> Vec<String> {
-    let (nodes, brokers) = (&members(hosts), &brokers(hosts));
+    let nodes = &members(hosts);
+    let brokers = &brokers(hosts);
     findings.extend(tier::check(tape, brokers, fault_log).await);
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
-    let (mut baseline, runs) = (None, |experiment| tape.lists(experiment).unwrap_or(true));
+    let mut baseline = None;
+    let runs = |experiment| tape.lists(experiment).unwrap_or(true);
     // Scenarios need healthy brokers.
     if findings.is_empty() {
         baseline = stability::Baseline::take(nodes, latencies_max(tape)[1]);
@@ -389,7 +393,8 @@ fn unexplained(exit: &Exit) -> Finding {
 
 /// What [`CheckContext::latencies_max`] is in this world.
 fn latencies_max(tape: &Tape) -> [Duration; 2] {
-    let (healed, idle) = (tape.world.latency_max(), tape.clients.idle_partitions.unsigned_abs());
+    let healed = tape.world.latency_max();
+    let idle = tape.clients.idle_partitions.unsigned_abs();
     [healed + OPENED_WITHIN * idle + BUGGIFY_DELAYS_BY * idle.min(1), healed]
 }
 
@@ -419,7 +424,9 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         };
         since(*span.start())..=since(end)
     });
-    let (mut restarts, mut fault_spans, mut isolations) = (vec![], vec![], vec![]);
+    let mut restarts = vec![];
+    let mut fault_spans = vec![];
+    let mut isolations = vec![];
     for broker in brokers {
         restarts.extend(broker.restarts().into_iter().map(|at| (broker.index, since(at))));
     }

@@ -215,7 +215,8 @@ impl Watcher {
 
     /// Records upsets and recoveries. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let (mut attempt, mut counted) = (None, 0);
+        let mut attempt = None;
+        let mut counted = 0;
         loop {
             let before = world().elapsed();
             clock::sleep(POLL_INTERVAL).await;

@@ -136,7 +136,8 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
     let valid = |log: &Batches| {
         BTreeSet::from_iter(log.batches.iter().copied().filter(|batch| !was_corrupted(batch.0)))
     };
-    let (one, other) = (valid(one), valid(other));
+    let one = valid(one);
+    let other = valid(other);
     let covered = one.first()?.0.max(other.first()?.0)..=one.last()?.0.min(other.last()?.0);
     let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.0));
     different.next().map(|batch| format!("only one of them has {batch:?}"))

@@ -30,7 +30,8 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
     let logs = || brokers.iter().flat_map(|broker| logs(topics, broker, fault_log));
     // Retention counts records at the end too, which a loss of power or another leader may take away.
     let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
-    let (began, now_ms) = (clock::now(), clock::wall_ms());
+    let began = clock::now();
+    let now_ms = clock::wall_ms();
     let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
     let too_much =
         lasting(began + limit, || async { logs().find_map(|log| log.keeps_too_much(now_ms)) }).await;
@@ -70,7 +71,8 @@ impl RetainedLog<'_> {
     }
 
     fn keeps_too_little(&self) -> Option<String> {
-        let (kept, oldest) = (self.setting("retention.bytes")?, &self.segments[0].path);
+        let kept = self.setting("retention.bytes")?;
+        let oldest = &self.segments[0].path;
         let left: u64 = self.segments.iter().map(|segment| segment.len).sum();
         let has_other_cause = self.plan.is_compacted()
             || self.plan.trim == TrimPlan::Records

@@ -44,8 +44,9 @@ pub async fn check(
         return None;
     }
     let index = brokers.iter().position(BrokerHost::is_controller)?;
-    let (lost, name, sync) =
-        (&brokers[index], brokers[index].name(), Duration::from_millis(rng.range(SYNC_MS)));
+    let lost = &brokers[index];
+    let name = brokers[index].name();
+    let sync = Duration::from_millis(rng.range(SYNC_MS));
     tracing::info!(target: logs::LOSSES, broker = %name, "{name} is Killed by the check `failover`, and all syncs take {sync:?}");
     for broker in brokers {
         let latency =

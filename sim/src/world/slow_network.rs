@@ -40,7 +40,8 @@ enum Slowness {
 
 /// Checks some of the clusters.
 pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAddr>) -> Option<Finding> {
-    let (seed, rng) = (tape.seed, Stream::detached(tape.seed, "slow-network"));
+    let seed = tape.seed;
+    let rng = Stream::detached(tape.seed, "slow-network");
     if brokers.len() < 2 || !tape.lists(Experiment::SlowNetwork).unwrap_or(rng.chance(CHECKED)) {
         return None;
     }
@@ -102,7 +103,8 @@ fn slow_down_names(brokers: &[BrokerHost], slowness: Slowness, until: Instant) {
 }
 
 fn has_batch(broker: &BrokerHost) -> bool {
-    let (disk, dir) = (DiskCtl::current(), format!("/{TOPIC}-0/"));
+    let disk = DiskCtl::current();
+    let dir = format!("/{TOPIC}-0/");
     let files = disk.files(broker.key);
     let mut segments = files.iter().filter(|file| file.path.contains(&dir) && file.path.ends_with(".log"));
     segments

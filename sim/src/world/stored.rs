@@ -53,7 +53,8 @@ impl StoredLog {
 
     /// The records of its valid batches by offset, without markers, and without those of aborted and open transactions.
     pub fn records(&self) -> BTreeMap<i64, Record> {
-        let (mut found, mut commits) = (BTreeMap::new(), BTreeMap::new());
+        let mut found = BTreeMap::new();
+        let mut commits = BTreeMap::new();
         for (header, bytes) in self.batches.iter().rev().filter(|(_, bytes)| verify_crc(bytes).is_ok()) {
             let records = decode_records(bytes).unwrap_or_default();
             if header.is_control() {
@@ -78,7 +79,8 @@ impl StoredLog {
 
 /// Reads the logs of all partitions.
 pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
-    let (disk, mut partitions) = (DiskCtl::current(), Partitions::new());
+    let disk = DiskCtl::current();
+    let mut partitions = Partitions::new();
     for broker in brokers {
         let files = disk.files(broker.key);
         let mut segments: BTreeMap<&str, Vec<_>> = BTreeMap::new();
@@ -92,7 +94,8 @@ pub(super) fn partitions(brokers: &[BrokerHost]) -> Partitions {
             if LogId::parse_dir_name(dir_name).is_none() {
                 continue;
             }
-            let (of_log, mut log) = (segments.remove(&*dir).unwrap_or_default(), StoredLog::default());
+            let of_log = segments.remove(&*dir).unwrap_or_default();
+            let mut log = StoredLog::default();
             for (name, file) in &of_log {
                 if !of_log.iter().any(|(other, _)| name.is_replaced_by(other)) {
                     log.add_segment(*name, &disk.read_cached(broker.key, &file.path, 0, file.len as usize));

@@ -130,7 +130,8 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
     if tape.clients.idle_partitions > 0 || tape.clients.clients.is_empty() {
         return;
     }
-    let (latency, shared) = (tape.world.latency_max(), fault_log.clone());
+    let latency = tape.world.latency_max();
+    let shared = fault_log.clone();
     super::observe(&hosts, move |value| match value.downcast_ref() {
         Some(Observation::ControllerElected { .. }) => shared.lock().troubles.elections += 1,
         Some(Observation::Replica(
@@ -145,7 +146,8 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
         }
         Some(Observation::Replica(log, ReplicaObservation::IsrRejected { request })) => {
             let mut faults = shared.lock();
-            let (requested, partition) = (&mut faults.troubles.requested, log.partition_id());
+            let requested = &mut faults.troubles.requested;
+            let partition = log.partition_id();
             if requested.get(&partition).is_some_and(|last| last.id == (node::current(), *request)) {
                 requested.remove(&partition);
             }
@@ -172,7 +174,8 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
 
 impl Sampler {
     fn sample(&mut self, log: &mut FaultLog, times @ (before, now): (Duration, Duration)) {
-        let (image, mut sample) = (log.newest.image(), Sample::default());
+        let image = log.newest.image();
+        let mut sample = Sample::default();
         self.add_faults(&mut sample, log, &image, times);
         self.add_random_events(&mut sample, &image, times);
         let longest = sample
@@ -322,7 +325,8 @@ impl Sampler {
             }
         }
         for topic in image.topics() {
-            let (before, min_isr) = (self.image.topic(topic.id), image.min_insync_replicas_of(topic.id));
+            let before = self.image.topic(topic.id);
+            let min_isr = image.min_insync_replicas_of(topic.id);
             for (index, next) in topic.partitions() {
                 let former = before.and_then(|it| it.partition(index));
                 let has_epoch = former.is_some_and(|it| it.leader_epoch == next.leader_epoch);

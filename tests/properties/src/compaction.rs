@@ -23,7 +23,8 @@ pub fn compaction(input: &[u8]) {
 fn rewrite(batch: &Batch) {
     let keeps = |record: &KeyedRecord| batch.header.crc >> (record.offset.0 % 32) & 1 == 1;
     let Ok(kept) = batch.retain(1, keeps) else { return };
-    let (mut expected, mut found) = (Vec::new(), Vec::new());
+    let mut expected = Vec::new();
+    let mut found = Vec::new();
     scan_keys(batch, 1, |record| expected.extend(keeps(record).then_some(*record)))
         .expect("it was rewritten");
     if let Some(kept) = kept {

@@ -56,7 +56,8 @@ mod tests {
 
     /// A snapshot with a broker and topic `a`. Then `b` is created, and `a` gets a partition and a setting.
     fn log() -> Vec<u8> {
-        let (a, b): (&[u8], &[u8]) = (&[0xa; 16], &[0xb; 16]);
+        let a: &[u8] = &[0xa; 16];
+        let b: &[u8] = &[0xb; 16];
         let header: &[&[u8]] = &[&[1, 2, 0, 0, 0, 0x10, 1, 0, 1], LONG_ONE, &[0, 0, 1]];
         let brokers: &[&[u8]] = &[ONE, ONE, ONE, LONG_ONE, &[1; 16], NONE, NONE, &[0; 4]];
         let topics: &[&[u8]] = &[ONE, a, ONE, b"a", a, ONE, REPLICAS, REPLICAS, &[0], ONE, ONE, NONE];

@@ -57,7 +57,8 @@ fn classic_group(subscription: Bytes, assignment: Bytes) -> Record {
 fn replies_to_a_join(loader: Loader) -> usize {
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
     let now = Instant::now();
-    let (image, mut coordinator) = (Image::default(), loader.finish_loading(now, Millis(1)));
+    let image = Image::default();
+    let mut coordinator = loader.finish_loading(now, Millis(1));
     let request = ConsumerHeartbeat { group_id: "g".into(), member_id: "new".into(), ..Default::default() };
     let mut events = vec![Event::ConsumerHeartbeat { slot: Slot(0), request: Box::new(request) }];
     let mut actions = Vec::new();

@@ -59,7 +59,8 @@ mod tests {
     fn segments() -> impl Strategy<Value = Vec<u8>> {
         let counts = prop::collection::vec(1..5_usize, 0..5);
         (any::<u8>(), counts, 0..200_usize).prop_map(|(first, counts, zeros)| {
-            let (mut bytes, mut base) = (vec![first], i64::from(first));
+            let mut bytes = vec![first];
+            let mut base = i64::from(first);
             for count in counts {
                 let options = BatchOptions { base_offset: Offset(base), ..BatchOptions::default() };
                 bytes.extend(build_batch(&vec![Record::default(); count], options).unwrap());

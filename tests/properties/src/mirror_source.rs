@@ -13,7 +13,8 @@ const CRC: std::ops::Range<usize> = 17..21;
 /// or become valid ones that continue the mirror's log.
 pub fn mirror_source(input: &[u8]) {
     let Some((first, rest)) = input.split_first() else { return };
-    let (version, frame) = (i16::from(first % 16), Bytes::copy_from_slice(rest));
+    let version = i16::from(first % 16);
+    let frame = Bytes::copy_from_slice(rest);
     drop(decode_checked::<m::FetchRequest>(version, frame.clone()));
     drop(decode_checked::<m::ListOffsetsRequest>(version, frame.clone()));
     drop(decode_checked::<m::MetadataRequest>(version, frame.clone()));
@@ -74,8 +75,8 @@ mod tests {
 
     fn batches() -> impl Strategy<Value = Vec<u8>> {
         (0..3_u8, 0..9_u8, any::<bool>()).prop_map(|(end, codec, transactional)| {
-            let (compression, producer_id) =
-                (Compression::from_code(codec).unwrap_or_default(), ProducerId(1));
+            let compression = Compression::from_code(codec).unwrap_or_default();
+            let producer_id = ProducerId(1);
             let options = BatchOptions { compression, producer_id, transactional, ..BatchOptions::default() };
             let records = vec![Record::default(); 3];
             let batch =

@@ -11,7 +11,8 @@ pub fn producer_snapshot(input: &[u8]) {
     let mut sealed = [&VERSION[..], input].concat();
     sealed.extend_from_slice(&crc32c(&sealed).to_be_bytes());
     let Ok(table) = ProducerTable::decode(&sealed) else { return };
-    let (transactions, end) = (table.transactions(), table.end());
+    let transactions = table.transactions();
+    let end = table.end();
     assert!(transactions.last_stable(end) <= end, "the last stable offset lies within the log");
     let mut aborted = transactions.aborted().overlapping(Offset::ZERO, end);
     assert!(aborted.all(|aborted| aborted.marker < end), "markers lie within the log");

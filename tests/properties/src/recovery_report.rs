@@ -27,11 +27,16 @@ mod tests {
         let position = || prop_oneof![0..3_u64, Just(u64::MAX)];
         (number(), number(), position(), position()).prop_map(
             |(recovery, heard_of, last_term, last_index)| {
-                let (node, log_id, state) = (NodeId(1), TopicId::NONE.0, State::new());
-                let (founders, voters) = ([(node, log_id)].into(), [(NodeId(2), log_id)].into());
+                let node = NodeId(1);
+                let log_id = TopicId::NONE.0;
+                let state = State::new();
+                let founders = [(node, log_id)].into();
+                let voters = [(NodeId(2), log_id)].into();
                 let metadata =
                     Some(MetadataCopy { recovery, founders, voters, last_term, last_index, state });
-                let (cluster_id, problems, logs) = ("c".to_owned(), vec![], vec![]);
+                let cluster_id = "c".to_owned();
+                let problems = vec![];
+                let logs = vec![];
                 let report =
                     Report { node, cluster_id, log_id, prepared_for: 0, heard_of, problems, logs, metadata };
                 report.encode().into_bytes()

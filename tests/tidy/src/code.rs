@@ -38,7 +38,8 @@ pub fn blank(text: &str) -> String {
 
 /// The length of a comment that may contain nested ones.
 fn block_comment(text: &[u8]) -> usize {
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < text.len() {
         if text[at..].starts_with(b"/*") {
             (depth, at) = (depth + 1, at + 2);

@@ -62,7 +62,8 @@ pub fn packages() -> Result<Vec<Package>, cargo_metadata::Error> {
 
 fn beneath(metadata: &Metadata, id: &PackageId) -> BTreeSet<String> {
     let nodes = metadata.resolve.as_ref().map_or(&[][..], |resolve| &resolve.nodes);
-    let (mut seen, mut left) = (BTreeSet::new(), vec![id]);
+    let mut seen = BTreeSet::new();
+    let mut left = vec![id];
     while let Some(id) = left.pop() {
         let Some(node) = nodes.iter().find(|node| node.id == *id) else { continue };
         for dependency in &node.deps {

@@ -103,7 +103,8 @@ fn exports(lib: &Source) -> Vec<(&str, Path<'_>)> {
 
 /// The resolved paths that begin with `crate` or `super`, in imports and elsewhere, each with its position.
 fn named_paths<'a>(source: &'a Source, module: &[&'a str]) -> Vec<(usize, Path<'a>)> {
-    let (code, inline) = (&source.code, inline_modules(source));
+    let code = &source.code;
+    let inline = inline_modules(source);
     let mut paths = vec![];
     for at in source.code_has("crate").chain(source.code_has("super")) {
         let around = || inline.iter().filter(|inline| inline.body.contains(&at));

@@ -54,7 +54,8 @@ fn is_phrase(text: &str, words: &[(usize, &str)], parts: &[&str]) -> bool {
 /// The words of a text with their positions. Names in snake case and camel case are split into their words.
 fn words(text: &str) -> Vec<(usize, &str)> {
     let mut words = vec![];
-    let (mut start, mut previous) = (0, b' ');
+    let mut start = 0;
+    let mut previous = b' ';
     for (at, byte) in text.bytes().chain([b' ']).enumerate() {
         let is_hump = previous.is_ascii_lowercase() && byte.is_ascii_uppercase();
         if previous.is_ascii_alphabetic() && (is_hump || !byte.is_ascii_alphabetic()) {

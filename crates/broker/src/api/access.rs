@@ -59,7 +59,8 @@ impl Grants {
         let Some(restricted) = self.access.0.as_ref().filter(|_| self.access.rules() != self.rules) else {
             return true;
         };
-        let (image, mut yielder) = (restricted.authorizer.controller.image(), Yielder::default());
+        let image = restricted.authorizer.controller.image();
+        let mut yielder = Yielder::default();
         for Grant { need, name } in &self.all {
             yielder.tick().await;
             let need = Need { resource: Resource { kind: need.resource.kind, name }, ..*need };
@@ -157,8 +158,9 @@ impl Access {
     /// The same client, for decisions long after the request. It keeps no part of the request's frame.
     pub(super) fn lasting(&self) -> Access {
         Access(self.0.as_deref().map(|Restricted { authorizer, principal, peer, key, .. }| {
-            let (authorizer, principal, has_caught_up) =
-                (authorizer.clone(), principal.clone(), AtomicBool::new(true));
+            let authorizer = authorizer.clone();
+            let principal = principal.clone();
+            let has_caught_up = AtomicBool::new(true);
             Arc::new(Restricted {
                 authorizer,
                 principal,
@@ -211,7 +213,8 @@ impl Access {
 
     /// Checks what each of the items needs, and returns the names of those that are denied.
     pub(super) async fn denied<T: Sync>(&self, items: &[T], need: fn(&T) -> Need<'_>) -> Denied {
-        let (mut denied, mut yielder) = (Denied::default(), Yielder::default());
+        let mut denied = Denied::default();
+        let mut yielder = Yielder::default();
         if self.is_restricted() {
             for item in items {
                 yielder.tick().await;

@@ -41,14 +41,17 @@ pub(super) async fn handle(
     request: AddPartitionsToTxnRequest,
     transactions: &Arc<TxnCoordinators>,
 ) -> Reply {
-    let (responder, response) = (call.responder(), AddPartitionsToTxnResponse::default());
+    let responder = call.responder();
+    let response = AddPartitionsToTxnResponse::default();
     if call.version >= BATCHED_SINCE {
         if let Err(error) = call.access.check(Operation::ClusterAction, Resource::CLUSTER).await {
             return call.ready(&response.with_error_code(error.code()));
         }
-        let (transactions, deadline) = (transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+        let transactions = transactions.clone();
+        let deadline = call.received + COORDINATOR_TIMEOUT;
         return Reply::Pending(Box::pin(async move {
-            let (mut results, mut yielder) = (vec![], Yielder::default());
+            let mut results = vec![];
+            let mut yielder = Yielder::default();
             for asked in request.transactions {
                 yielder.tick().await;
                 let topics = add_or_verify(&transactions, &asked, deadline).await;
@@ -91,8 +94,8 @@ async fn add_or_verify(
         Ok(partitions) => partitions,
         Err(results) => return results,
     };
-    let (id, producer) =
-        (shared_str(&asked.transactional_id), producer(asked.producer_id, asked.producer_epoch));
+    let id = shared_str(&asked.transactional_id);
+    let producer = producer(asked.producer_id, asked.producer_epoch);
     if !asked.verify_only {
         let code =
             ask(transactions, id, Request::Add { producer, partitions, is_version_2: false }, deadline).await;

@@ -25,7 +25,8 @@ pub(super) async fn handle(
         request.cluster_id.as_deref(),
         cluster_id,
     );
-    let (responder, controller) = (call.responder(), controller.clone());
+    let responder = call.responder();
+    let controller = controller.clone();
     let deadline = call.deadline(request.timeout_ms);
     let change = super::Change::new(&call.client, format_args!("give node {} a vote", request.voter_id));
     Reply::Pending(Box::pin(async move {
@@ -43,7 +44,8 @@ async fn add(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let key = key?;
-    let (members, node) = (controller.members_to_change(deadline).await?, key.node);
+    let members = controller.members_to_change(deadline).await?;
+    let node = key.node;
     if members.voting_nodes().contains(&node) {
         return Err(Failure {
             code: ErrorCode::DuplicateVoter,

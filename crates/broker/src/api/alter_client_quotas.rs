@@ -29,7 +29,8 @@ pub(super) async fn handle(
     controller: &Controller,
     audit: &Audit,
 ) -> Reply {
-    let (mut parsed, mut yielder) = (Vec::with_capacity(request.entries.len()), Yielder::default());
+    let mut parsed = Vec::with_capacity(request.entries.len());
+    let mut yielder = Yielder::default();
     for entry in &request.entries {
         yielder.tick().await;
         parsed.push(parse(entry));

@@ -33,8 +33,11 @@ pub(super) async fn handle(
         }
     };
     // The places of the results that the controller decides on, and its moves.
-    let (mut places, mut moves, mut topics) = (vec![], vec![], Vec::with_capacity(request.topics.len()));
-    let (mut messages, mut yielder) = (Messages::default(), Yielder::default());
+    let mut places = vec![];
+    let mut moves = vec![];
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut messages = Messages::default();
+    let mut yielder = Yielder::default();
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in &topic.partitions {
@@ -89,7 +92,8 @@ fn to_forward(
 }
 
 fn change(call: &Call, image: &Image, asked: &PartitionMove) -> Change {
-    let (topic, index) = (image.topic(asked.topic).map_or("", |topic| &*topic.name), asked.partition);
+    let topic = image.topic(asked.topic).map_or("", |topic| &*topic.name);
+    let index = asked.partition;
     let what = match &asked.target {
         Some(target) => format!("move {topic}-{index} to the brokers {}", listed(target.iter().copied())),
         None => format!("cancel the move of {topic}-{index}"),

@@ -18,7 +18,9 @@ pub(super) async fn handle(
     replicas: &Replicas,
     data_dirs: &Arc<DataDirs>,
 ) -> Reply {
-    let (table, mut results, mut yielder) = (replicas.table(), vec![], Yielder::default());
+    let table = replicas.table();
+    let mut results = vec![];
+    let mut yielder = Yielder::default();
     for requested in request.dirs {
         yielder.tick().await;
         let dir = find_dir(data_dirs, requested.path.as_str());

@@ -58,8 +58,10 @@ pub(super) async fn alter_resources(
     let key = |resource: &Resource| (resource.kind, resource.name.clone());
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
     let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
-    let (mut edits, mut changes) = (vec![], vec![]);
-    let (mut yielder, mut probed) = (Yielder::default(), None);
+    let mut edits = vec![];
+    let mut changes = vec![];
+    let mut yielder = Yielder::default();
+    let mut probed = None;
     for resource in resources {
         yielder.tick().await;
         checked.push(if duplicates.contains(&key(&resource)) {
@@ -74,7 +76,8 @@ pub(super) async fn alter_resources(
                 .alter_loggers(call, controller.node(), loggers, validate_only)
                 .map(|()| (BROKER_LOGGER, None))
         } else {
-            let (kind, mode_change) = (resource.kind, resource.mode_change());
+            let kind = resource.kind;
+            let mode_change = resource.mode_change();
             resource.into_edits(controller, config).map(|resource_edits| {
                 changes.extend((!validate_only).then(|| change(call, &resource_edits)));
                 edits.push(resource_edits);
@@ -87,7 +90,8 @@ pub(super) async fn alter_resources(
     }
     let request = Request::AlterConfigs { resources: edits, validate_only };
     let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
-    let (mut results, mut changes) = (ItemResults::from(response), changes.into_iter());
+    let mut results = ItemResults::from(response);
+    let mut changes = changes.into_iter();
     let mut result = |(kind, mode_change): (i8, Option<String>)| {
         // The controller has no part in a change of loggers.
         if kind == BROKER_LOGGER {

@@ -44,7 +44,8 @@ pub(super) async fn handle(
     controller: &Controller,
     creator: &TopicCreator,
 ) -> Reply {
-    let (responder, group_id) = (call.responder(), request.group_id);
+    let responder = call.responder();
+    let group_id = request.group_id;
     if let Err(refusal) = require_level(&call, controller).await {
         return Reply::Ready(encode(responder, vec![], Err(refusal)));
     }
@@ -68,7 +69,9 @@ pub(super) async fn handle(
 
 /// The offsets for the coordinator, and the results with the errors of all other partitions.
 async fn admit(call: &Call, asked: Vec<AskedTopic>, image: &Image) -> (Offsets, Vec<TopicResult>) {
-    let (mut offsets, mut results, mut yielder) = (Offsets::new(), vec![], Yielder::default());
+    let mut offsets = Offsets::new();
+    let mut results = vec![];
+    let mut yielder = Yielder::default();
     for AskedTopic { topic_name, partitions, .. } in asked {
         yielder.tick().await;
         let allowed = call.access.check(Operation::Read, Resource::topic(&topic_name)).await;
@@ -78,7 +81,8 @@ async fn admit(call: &Call, asked: Vec<AskedTopic>, image: &Image) -> (Offsets, 
         let mut result = TopicResult::default().with_topic_name(topic_name).with_topic_id(topic_id.0);
         for partition in partitions {
             yielder.tick().await;
-            let (index, offset) = (PartitionIndex(partition.partition_index), Offset(partition.start_offset));
+            let index = PartitionIndex(partition.partition_index);
+            let offset = Offset(partition.start_offset);
             let (code, message) = if let Some(denied) = &denied {
                 denied.clone()
             } else if topic.and_then(|topic| topic.partition(index)).is_none() {

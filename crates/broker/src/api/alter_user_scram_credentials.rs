@@ -31,16 +31,19 @@ pub(super) async fn handle(
     controller: &Controller,
     audit: &Arc<Audit>,
 ) -> Reply {
-    let (mut results, mut changes) = (vec![], vec![]);
+    let mut results = vec![];
+    let mut changes = vec![];
     for (user, change) in by_user(&request).await {
         match change {
             Ok(change) => changes.push(change),
             Err(error) => results.push(result(user, Err(error.into()))),
         }
     }
-    let (responder, client, deadline) =
-        (call.responder(), call.client.clone(), call.received + REQUEST_TIMEOUT);
-    let (controller, audit) = (controller.clone(), audit.clone());
+    let responder = call.responder();
+    let client = call.client.clone();
+    let deadline = call.received + REQUEST_TIMEOUT;
+    let controller = controller.clone();
+    let audit = audit.clone();
     // A pending reply is also sent to a client that deletes its own user.
     Reply::Pending(Box::pin(async move {
         for changes in changes.chunks(USERS_AT_ONCE) {
@@ -67,7 +70,8 @@ pub(super) async fn handle(
 async fn by_user(
     request: &AlterUserScramCredentialsRequest,
 ) -> BTreeMap<&str, Result<UserChange, CredentialError>> {
-    let (mut changes, mut yielder) = (BTreeMap::new(), Yielder::default());
+    let mut changes = BTreeMap::new();
+    let mut yielder = Yielder::default();
     for deletion in &request.deletions {
         yielder.tick().await;
         add(

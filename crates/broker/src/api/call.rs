@@ -47,7 +47,8 @@ impl Call {
 
     /// Encodes the response later, when the request is already dropped.
     pub fn responder(&self) -> Responder {
-        let (correlation, bytes_max) = (self.head.correlation, self.response_bytes_max);
+        let correlation = self.head.correlation;
+        let bytes_max = self.response_bytes_max;
         Responder { key: self.key, version: self.version, correlation, bytes_max }
     }
 

@@ -33,8 +33,11 @@ pub(super) async fn handle(
     controller: &Controller,
     budgets: &Budgets,
 ) -> Reply {
-    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
-    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let responder = call.responder();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
+    let access = call.access.clone();
+    let coordinators = coordinators.clone();
+    let controller = controller.clone();
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         for id in &request.group_ids {
@@ -70,7 +73,9 @@ async fn describe(
     access: &Access,
     version: i16,
 ) -> Result<DescribedGroup, Refusal> {
-    let (mut members, mut checked, mut yielder) = (vec![], BTreeSet::new(), Yielder::default());
+    let mut members = vec![];
+    let mut checked = BTreeSet::new();
+    let mut yielder = Yielder::default();
     for member in &group.members {
         yielder.tick().await;
         for id in member.assigned.keys().chain(member.target.keys()) {

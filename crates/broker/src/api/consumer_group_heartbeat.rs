@@ -44,7 +44,8 @@ pub(super) async fn handle(
     controller: &Controller,
     config: &Config,
 ) -> Reply {
-    let (responder, protocols) = (call.responder(), &config.group_protocols);
+    let responder = call.responder();
+    let protocols = &config.group_protocols;
     let admitted = match require_protocol(&call, controller, protocols).await {
         Ok(()) => admit(&call, &request, protocols).await,
         Err(refusal) => Err(refusal),
@@ -87,7 +88,8 @@ async fn admit(
     request: &ConsumerGroupHeartbeatRequest,
     protocols: &GroupProtocols,
 ) -> Result<ConsumerHeartbeat, Refusal> {
-    let (mut names, mut yielder) = (BTreeSet::new(), Yielder::default());
+    let mut names = BTreeSet::new();
+    let mut yielder = Yielder::default();
     for name in request.subscribed_topic_names.iter().flatten() {
         yielder.tick().await;
         let allowed = call.access.check(Operation::Describe, Resource::topic(name)).await;

@@ -27,7 +27,8 @@ pub(super) async fn handle(call: Call, request: CreateAclsRequest, authorizer: &
 }
 
 async fn create(call: &Call, creations: &[AclCreation], authorizer: &Authorizer) -> Vec<AclCreationResult> {
-    let (mut read, mut yielder) = (Vec::with_capacity(creations.len()), Yielder::default());
+    let mut read = Vec::with_capacity(creations.len());
+    let mut yielder = Yielder::default();
     for creation in creations {
         yielder.tick().await;
         read.push(acl_of(creation));

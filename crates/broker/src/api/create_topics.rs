@@ -50,7 +50,8 @@ pub(super) async fn handle(
     }
     let lacks_store = |topic: &CreatableTopic| store_failure.clone().filter(|_| needs_store(topic));
     let mut topics = Vec::with_capacity(request.topics.len());
-    let (mut changes, mut yielder) = (vec![], Yielder::default());
+    let mut changes = vec![];
+    let mut yielder = Yielder::default();
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
         if !denied.contains(&topic.name) {

@@ -44,7 +44,8 @@ async fn delete(
     if filters.len() > ITEMS_MAX {
         return Err(ControllerError::TooManyItems { items: filters.len() }.into());
     }
-    let (controller, deadline) = (&authorizer.controller, call.received + REQUEST_TIMEOUT);
+    let controller = &authorizer.controller;
+    let deadline = call.received + REQUEST_TIMEOUT;
     let image = controller.current_image(deadline).await?;
     let selected = select(image.acls(), filters, deadline).await?;
     let all: BTreeSet<Arc<Acl>> = selected.iter().flatten().flatten().cloned().collect();
@@ -52,7 +53,8 @@ async fn delete(
     if !all.is_empty() {
         let acls = all.iter().map(|acl| (**acl).clone()).collect();
         let mut results = ItemResults::from(controller.request(Request::DeleteAcls { acls }, deadline).await);
-        let (mut failure, mut yielder) = (None, Yielder::default());
+        let mut failure = None;
+        let mut yielder = Yielder::default();
         for acl in all {
             yielder.tick().await;
             failure = match results.next() {
@@ -75,7 +77,8 @@ async fn select(
     filters: &[DeleteAclsFilter],
     deadline: Instant,
 ) -> Result<Vec<Selected>, Failure> {
-    let (mut selected, mut count) = (Vec::with_capacity(filters.len()), 0);
+    let mut selected = Vec::with_capacity(filters.len());
+    let mut count = 0;
     for filter in filters {
         // Each filter may read all ACLs.
         tokio::task::yield_now().await;

@@ -18,7 +18,8 @@ use crate::{
 };
 
 pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinators: &Coordinators) -> Reply {
-    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
     let mut submitted = Vec::with_capacity(request.groups_names.len());
     let mut yielder = Yielder::default();
     for name in request.groups_names {

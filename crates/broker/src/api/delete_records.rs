@@ -29,7 +29,8 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
-            let (index, before) = (requested.partition_index, Offset(requested.offset));
+            let index = requested.partition_index;
+            let before = Offset(requested.offset);
             let submitted = match lookup.resolve(Some(topic.name.as_str()), TopicId::NONE, index) {
                 _ if denied.contains(&topic.name) => Err(ErrorCode::TopicAuthorizationFailed),
                 Ok(partition) if partition.is_internal() => Err(ErrorCode::InvalidTopicException),

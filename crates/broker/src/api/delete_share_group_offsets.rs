@@ -35,12 +35,15 @@ pub(super) async fn handle(
     coordinators: &Coordinators,
     controller: &Controller,
 ) -> Reply {
-    let (responder, group_id) = (call.responder(), request.group_id);
+    let responder = call.responder();
+    let group_id = request.group_id;
     if let Err(refusal) = require_level(&call, controller).await {
         return Reply::Ready(encode(responder, vec![], Err(refusal)));
     }
     let image = controller.image();
-    let (mut topics, mut results, mut yielder) = (BTreeSet::new(), vec![], Yielder::default());
+    let mut topics = BTreeSet::new();
+    let mut results = vec![];
+    let mut yielder = Yielder::default();
     for asked in request.topics {
         yielder.tick().await;
         let allowed = call.access.check(Operation::Read, Resource::topic(&asked.topic_name)).await;

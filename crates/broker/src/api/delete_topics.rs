@@ -92,7 +92,9 @@ async fn authorize(
     image: &Image,
     keys: Vec<TopicKey>,
 ) -> (Vec<TopicKey>, Vec<DeletableTopicResult>) {
-    let (mut allowed, mut denied, mut yielder) = (vec![], BTreeMap::new(), Yielder::default());
+    let mut allowed = vec![];
+    let mut denied = BTreeMap::new();
+    let mut yielder = Yielder::default();
     for (name, id) in keys {
         yielder.tick().await;
         let existing = name.as_ref().map_or_else(|| image.topic(id), |name| image.topic_by_name(name));

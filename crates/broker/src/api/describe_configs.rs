@@ -98,7 +98,8 @@ fn settings_of(
     effective_config: &EffectiveConfig,
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<Described>, (ErrorCode, String)> {
-    let (image, node) = (controller.image(), controller.node());
+    let image = controller.image();
+    let node = controller.node();
     let name = resource.resource_name.as_str();
     match resource.resource_type {
         TOPIC => {

@@ -29,8 +29,9 @@ pub(super) async fn handle(
     coordinators: &Arc<Coordinators>,
     budgets: &Budgets,
 ) -> Reply {
-    let (responder, coordinators, deadline) =
-        (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let coordinators = coordinators.clone();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {

@@ -37,7 +37,8 @@ pub(super) async fn handle(
     data_dirs: &Arc<DataDirs>,
 ) -> Reply {
     let mut logs = requested_logs(&replicas.table(), &request).await;
-    let (responder, data_dirs) = (call.responder(), data_dirs.clone());
+    let responder = call.responder();
+    let data_dirs = data_dirs.clone();
     let deadline = call.received + SPACE_TIMEOUT;
     Reply::Pending(Box::pin(async move {
         let mut results = vec![];
@@ -51,7 +52,8 @@ pub(super) async fn handle(
 
 /// The partitions in the request, without duplicates. All partitions if the request has no topics.
 async fn requested_logs(table: &PartitionTable, request: &DescribeLogDirsRequest) -> Logs {
-    let (mut logs, mut yielder) = (Logs::new(), Yielder::default());
+    let mut logs = Logs::new();
+    let mut yielder = Yielder::default();
     let Some(topics) = &request.topics else {
         for partition in table.iter() {
             yielder.tick().await;

@@ -26,7 +26,8 @@ const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
     let denied =
         call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
-    let (responder, replicas) = (call.responder(), replicas.clone());
+    let responder = call.responder();
+    let replicas = replicas.clone();
     Reply::Pending(Box::pin(async move {
         // The time begins when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
@@ -37,7 +38,8 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
             producers_left: PRODUCERS_MAX,
             messages: Messages::default(),
         };
-        let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
+        let mut topics = Vec::with_capacity(request.topics.len());
+        let mut yielder = Yielder::default();
         for topic in request.topics {
             topics.push(description.topic(topic, &mut yielder).await);
         }
@@ -102,7 +104,8 @@ impl Description {
         &mut self,
         partition: &Partition,
     ) -> Result<Vec<ProducerState>, (ErrorCode, Option<&'static str>)> {
-        let (mut all, mut after) = (vec![], None);
+        let mut all = vec![];
+        let mut after = None;
         loop {
             let page = partition.producers(after, self.deadline).await.map_err(|error| (error, None))?;
             let Some(last) = page.last() else { break };

@@ -42,7 +42,9 @@ pub(super) async fn handle(
     if requested != Some((METADATA_TOPIC, METADATA_PARTITION)) {
         return call.ready(&unknown_partitions(&request));
     }
-    let (responder, controller, data_dirs) = (call.responder(), controller.clone(), data_dirs.clone());
+    let responder = call.responder();
+    let controller = controller.clone();
+    let data_dirs = data_dirs.clone();
     let listener = config.quorum.as_ref().map(|quorum| quorum.listener.name.clone()).unwrap_or_default();
     Reply::Pending(Box::pin(async move {
         let ends = controller.metadata_log_ends().await;
@@ -79,7 +81,8 @@ fn metadata_partition(
     ends: &BTreeMap<(u64, Uuid), u64>,
     version: i16,
 ) -> PartitionData {
-    let (this_node, own_directory) = (controller.node().0, data_dirs.metadata_id());
+    let this_node = controller.node().0;
+    let own_directory = data_dirs.metadata_id();
     let quorum = controller.quorum();
     let Some(leader) = quorum.leader else {
         let error = ErrorCode::NotLeaderOrFollower.code();

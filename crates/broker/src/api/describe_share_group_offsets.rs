@@ -53,13 +53,17 @@ pub(super) async fn handle(
     budgets: &Budgets,
 ) -> Reply {
     let level = require_level(&call, controller).await;
-    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
-    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let responder = call.responder();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
+    let access = call.access.clone();
+    let coordinators = coordinators.clone();
+    let controller = controller.clone();
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         let states = ShareStates::new(controller.clone());
         for asked in request.groups {
-            let (id, topics) = (asked.group_id, asked.topics);
+            let id = asked.group_id;
+            let topics = asked.topics;
             let response = || GroupOffsets::default().with_group_id(id.clone());
             let described = async {
                 let stored =
@@ -102,7 +106,8 @@ fn without_offset(index: i32) -> PartitionOffset {
 
 /// The topics of a request, as yet without offsets. A denied one has no id. As in Kafka, a missing one has no error.
 async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image) -> Vec<TopicOffsets> {
-    let (mut topics, mut yielder) = (Vec::with_capacity(asked.len()), Yielder::default());
+    let mut topics = Vec::with_capacity(asked.len());
+    let mut yielder = Yielder::default();
     for AskedTopic { topic_name, partitions: indexes, .. } in asked {
         yielder.tick().await;
         let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
@@ -147,7 +152,8 @@ async fn fill(
     states: &ShareStates,
     deadline: Instant,
 ) {
-    let (mut outcomes, mut yielder) = (BTreeMap::<PartitionKey, Outcome>::new(), Yielder::default());
+    let mut outcomes = BTreeMap::<PartitionKey, Outcome>::new();
+    let mut yielder = Yielder::default();
     for topic in topics.iter() {
         for partition in &topic.partitions {
             yielder.tick().await;
@@ -189,8 +195,8 @@ async fn fill_lags(
     states: &ShareStates,
     deadline: Instant,
 ) {
-    let (mut started, mut yielder) =
-        (BTreeMap::<PartitionKey, &mut PartitionOffset>::new(), Yielder::default());
+    let mut started = BTreeMap::<PartitionKey, &mut PartitionOffset>::new();
+    let mut yielder = Yielder::default();
     for topic in topics {
         for partition in &mut topic.partitions {
             yielder.tick().await;

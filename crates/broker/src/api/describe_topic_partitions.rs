@@ -35,7 +35,8 @@ pub(super) async fn handle(
     let operations = |name: &str| call.access.operations(true, Resource::topic(name));
     let first = start.as_ref().map_or_else(String::new, |(name, _)| name.clone());
     let mut pager = Pager::new(start, request.response_partition_limit);
-    let (mut topics, mut yielder) = (vec![], Yielder::default());
+    let mut topics = vec![];
+    let mut yielder = Yielder::default();
     if request.topics.is_empty() {
         for topic in image.topics_by_name_from(&first) {
             yielder.tick().await;

@@ -32,8 +32,9 @@ pub(super) async fn handle(
     transactions: &Arc<TxnCoordinators>,
     budgets: &Budgets,
 ) -> Reply {
-    let (responder, transactions, deadline) =
-        (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let transactions = transactions.clone();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
     let mut states = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {

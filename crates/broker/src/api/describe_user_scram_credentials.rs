@@ -15,7 +15,8 @@ pub(super) async fn handle(
     controller: &Controller,
 ) -> Reply {
     let image = controller.catch_up().await;
-    let (mut results, mut yielder) = (vec![], Yielder::default());
+    let mut results = vec![];
+    let mut yielder = Yielder::default();
     let named: Vec<&str> = request.users.iter().flatten().map(|user| user.name.as_str()).collect();
     for (user, described) in described_users(image.users(), named.into_iter()) {
         yielder.tick().await;

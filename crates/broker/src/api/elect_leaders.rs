@@ -64,7 +64,8 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         };
         elected.extend(partitions.iter().map(|_| end_next(&mut changes, results.next())));
     }
-    let (mut elected, mut messages) = (elected.into_iter(), Messages::default());
+    let mut elected = elected.into_iter();
+    let mut messages = Messages::default();
     let results = topics.into_iter().map(|(topic, id, partitions)| {
         let partitions = partitions.into_iter().map(|index| {
             let partition = PartitionIndex(index);
@@ -96,7 +97,8 @@ fn all_failed(request: ElectLeadersRequest, version: i16, failure: Failure) -> E
 
 /// The partitions of all topics that need an election.
 async fn needed_elections(image: &Image, election: Election) -> Vec<Requested> {
-    let (mut topics, mut yielder) = (vec![], Yielder::default());
+    let mut topics = vec![];
+    let mut yielder = Yielder::default();
     for topic in image.topics_by_name() {
         let mut partitions = vec![];
         for (index, partition) in topic.partitions() {

@@ -14,7 +14,8 @@ const FENCED_SINCE: i16 = 2;
 const EPOCH_RISES_SINCE: i16 = 5;
 
 pub(super) async fn handle(call: Call, request: EndTxnRequest, transactions: &TxnCoordinators) -> Reply {
-    let (responder, is_version_2) = (call.responder(), call.version >= EPOCH_RISES_SINCE);
+    let responder = call.responder();
+    let is_version_2 = call.version >= EPOCH_RISES_SINCE;
     let producer = producer(request.producer_id, request.producer_epoch);
     let end = Request::End { producer, is_commit: request.committed, is_version_2 };
     ask_coordinator(&call, transactions, &request.transactional_id, end, move |outcome| {

@@ -148,7 +148,8 @@ async fn coordinators(
     let mut yielder = Yielder::default();
     // All keys share the bytes of one message.
     let error = topic.as_ref().err().cloned().unwrap_or_else(|| failure(ErrorCode::CoordinatorNotAvailable));
-    let (code, message) = (error.code.code(), StrBytes::from_string(error.message));
+    let code = error.code.code();
+    let message = StrBytes::from_string(error.message);
     for key in keys {
         yielder.tick().await;
         let found = topic.as_ref().ok().and_then(|(image, name)| coordinator_of(&key, image, name, listener));

@@ -60,7 +60,8 @@ pub(super) fn recheck(
     call: &Call,
     group_id: &Arc<str>,
 ) -> impl FnOnce() -> Result<(), ErrorCode> + Send + 'static {
-    let (access, group_id) = (call.access.lasting(), group_id.clone());
+    let access = call.access.lasting();
+    let group_id = group_id.clone();
     move || match access.permits(Operation::Read, Resource::group(&group_id)) {
         true => Ok(()),
         false => Err(ErrorCode::GroupAuthorizationFailed),
@@ -203,7 +204,8 @@ impl PartitionResults {
         partitions: impl Iterator<Item = i32>,
         yielder: &mut Yielder,
     ) -> Vec<(i32, i16)> {
-        let (existing, is_denied) = (image.topic_by_name(topic), self.denied.contains(topic));
+        let existing = image.topic_by_name(topic);
+        let is_denied = self.denied.contains(topic);
         let mut codes = Vec::with_capacity(partitions.size_hint().0);
         for index in partitions {
             yielder.tick().await;
@@ -233,7 +235,8 @@ pub(super) async fn query_group<T: Send + 'static>(
     query: fn(&Coordinator, &str) -> T,
 ) -> Result<T, ErrorCode> {
     access.check(Operation::Describe, Resource::group(group)).await?;
-    let (coordinator, group) = (coordinators.of(group)?, group.to_owned());
+    let coordinator = coordinators.of(group)?;
+    let group = group.to_owned();
     let response = coordinator.query(deadline, move |state| query(state, &group)).await?;
     await_response(response, deadline).await?
 }

@@ -22,7 +22,8 @@ pub(super) async fn handle(
     };
     controller.refresh().await;
     let image = controller.image();
-    let (mut resources, mut yielder) = (vec![], Yielder::default());
+    let mut resources = vec![];
+    let mut yielder = Yielder::default();
     for kind in kinds {
         let resource = |name: &str| {
             ConfigResource::default().with_resource_name(str_bytes(name)).with_resource_type(kind.code())

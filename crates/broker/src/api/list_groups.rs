@@ -30,8 +30,9 @@ pub(super) async fn handle(
     request: ListGroupsRequest,
     coordinators: &Arc<Coordinators>,
 ) -> Reply {
-    let (responder, coordinators, deadline) =
-        (call.responder(), coordinators.clone(), call.received + COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let coordinators = coordinators.clone();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
     Reply::Pending(Box::pin(async move {
         let mut yielder = Yielder::default();

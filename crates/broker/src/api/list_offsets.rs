@@ -65,7 +65,9 @@ pub(super) async fn handle(
         .access
         .denied(&request.topics, |it| Need::new(Operation::Describe, Resource::topic(&it.name)))
         .await;
-    let (responder, replicas, decoding) = (call.responder(), replicas.clone(), budgets.decoding().clone());
+    let responder = call.responder();
+    let replicas = replicas.clone();
+    let decoding = budgets.decoding().clone();
     Reply::Pending(Box::pin(async move {
         // The time begins when the connection's earlier responses are complete. An earlier Fetch of the connection may have
         // waited long.
@@ -114,8 +116,10 @@ impl From<TimestampedOffset> for Found {
 
 impl Lookup {
     async fn respond(&self, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
-        let (mut searched, mut yielder) = (BTreeSet::new(), Yielder::default());
-        let (mut topics, mut in_store) = (Vec::with_capacity(request.topics.len()), vec![]);
+        let mut searched = BTreeSet::new();
+        let mut yielder = Yielder::default();
+        let mut topics = Vec::with_capacity(request.topics.len());
+        let mut in_store = vec![];
         for topic in request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in topic.partitions {

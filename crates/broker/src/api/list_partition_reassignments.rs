@@ -20,7 +20,8 @@ pub(super) async fn handle(
     // An old image would show a move as complete that has just begun. Tools that describe topics ask too, and must work without
     // a quorum.
     controller.refresh().await;
-    let (image, mut yielder) = (controller.image(), Yielder::default());
+    let image = controller.image();
+    let mut yielder = Yielder::default();
     let mut wanted = BTreeSet::new();
     for requested in request.topics.as_deref().unwrap_or_default() {
         yielder.tick().await;

@@ -133,7 +133,8 @@ mod tests {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
             let budgets = Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, []);
-            let (mut listing, mut described) = (Listing::new(responder, &budgets), 0);
+            let mut listing = Listing::new(responder, &budgets);
+            let mut described = 0;
             for _ in 0..10 {
                 let describe = async {
                     described += 1;

@@ -77,7 +77,8 @@ pub(super) async fn handle(
         topic.with_topic_authorized_operations(operations)
     };
     // The limit of the metadata bounds this response. A client could not work with a part of it.
-    let (mut topics, mut yielder) = (Listing::new(call.responder(), budgets), Yielder::default());
+    let mut topics = Listing::new(call.responder(), budgets);
+    let mut yielder = Yielder::default();
     if all {
         for topic in image.topics_by_name() {
             yielder.tick().await;
@@ -113,7 +114,9 @@ async fn check_names(
     requested: &[TopicKey],
     may_create: bool,
 ) -> (BTreeSet<String>, Vec<String>) {
-    let (mut denied, mut missing, mut yielder) = (BTreeSet::new(), vec![], Yielder::default());
+    let mut denied = BTreeSet::new();
+    let mut missing = vec![];
+    let mut yielder = Yielder::default();
     for key in requested {
         yielder.tick().await;
         let TopicKey::Name(name) = key else { continue };

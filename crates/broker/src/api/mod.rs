@@ -291,8 +291,10 @@ pub(crate) async fn dispatch(
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
     let client = client.clone();
     let quota = Account::open(&ctx.quotas, &client.throttle, client.principal().name(), key, &head);
-    let (version, response_bytes_max) = (head.version, ctx.budgets.response_bytes_max());
-    let (authorized, rules) = (access.clone(), access.rules());
+    let version = head.version;
+    let response_bytes_max = ctx.budgets.response_bytes_max();
+    let authorized = access.clone();
+    let rules = access.rules();
     let call = Call { key, version, head, client, access, quota, received, memory, response_bytes_max };
     let reply = match call.quota.is_none() && !is_large {
         true => handle(call, ctx).await,
@@ -303,7 +305,9 @@ pub(crate) async fn dispatch(
 
 /// Handles a request that is large, or that counts against a quota.
 async fn handle_costly(call: Call, is_large: bool, ctx: &Context) -> Reply {
-    let (key, quota, responder) = (call.key, call.quota.clone(), call.responder());
+    let key = call.key;
+    let quota = call.quota.clone();
+    let responder = call.responder();
     // Boxed, so that the future of a connection does not hold the state of all handlers twice.
     let handler = large::handle(key, is_large, Box::pin(handle(call, ctx)));
     match quota {

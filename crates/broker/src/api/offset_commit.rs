@@ -41,7 +41,8 @@ pub(super) async fn handle(
     coordinators: &Coordinators,
     controller: &Controller,
 ) -> Reply {
-    let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let deadline = call.received + group::COORDINATOR_TIMEOUT;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
     let names = resolve_names(&mut request.topics, call.version, &controller.image()).await;
     let denied = call.access.denied(&names, |name| Need::new(Operation::Read, Resource::topic(name))).await;
@@ -63,8 +64,8 @@ pub(super) async fn handle(
         move |slot| Event::CommitOffsets { slot, request }
     };
     let events = chunks.into_iter().map(event).collect();
-    let (group_id, outsider) =
-        (commit.group_id.clone(), (commit.generation < 0).then(|| call.client.clone()));
+    let group_id = commit.group_id.clone();
+    let outsider = (commit.generation < 0).then(|| call.client.clone());
     let resetter = outsider.as_ref().filter(|client| !client.keeps_committing(&group_id));
     let change =
         resetter.map(|client| Change::new(client, format_args!("set offsets of group {}", word(&group_id))));
@@ -87,7 +88,8 @@ async fn resolve_names(
     version: i16,
     image: &Image,
 ) -> Vec<TopicName> {
-    let (mut names, mut yielder) = (Vec::with_capacity(topics.len()), Yielder::default());
+    let mut names = Vec::with_capacity(topics.len());
+    let mut yielder = Yielder::default();
     for requested in topics {
         yielder.tick().await;
         if version >= TOPIC_IDS_SINCE {
@@ -210,7 +212,8 @@ mod tests {
         norn_env::testing::run(|| async {
             let partitions = vec![OffsetCommitRequestPartition::default()];
             let topics = vec![OffsetCommitRequestTopic::default().with_partitions(partitions); 1000];
-            let (request, image) = (OffsetCommitRequest::default().with_topics(topics), Image::default());
+            let request = OffsetCommitRequest::default().with_topics(topics);
+            let image = Image::default();
             assert!(chunks(&request, &image, &Denied::default()).now_or_never().is_none());
             let responder =
                 Responder { key: ApiKey::OffsetCommit, version: 8, correlation: 1, bytes_max: usize::MAX };

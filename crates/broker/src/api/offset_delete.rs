@@ -34,7 +34,8 @@ pub(super) async fn handle(
         return call
             .ready(&OffsetDeleteResponse::default().with_error_code(ErrorCode::InvalidGroupId.code()));
     }
-    let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let deadline = call.received + group::COORDINATOR_TIMEOUT;
     let denied =
         call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     let image = controller.image();
@@ -78,7 +79,8 @@ async fn chunks(
     image: &Image,
     denied: &Denied,
 ) -> Vec<Vec<(Arc<str>, Vec<PartitionIndex>)>> {
-    let (mut chunks, mut yielder) = (group::Chunks::default(), Yielder::default());
+    let mut chunks = group::Chunks::default();
+    let mut yielder = Yielder::default();
     for requested in &request.topics {
         yielder.tick().await;
         let topic = image.topic_by_name(requested.name.as_str());

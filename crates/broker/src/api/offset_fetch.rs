@@ -52,7 +52,9 @@ pub(super) async fn handle(
     controller: &Controller,
     budgets: &Budgets,
 ) -> Reply {
-    let (responder, coordinators, controller) = (call.responder(), coordinators.clone(), controller.clone());
+    let responder = call.responder();
+    let coordinators = coordinators.clone();
+    let controller = controller.clone();
     let access = call.access.clone();
     if call.version < 8 {
         let remaining = match &request.topics {
@@ -61,7 +63,8 @@ pub(super) async fn handle(
         };
         return Reply::Pending(Box::pin(async move {
             // The query starts once the earlier requests of the connection are answered: a commit among them counts.
-            let (group_id, deadline) = (shared_str(&request.group_id.0), clock::now() + COORDINATOR_TIMEOUT);
+            let group_id = shared_str(&request.group_id.0);
+            let deadline = clock::now() + COORDINATOR_TIMEOUT;
             let mut query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
             match query.run(&access, request.require_stable).await {
                 Ok(topics) => respond(responder, topics, 0).await,
@@ -76,7 +79,9 @@ pub(super) async fn handle(
         // peer has read the earlier responses.
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
         for group in request.groups {
-            let (group_id, mut topics, mut unknown) = (group.group_id, group.topics, vec![]);
+            let group_id = group.group_id;
+            let mut topics = group.topics;
+            let mut unknown = vec![];
             let image =
                 (responder.version >= TOPIC_IDS_SINCE && topics.is_some()).then(|| controller.image());
             if let Some((topics, image)) = topics.as_mut().zip(image.as_ref()) {
@@ -113,7 +118,8 @@ async fn resolve_names(
     topics: &mut Vec<OffsetFetchRequestTopics>,
     image: &Image,
 ) -> Vec<OffsetFetchResponseTopics> {
-    let (mut unknown, mut yielder) = (vec![], Yielder::default());
+    let mut unknown = vec![];
+    let mut yielder = Yielder::default();
     let failed = OffsetFetchResponsePartitions::default()
         .with_committed_offset(Offset::NONE.0)
         .with_error_code(ErrorCode::UnknownTopicId.code());
@@ -148,7 +154,8 @@ fn of_topics(topic: &OffsetFetchRequestTopics) -> (&TopicName, &[i32]) {
 /// Splits the requested partitions into chunks that a coordinator reads at once.
 async fn chunks(topics: Vec<(&TopicName, &[i32])>) -> VecDeque<Partitions> {
     let mut chunks: VecDeque<Partitions> = VecDeque::from([vec![]]);
-    let (mut left_in_chunk, mut yielder) = (CHUNK_PARTITIONS_MAX, Yielder::default());
+    let mut left_in_chunk = CHUNK_PARTITIONS_MAX;
+    let mut yielder = Yielder::default();
     for (name, indexes) in topics {
         yielder.tick().await;
         let name = shared_str(&name.0);
@@ -235,8 +242,10 @@ impl GroupQuery {
             Ok(coordinator) => coordinator,
             Err(error) => return Some(Err(*error)),
         };
-        let (controller, group_id) = (self.controller.clone(), self.group_id.clone());
-        let (member, image) = (self.member.take(), self.image.clone());
+        let controller = self.controller.clone();
+        let group_id = self.group_id.clone();
+        let member = self.member.take();
+        let image = self.image.clone();
         let read = move |state: &Coordinator| -> ChunkResult {
             if let Some((member_id, member_epoch)) = member {
                 state.validate_fetch(&group_id, &member_id, member_epoch)?;
@@ -304,7 +313,8 @@ fn no_offset(partition: PartitionIndex, error: Option<ErrorCode>) -> FetchedOffs
 
 /// The requested partitions without offsets, for a response with an error.
 async fn without_offsets(request: &OffsetFetchRequest) -> Vec<FetchedTopic> {
-    let (mut topics, mut yielder) = (vec![], Yielder::default());
+    let mut topics = vec![];
+    let mut yielder = Yielder::default();
     for topic in request.topics.iter().flatten() {
         let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
         for index in &topic.partition_indexes {
@@ -319,7 +329,8 @@ async fn without_offsets(request: &OffsetFetchRequest) -> Vec<FetchedTopic> {
 async fn respond(responder: Responder, fetched: Vec<FetchedTopic>, error: i16) -> server::Response {
     // Before version 2, the response has error codes only for partitions.
     let partition_error = if responder.version < 2 { error } else { 0 };
-    let (mut topics, mut yielder) = (Vec::with_capacity(fetched.len()), Yielder::default());
+    let mut topics = Vec::with_capacity(fetched.len());
+    let mut yielder = Yielder::default();
     for topic in fetched {
         yielder.tick().await;
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -340,7 +351,8 @@ async fn respond(responder: Responder, fetched: Vec<FetchedTopic>, error: i16) -
 }
 
 async fn group_topics(fetched: Vec<FetchedTopic>, image: Option<&Image>) -> Vec<OffsetFetchResponseTopics> {
-    let (mut topics, mut yielder) = (Vec::with_capacity(fetched.len()), Yielder::default());
+    let mut topics = Vec::with_capacity(fetched.len());
+    let mut yielder = Yielder::default();
     for topic in fetched {
         yielder.tick().await;
         let mut partitions = Vec::with_capacity(topic.partitions.len());

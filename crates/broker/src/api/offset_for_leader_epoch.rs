@@ -31,7 +31,8 @@ pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, rep
             .or(Alternative::OnCluster(Operation::ClusterAction))
     });
     let denied = denied.await;
-    let (responder, lookup) = (call.responder(), PartitionLookup::new(replicas));
+    let responder = call.responder();
+    let lookup = PartitionLookup::new(replicas);
     Reply::Pending(Box::pin(async move { responder.respond(&end_offsets(&lookup, &denied, request).await) }))
 }
 
@@ -40,7 +41,8 @@ async fn end_offsets(
     denied: &Denied,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let (mut yielder, deadline) = (Yielder::default(), clock::now() + MANIFESTS_TIMEOUT);
+    let mut yielder = Yielder::default();
+    let deadline = clock::now() + MANIFESTS_TIMEOUT;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -65,7 +67,8 @@ async fn end_offset(
     requested: &OffsetForLeaderPartition,
     deadline: Instant,
 ) -> EpochEndOffset {
-    let (current, epoch) = (LeaderEpoch(requested.current_leader_epoch), LeaderEpoch(requested.leader_epoch));
+    let current = LeaderEpoch(requested.current_leader_epoch);
+    let epoch = LeaderEpoch(requested.leader_epoch);
     let response = EpochEndOffset::default().with_partition(requested.partition);
     match end_of_epoch(lookup, topic, requested.partition, current, epoch, deadline).await {
         Ok((epoch, end)) => response.with_leader_epoch(epoch.0).with_end_offset(end.0),
@@ -113,7 +116,8 @@ mod tests {
             let partitions = vec![OffsetForLeaderPartition::default(); 1000];
             let topic = OffsetForLeaderTopic::default().with_partitions(partitions);
             let request = OffsetForLeaderEpochRequest::default().with_topics(vec![topic]);
-            let (lookup, denied) = (PartitionLookup::default(), Denied::default());
+            let lookup = PartitionLookup::default();
+            let denied = Denied::default();
             assert!(end_offsets(&lookup, &denied, request.clone()).now_or_never().is_none());
             assert_eq!(end_offsets(&lookup, &denied, request).await.topics[0].partitions.len(), 1000);
         });

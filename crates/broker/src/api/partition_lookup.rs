@@ -24,7 +24,8 @@ pub(super) struct PartitionLookup {
 
 impl PartitionLookup {
     pub fn new(replicas: &Replicas) -> PartitionLookup {
-        let (table, controller) = (replicas.table(), &replicas.controller);
+        let table = replicas.table();
+        let controller = &replicas.controller;
         let cache = Some(replicas.remote.clone());
         PartitionLookup { table, image: controller.image(), cache }
     }

@@ -103,8 +103,11 @@ pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -
 }
 
 fn execute_for_nodes(correlation: i32, command: Command, client: &Arc<Client>, ctx: &Context) -> Reply {
-    let (controller, meter, listener) = (ctx.controller.clone(), ctx.meter.clone(), client.listener.clone());
-    let (factors, deadline) = (default_factors(&ctx.config), clock::now() + COMMAND_TIMEOUT);
+    let controller = ctx.controller.clone();
+    let meter = ctx.meter.clone();
+    let listener = client.listener.clone();
+    let factors = default_factors(&ctx.config);
+    let deadline = clock::now() + COMMAND_TIMEOUT;
     let change = described(command).map(|what| Change::new(client, what));
     Reply::Pending(Box::pin(async move {
         let outcome = nodes::execute(command, &controller, &meter, &factors, &listener, deadline).await;

@@ -39,7 +39,9 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, admin: Arc<Ti
 }
 
 fn change(client: &Arc<Client>, asked: &Restore) -> Change {
-    let (name, cluster, id) = (word(&asked.name), word(&asked.source.cluster), asked.source.topic_id);
+    let name = word(&asked.name);
+    let cluster = word(&asked.source.cluster);
+    let id = asked.source.topic_id;
     let mut change = Change::new(client, format_args!("restore topic {name} from {cluster}/{id}"));
     if asked.takes_over {
         change.add("take over its objects");

@@ -21,7 +21,8 @@ pub(super) async fn handle(
         request.cluster_id.as_deref(),
         cluster_id,
     );
-    let (responder, controller) = (call.responder(), controller.clone());
+    let responder = call.responder();
+    let controller = controller.clone();
     let deadline = call.received + REQUEST_TIMEOUT;
     let change = super::Change::new(&call.client, format_args!("take the vote of node {}", request.voter_id));
     Reply::Pending(Box::pin(async move {
@@ -39,7 +40,8 @@ async fn remove(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let key = key?;
-    let (members, node) = (controller.members_to_change(deadline).await?, key.node);
+    let members = controller.members_to_change(deadline).await?;
+    let node = key.node;
     if !members.voters().any(|voter| key.names(voter, &members, &controller.image())) {
         let message = format!(
             "Node {node} does not vote with the data directory {key}. The voters are {:?}.",

@@ -55,7 +55,8 @@ impl Replicas {
         if assigned.leader != Some(self.controller.node()) {
             return false;
         }
-        let (mut tables, mut stopping) = (self.tables.clone(), self.stopping.clone());
+        let mut tables = self.tables.clone();
+        let mut stopping = self.stopping.clone();
         let mut images = self.controller.images();
         let opened = async {
             select! {

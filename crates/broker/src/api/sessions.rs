@@ -91,7 +91,8 @@ enum State<S> {
 impl<S> State<S> {
     /// Also returns the other ends of both signals.
     fn lent() -> (Self, Shutdown, ShutdownTrigger) {
-        let ((recall, recalled), (returning, returned)) = (task::shutdown(), task::shutdown());
+        let (recall, recalled) = task::shutdown();
+        let (returning, returned) = task::shutdown();
         (State::Lent { recall, returned }, recalled, returning)
     }
 }
@@ -136,7 +137,8 @@ impl<S: Kind> Sessions<S> {
         let Some(slot) = self.slots.try_acquire(1).or_else(|| self.evict_orphan()) else {
             return Err(session);
         };
-        let (key, identity) = ((client.principal().clone(), id), Arc::new(()));
+        let key = (client.principal().clone(), id);
+        let identity = Arc::new(());
         let (state, recalled, returning) = State::lent();
         let expiry = Self::expire(Arc::downgrade(self), key.clone(), identity.clone());
         // The task must not look for its entry before that exists.
@@ -175,7 +177,8 @@ impl<S: Kind> Sessions<S> {
 
     /// `None` if the client's principal has no such session, or if an earlier request does not return it in time.
     pub async fn take(self: &Arc<Self>, client: &Arc<Client>, id: S::Id) -> Option<Lease<S>> {
-        let (key, deadline) = ((client.principal().clone(), id), clock::now() + RECALL_TIMEOUT);
+        let key = (client.principal().clone(), id);
+        let deadline = clock::now() + RECALL_TIMEOUT;
         loop {
             match self.try_take(client, &key)? {
                 Ok(lease) => return Some(lease),
@@ -201,7 +204,9 @@ impl<S: Kind> Sessions<S> {
             unreachable!("the session is not lent")
         };
         entry.latest = Arc::downgrade(client);
-        let (table, key, identity) = (self.clone(), key.clone(), entry.identity.clone());
+        let table = self.clone();
+        let key = key.clone();
+        let identity = entry.identity.clone();
         drop(entries);
         if has_moved {
             session.change_connection();
@@ -342,7 +347,8 @@ mod tests {
 
     /// What the session's task would do after so many seconds. Returns whether the session lasts.
     fn lasts(table: &Sessions<Moves>, user: &str, id: u8, seconds: u64) -> bool {
-        let (mut entries, then) = (table.lock(), clock::now() + Duration::from_secs(seconds));
+        let mut entries = table.lock();
+        let then = clock::now() + Duration::from_secs(seconds);
         let entry = entries.get_mut(&(Principal::user(user), id));
         entry.is_some_and(|entry| entry.review(&table.orphan_partitions, then).is_some())
     }
@@ -351,7 +357,9 @@ mod tests {
     fn another_connection_of_the_principal_recalls_a_session() {
         norn_env::testing::run(|| async {
             let table = Sessions::new(Budget::new("sessions", 2));
-            let (first, second, stranger) = (client("a"), client("a"), client("b"));
+            let first = client("a");
+            let second = client("a");
+            let stranger = client("b");
             let lease = table.open(&first, 1, Moves::default()).ok().unwrap();
             assert!(table.take(&stranger, 1).await.is_none() && open(&table, &stranger, 1));
             table.close(&stranger, 1);
@@ -367,7 +375,8 @@ mod tests {
     #[test]
     fn a_replaced_session_does_not_return() {
         norn_env::testing::run(|| async {
-            let (table, client) = (Sessions::new(Budget::new("sessions", 1)), client("a"));
+            let table = Sessions::new(Budget::new("sessions", 1));
+            let client = client("a");
             let replaced = table.open(&client, 1, Moves(7)).ok().unwrap();
             assert!(open(&table, &client, 1) && replaced.recalled().is_signaled());
             replaced.close();
@@ -379,7 +388,8 @@ mod tests {
     fn a_session_ends_when_it_is_idle_or_soon_after_its_last_connection() {
         norn_env::testing::run(|| async {
             let table = Sessions::new(Budget::new("sessions", 1));
-            let (first, second) = (client("a"), client("a"));
+            let first = client("a");
+            let second = client("a");
             assert!(open(&table, &first, 1) && table.take(&second, 1).await.is_some());
             drop(second);
             assert_eq!([0, 200, 400].map(|seconds| lasts(&table, "a", 1, seconds)), [true, true, false]);
@@ -392,7 +402,8 @@ mod tests {
     fn orphans_are_bounded_and_make_way_for_new_sessions() {
         norn_env::testing::run(|| async {
             let table = Sessions::new(Budget::new("sessions", 2));
-            let (gone, next) = (client("a"), client("b"));
+            let gone = client("a");
+            let next = client("b");
             assert!(open(&table, &gone, 1) && open(&table, &gone, 2) && !open(&table, &next, 1));
             drop(gone);
             assert_eq!([1, 2].into_iter().filter(|id| lasts(&table, "a", *id, 0)).count(), 1);

@@ -43,7 +43,8 @@ pub(super) async fn handle(
             Ok(request) => request,
             Err(failure) => return call.ready(&failed(failure)),
         };
-    let (mut acks, mut yielder) = (vec![], Yielder::default());
+    let mut acks = vec![];
+    let mut yielder = Yielder::default();
     for topic in &body.topics {
         for partition in &topic.partitions {
             yielder.tick().await;
@@ -55,7 +56,8 @@ pub(super) async fn handle(
             acks.push(((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), parsed));
         }
     }
-    let (responder, epoch) = (call.responder(), body.share_session_epoch);
+    let responder = call.responder();
+    let epoch = body.share_session_epoch;
     Reply::Pending(Box::pin(async move {
         responder.respond(&acknowledge(&request, epoch, acks).await.unwrap_or_else(failed))
     }))
@@ -70,7 +72,8 @@ async fn acknowledge(
         let message = "Only a ShareFetch can open a share session.".to_owned();
         return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
     }
-    let (mut session, mut answers) = (sessions::take(request, epoch).await?, Answers::default());
+    let mut session = sessions::take(request, epoch).await?;
+    let mut answers = Answers::default();
     acknowledge_all(request, &mut session, acks, &mut answers).await;
     if epoch == FINAL_EPOCH {
         session.close();

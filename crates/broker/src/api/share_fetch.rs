@@ -70,7 +70,9 @@ pub(super) async fn handle(
             Ok(request) => request,
             Err(failure) => return Reply::Ready(encode(responder, failed(failure))),
         };
-    let (mut added, mut acks, mut yielder) = (vec![], vec![], Yielder::default());
+    let mut added = vec![];
+    let mut acks = vec![];
+    let mut yielder = Yielder::default();
     for topic in &body.topics {
         for partition in &topic.partitions {
             yielder.tick().await;
@@ -157,7 +159,8 @@ fn acks_of(id: PartitionId, partition: &FetchPartition, is_renew_ack: bool) -> O
 
 impl Fetch {
     async fn run(&self, acks: Vec<PartitionAcks>) -> Result<ShareFetchResponse<File>, Failure> {
-        let (request, mut answers) = (&self.request, Answers::default());
+        let request = &self.request;
+        let mut answers = Answers::default();
         let mut session = self.session(!acks.is_empty()).await?;
         acknowledge_all(request, &mut session, acks, &mut answers).await;
         if self.epoch == FINAL_EPOCH {

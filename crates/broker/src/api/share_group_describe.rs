@@ -34,8 +34,11 @@ pub(super) async fn handle(
     budgets: &Budgets,
 ) -> Reply {
     let level = require_level(&call, controller).await;
-    let (responder, deadline) = (call.responder(), call.received + COORDINATOR_TIMEOUT);
-    let (access, coordinators, controller) = (call.access.clone(), coordinators.clone(), controller.clone());
+    let responder = call.responder();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
+    let access = call.access.clone();
+    let coordinators = coordinators.clone();
+    let controller = controller.clone();
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         for id in &request.group_ids {
@@ -67,7 +70,8 @@ pub(super) async fn handle(
 
 /// As in Kafka, a client that may not describe an assigned topic learns nothing of the group.
 async fn fill(group: DescribedShareGroup, access: &Access, image: &Image) -> Result<DescribedGroup, Refusal> {
-    let (mut members, mut yielder) = (Vec::with_capacity(group.members.len()), Yielder::default());
+    let mut members = Vec::with_capacity(group.members.len());
+    let mut yielder = Yielder::default();
     for DescribedShareMember { id, metadata, current } in group.members {
         let mut topics = Vec::with_capacity(current.partitions.len());
         for (topic_id, indexes) in current.partitions.iter() {

@@ -65,7 +65,8 @@ pub(super) async fn handle(
 
 /// Authorizes and validates the request, and converts it for the coordinator.
 async fn admit(call: &Call, request: &ShareGroupHeartbeatRequest) -> Result<ShareHeartbeat, Refusal> {
-    let (mut names, mut yielder) = (BTreeSet::new(), Yielder::default());
+    let mut names = BTreeSet::new();
+    let mut yielder = Yielder::default();
     for name in request.subscribed_topic_names.iter().flatten() {
         yielder.tick().await;
         call.access.check(Operation::Describe, Resource::topic(name)).await.map_err(denial)?;

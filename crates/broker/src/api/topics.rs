@@ -138,7 +138,8 @@ impl TopicCreator {
     pub(crate) async fn create_offsets_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let offsets = &self.offsets;
         let configs = internal_configs(offsets.topic_segment_bytes, &[("cleanup.policy", "compact")]);
-        let (partitions, factor) = (offsets.topic_num_partitions, offsets.topic_replication_factor);
+        let partitions = offsets.topic_num_partitions;
+        let factor = offsets.topic_replication_factor;
         self.create_internal(
             automatically_placed(OFFSETS_TOPIC, partitions, factor, configs),
             "consumer groups",
@@ -300,7 +301,8 @@ impl TopicCreator {
     pub(super) async fn wait_until_topic_open(&self, name: &str, deadline: Instant) {
         let mut tables = self.tables.clone();
         let opened = tables.wait_for(|table| {
-            let (image, node) = (self.controller.image(), self.controller.node());
+            let image = self.controller.image();
+            let node = self.controller.node();
             image.topic_by_name(name).is_none_or(|topic| {
                 let mut here = topic.partitions().filter(|(_, p)| p.replicas.contains(&node));
                 here.all(|(index, _)| table.is_open_or_offline(topic.id, index.0))
@@ -339,7 +341,8 @@ fn automatically_placed(
     replication_factor: i16,
     configs: Vec<(String, Option<String>)>,
 ) -> CreatableTopic {
-    let (name, assignments) = (name.to_owned(), vec![]);
+    let name = name.to_owned();
+    let assignments = vec![];
     CreatableTopic { name, id: new_topic_id(), partitions, replication_factor, assignments, configs }
 }
 

@@ -47,7 +47,8 @@ pub(super) async fn handle(
     controller: &Controller,
     replicas: &Replicas,
 ) -> Reply {
-    let (responder, deadline) = (call.responder(), call.received + group::COORDINATOR_TIMEOUT);
+    let responder = call.responder();
+    let deadline = call.received + group::COORDINATOR_TIMEOUT;
     let denied =
         call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
@@ -74,7 +75,8 @@ pub(super) async fn handle(
 
 /// The group and the offsets, as an OffsetCommit has them.
 async fn plain_offsets(request: &TxnOffsetCommitRequest) -> OffsetCommitRequest {
-    let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut yielder = Yielder::default();
     for topic in &request.topics {
         yielder.tick().await;
         let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -113,8 +115,8 @@ async fn verify(
     let coordinator = coordinators.at(partition)?;
     let replica = replicas.table().resolve(Some(OFFSETS_TOPIC), topic.id, partition.0);
     let since = replica.map_err(|_| ErrorCode::NotCoordinator)?.view().high_watermark;
-    let (producer_id, producer_epoch) =
-        (ProducerId(request.producer_id.0), ProducerEpoch(request.producer_epoch));
+    let producer_id = ProducerId(request.producer_id.0);
+    let producer_epoch = ProducerEpoch(request.producer_epoch);
     let adds = version >= ADDS_PARTITION_SINCE;
     let verification = Verification {
         transactional_id: strings::shared_str(&request.transactional_id.0),
@@ -151,7 +153,8 @@ async fn encode(
     image: &Image,
     results: group::PartitionResults,
 ) -> server::Response {
-    let (mut topics, mut yielder) = (Vec::with_capacity(request.topics.len()), Yielder::default());
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut yielder = Yielder::default();
     for topic in &request.topics {
         yielder.tick().await;
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);

@@ -8,8 +8,9 @@ use super::{strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
 use crate::{controller::Controller, nodes, server::Reply};
 
 pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {
-    let (responder, controller, deadline) =
-        (call.responder(), controller.clone(), call.received + REQUEST_TIMEOUT);
+    let responder = call.responder();
+    let controller = controller.clone();
+    let deadline = call.received + REQUEST_TIMEOUT;
     let node = NodeId(request.broker_id.0);
     let change = Change::new(&call.client, format_args!("unregister broker {node}"));
     Reply::Pending(Box::pin(async move {

@@ -30,8 +30,11 @@ pub(super) async fn handle(
     controller: &Controller,
     config: &Config,
 ) -> Reply {
-    let (responder, deadline) = (call.responder(), call.deadline_of_replicas(request.timeout_ms));
-    let (client, controller, highest) = (call.client.clone(), controller.clone(), config.feature_level_max);
+    let responder = call.responder();
+    let deadline = call.deadline_of_replicas(request.timeout_ms);
+    let client = call.client.clone();
+    let controller = controller.clone();
+    let highest = config.feature_level_max;
     Reply::Pending(Box::pin(async move {
         let response = UpdateFeaturesResponse::default().with_error_message(None);
         responder.respond(&match update(&client, &request, &controller, highest, deadline).await {
@@ -76,8 +79,8 @@ async fn update(
         Some(_) => controller.current_image(deadline).await?,
         None => controller.image(),
     };
-    let (current, invalid) =
-        (image.feature_level(), |message| Failure { code: ErrorCode::InvalidUpdateVersion, message });
+    let current = image.feature_level();
+    let invalid = |message| Failure { code: ErrorCode::InvalidUpdateVersion, message };
     check_updates(controller.node(), &features(highest, current), &updates).map_err(invalid)?;
     let Some(level) = wanted.map(i16::unsigned_abs).filter(|level| *level > current.0) else { return Ok(()) };
     let members = controller.members();

@@ -44,11 +44,14 @@ pub(super) async fn handle(
     if let Some(denial) = refuse_without(&call, &request, need).await {
         return denial;
     }
-    let (responder, replicas, coordinators) = (call.responder(), replicas.clone(), coordinators.clone());
+    let responder = call.responder();
+    let replicas = replicas.clone();
+    let coordinators = coordinators.clone();
     let client = call.client.clone();
     Reply::Pending(Box::pin(async move {
         let aborts = Aborts { client, replicas, coordinators, deadline: clock::now() + REQUEST_TIMEOUT };
-        let (mut results, mut yielder) = (Vec::with_capacity(request.markers.len()), Yielder::default());
+        let mut results = Vec::with_capacity(request.markers.len());
+        let mut yielder = Yielder::default();
         for marker in request.markers {
             results.push(aborts.of_producer(marker, &mut yielder).await);
         }

@@ -99,7 +99,8 @@ mod tests {
     fn a_response_grows_after_the_earlier_one_is_complete_and_with_the_memory_that_it_frees() {
         norn_env::testing::run(|| async {
             let shared = LongResponses::new(4 * STEP_BYTES as u64);
-            let (mut first, mut second) = (shared.reservation(), shared.reservation());
+            let mut first = shared.reservation();
+            let mut second = shared.reservation();
             assert!(first.grow_to(4 * STEP_BYTES).await);
             let mut growing = pin!(second.grow_to(3 * STEP_BYTES));
             assert!(poll!(&mut growing).is_pending() && !shared.memory.is_contended());

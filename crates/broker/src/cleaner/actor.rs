@@ -96,7 +96,8 @@ impl Cleaner {
 
     pub async fn run(mut self) {
         let mut images = self.node.setup.controller.images();
-        let (mut checked_at, mut was_running) = (clock::now(), false);
+        let mut checked_at = clock::now();
+        let mut was_running = false;
         loop {
             let settings = self.node.settings();
             let has_level = images.borrow_and_update().has_level(FeatureLevel::EXACTLY_ONCE);
@@ -168,7 +169,8 @@ impl Cleaner {
 
     /// Updates the schedule and the metrics for a log. Returns the job if a pass is due.
     async fn check(&mut self, partition: &Arc<Partition>, occasion: Occasion) -> Option<Job> {
-        let (id, log) = (partition.id(), log_id(partition));
+        let id = partition.id();
+        let log = log_id(partition);
         self.due.remove(id);
         // Records with old timestamps are overdue when they arrive. Each roll causes a check, which must not cause the next roll.
         let rolls_for_lag = occasion == Occasion::Interval && !self.failed.contains_key(&id);
@@ -201,7 +203,9 @@ impl Cleaner {
 
     /// Runs a pass over the log as it is now, if one is still due.
     async fn clean(&mut self, partition: &Arc<Partition>, backoff: Duration) {
-        let (id, log, began) = (partition.id(), log_id(partition), clock::now());
+        let id = partition.id();
+        let log = log_id(partition);
+        let began = clock::now();
         let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
         self.due.remove(id);
         let Some(plan) = job.survey.plan.take() else { return };
@@ -219,7 +223,8 @@ impl Cleaner {
                     partition.report_corrupt(*offset);
                 }
                 self.node.setup.metrics.cleaner.failed_passes.inc();
-                let (reason, earlier) = (cause.to_string(), self.failed.remove(&id));
+                let reason = cause.to_string();
+                let earlier = self.failed.remove(&id);
                 if earlier.as_ref().is_none_or(|earlier| earlier.reason != reason) {
                     warn!(%log, "the log cannot be compacted, and grows until a later pass succeeds: {reason}");
                 }

@@ -74,7 +74,8 @@ impl Job {
     async fn clean(self, plan: Plan, node: &Node) -> Result<Report, PassError> {
         let aborted = self.view.aborted.clone();
         let (partition, log) = self.into_log();
-        let (view, end) = (log.clone(), plan.end);
+        let view = log.clone();
+        let end = plan.end;
         let begun = partition.ask_for_cleaner(|reply| CleanerRequest::Begin { view, end, reply }, deadline());
         let PassStart { producers, config } =
             begun.await.ok_or(PassError::Cancelled)?.ok_or(PassError::Full)?;

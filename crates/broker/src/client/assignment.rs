@@ -84,7 +84,8 @@ pub fn assign_ranges(
         let members = Vec::from_iter(
             subscriptions.iter().filter(|(_, topics)| topics.contains(topic)).map(|(id, _)| id),
         );
-        let (count, among) = (partitions_of(topic), members.len() as i32);
+        let count = partitions_of(topic);
+        let among = members.len() as i32;
         let first = |rank: i32| rank * (count / among) + rank.min(count % among);
         for (rank, member) in (0..).zip(members) {
             let range = (first(rank)..first(rank + 1)).map(|index| (topic.clone(), index));

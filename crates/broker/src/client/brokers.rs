@@ -148,14 +148,16 @@ impl<S: Borrow<Connector>> Client<S> {
     ) -> Vec<(i32, R::Response)> {
         let known: Arc<[String]> = self.known().into();
         let calls = requests.into_iter().map(|(id, request)| {
-            let (former, listing) = (self.connections.remove(&id), self.listing(id, known.clone()));
+            let former = self.connections.remove(&id);
+            let listing = self.listing(id, known.clone());
             async move {
                 let mut connection = Connection::reuse_or_open(former, listing?).await?;
                 let response = connection.call(&request).await?;
                 Ok::<_, ClientError>((id, connection, response))
             }
         });
-        let (outcomes, mut responses) = (join_all(calls).await, Vec::new());
+        let outcomes = join_all(calls).await;
+        let mut responses = Vec::new();
         for outcome in outcomes {
             match outcome {
                 Ok((id, connection, response)) => {

@@ -74,7 +74,8 @@ pub(super) struct Channel {
 impl Channel {
     /// Connects to `host:port` and requests the supported versions.
     pub async fn open(address: &str, connector: &Connector) -> Result<Channel, ClientError> {
-        let (mut stream, tls) = (connect(address).await?, connector.tls());
+        let mut stream = connect(address).await?;
+        let tls = connector.tls();
         if let Some(tls) = tls {
             stream = start_tls(stream, tls, address).await?;
         }

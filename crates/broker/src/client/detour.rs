@@ -23,7 +23,8 @@ pub(super) fn brokers_request() -> MetadataRequest {
 /// The first of the addresses that can be opened. A refusal, such as that of a password, ends the search.
 pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Result<Session, ClientError> {
     let mut failure = ClientError::Address { address: String::new() };
-    let (mut untried, mut opening) = (addresses.iter(), FuturesUnordered::new());
+    let mut untried = addresses.iter();
+    let mut opening = FuturesUnordered::new();
     loop {
         if let Some(address) = untried.next() {
             opening.push(Session::open(address, settings));
@@ -89,7 +90,8 @@ impl Detour {
 
     /// Returns once a request gets no response, in the time that a response may take now.
     pub async fn silence(mut self) -> ClientError {
-        let (request, timeout) = (brokers_request(), response_timeout());
+        let request = brokers_request();
+        let timeout = response_timeout();
         loop {
             clock::sleep(DETOUR_DELAY).await;
             let asked = deadline::until(clock::now() + timeout, self.ask(&request)).await;

@@ -53,7 +53,8 @@ impl<'a> Grant<'a> {
 
     /// The error that says how to get this grant.
     pub fn denied(self, what: String) -> ClientError {
-        let (code, flag) = (self.resource_type.denial(), argument_of(self.resource_type.name()));
+        let code = self.resource_type.denial();
+        let flag = argument_of(self.resource_type.name());
         let (resource, argument) = match self.resource_type {
             ResourceType::Cluster => ("the cluster".to_owned(), String::new()),
             _ => (
@@ -61,7 +62,8 @@ impl<'a> Grant<'a> {
                 format!(" {}", quoted(self.name)),
             ),
         };
-        let (needed, operation) = (self.operation.name(), argument_of(self.operation.name()));
+        let needed = self.operation.name();
+        let operation = argument_of(self.operation.name());
         let grant = format!(
             "this needs {needed} on {resource}, and no ACL that denies it. An administrator grants it with\n  \
              norn acl add --allow PRINCIPAL --operation {operation} --{flag}{argument}"

@@ -51,10 +51,8 @@ pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login
             "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER",
         ));
     }
-    let (user, password) = (
-        value(properties, "sasl.username", &options, "username"),
-        value(properties, "sasl.password", &options, "password"),
-    );
+    let user = value(properties, "sasl.username", &options, "username");
+    let password = value(properties, "sasl.password", &options, "password");
     let Some((user, password)) = user.zip(password.map(Secret::new)) else {
         let allowed =
             "a login module with the options username and password; or set sasl.username and sasl.password";
@@ -77,10 +75,8 @@ fn oauth(
             "an https or http URL, or file:PATH for a file with a token",
         ));
     };
-    let (id, secret) = (
-        value(properties, CLIENT_ID, options, "clientId"),
-        value(properties, CLIENT_SECRET, options, "clientSecret"),
-    );
+    let id = value(properties, CLIENT_ID, options, "clientId");
+    let secret = value(properties, CLIENT_SECRET, options, "clientSecret");
     let scope = value(properties, "sasl.oauthbearer.scope", options, "scope");
     let audience = value(properties, "sasl.oauthbearer.audience", options, "audience");
     let is_encoded = properties

@@ -64,7 +64,8 @@ impl TokenSource {
     pub async fn token(&self) -> Result<Secret, TokenError> {
         let endpoint = self.endpoint.to_string();
         let form = self.credentials.as_ref().map(ClientCredentials::form);
-        let (store, lists) = (self.trust_store.as_ref(), self.lists.as_deref());
+        let store = self.trust_store.as_ref();
+        let lists = self.lists.as_deref();
         let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, self.platform).await
         {
             Ok(answer) => answer,

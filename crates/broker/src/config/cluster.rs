@@ -48,7 +48,8 @@ pub(super) fn listeners(
         }
         match listener::advertised_endpoint(listener, &advertised) {
             Some(advertised) => {
-                let (name, bind) = (listener.name.clone(), listener.endpoint.clone());
+                let name = listener.name.clone();
+                let bind = listener.endpoint.clone();
                 open.push(Listener { name, bind, advertised });
             }
             None => errors.push(not_reachable(values, listener)),
@@ -124,7 +125,8 @@ pub(super) fn check(
     warnings: &mut Vec<Warning>,
     errors: &mut Vec<ConfigError>,
 ) {
-    let (is_broker, is_controller) = (has_role(values, "broker"), has_role(values, "controller"));
+    let is_broker = has_role(values, "broker");
+    let is_controller = has_role(values, "controller");
     let names_others =
         [quorum::VOTERS, quorum::BOOTSTRAP_SERVERS].iter().any(|name| !values.list(name).is_empty());
     if !is_broker && !is_controller {
@@ -193,7 +195,8 @@ fn check_cluster_id(values: &Values) -> Option<ConfigError> {
 }
 
 fn check_ids(values: &Values) -> Option<ConfigError> {
-    let (old, new) = (values.stated("broker.id")?, values.stated("node.id")?);
+    let old = values.stated("broker.id")?;
+    let new = values.stated("node.id")?;
     let differ = old.value.parse::<i32>() != new.value.parse::<i32>() && old.value != "-1";
     differ.then(|| ConfigError::Conflict {
         at: old.source.clone(),

@@ -63,7 +63,8 @@ fn conflict(values: &Values, name: &str, other: &str, reason: &str) -> Option<Co
 }
 
 fn check_session_timeouts(values: &Values, errors: &mut Vec<ConfigError>) {
-    let (least, most) = ("group.min.session.timeout.ms", "group.max.session.timeout.ms");
+    let least = "group.min.session.timeout.ms";
+    let most = "group.max.session.timeout.ms";
     if values.number(least) > values.number(most) {
         errors.extend(conflict(values, least, most, "the minimum is larger than the maximum"));
     }

@@ -121,7 +121,8 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
 /// The defaults of topic settings, with the names and units of topics: `log.retention.hours=1` becomes
 /// `retention.ms=3600000`.
 pub fn topic_defaults(config: &Config) -> BTreeMap<String, String> {
-    let (none, file) = (ConfigMap::new(), config.values().effective());
+    let none = ConfigMap::new();
+    let file = config.values().effective();
     let layers = ConfigLayers { topic: &none, broker: &none, cluster: &none, file: &file };
     let inherited = |def: &ConfigDef| Some((def.name.to_owned(), layers.value(def)?.value));
     TOPIC_CONFIGS.defs.iter().filter_map(inherited).collect()

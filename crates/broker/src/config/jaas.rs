@@ -134,7 +134,8 @@ impl Parser<'_> {
             ends
         };
         let len = rest.find(ends_text).filter(|len| rest[*len..].starts_with(quote)).ok_or(unclosed)?;
-        let (mut chars, mut text) = (rest[..len].chars().peekable(), String::new());
+        let mut chars = rest[..len].chars().peekable();
+        let mut text = String::new();
         while let Some(c) = chars.next() {
             text.extend(if c == '\\' { unescape(&mut chars) } else { Some(c) });
         }

@@ -78,7 +78,8 @@ fn after_first_module(value: &str) -> &str {
     if super::jaas::parse_modules(value).is_ok() {
         return "";
     }
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let ends_module = |c: char| {
         is_quoted ^= c == '"' && !is_escaped;
         is_escaped = c == '\\' && !is_escaped;

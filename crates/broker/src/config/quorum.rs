@@ -92,8 +92,8 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
         Box::new(unsupported(values, VOTERS, reason))
     })?;
     let unsupported_protocol = unsupported_protocol(values, &listener.name);
-    let (takes_any_port, has_voters) =
-        (listener.bind.port == 0 && listener.advertised.port == 0, !voters.is_empty());
+    let takes_any_port = listener.bind.port == 0 && listener.advertised.port == 0;
+    let has_voters = !voters.is_empty();
     let mut quorum = Quorum { voters, bootstrap_servers, listener, takes_any_port, unsupported_protocol };
     quorum.found_if_only_server(node);
     // A single node can do without the port, rather than open it with less protection than the settings ask for.

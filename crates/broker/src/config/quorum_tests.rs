@@ -6,8 +6,8 @@ const NAMED: &str = "1@one:9093,2@two:9093";
 
 /// The quorum of node 1 on the machine `box`. `listeners` and `advertised` are those for controllers.
 fn quorum(voters: &str, listeners: &str, advertised: &str, more: &[(&str, &str)]) -> Quorum {
-    let (listeners, advertised) =
-        (format!("PLAINTEXT://h:1{listeners}"), format!("PLAINTEXT://h:1{advertised}"));
+    let listeners = format!("PLAINTEXT://h:1{listeners}");
+    let advertised = format!("PLAINTEXT://h:1{advertised}");
     let settings = [
         ("controller.quorum.voters", voters),
         ("controller.listener.names", "c,other,ssl"),
@@ -136,7 +136,8 @@ fn a_broker_opens_its_port_for_nodes_beside_its_listener_for_brokers() {
 fn a_newcomer_takes_the_defaults_of_its_cluster_below_its_own_values() {
     let mut config = with_servers("other:9093", "default.replication.factor=2").unwrap();
     config.set_founders(5);
-    let (topics, offsets) = (&config.topics, &config.offsets);
+    let topics = &config.topics;
+    let offsets = &config.offsets;
     let found =
         (topics.default_replication_factor, topics.min_insync_replicas, offsets.topic_replication_factor);
     assert_eq!(found, (2, 2, 3));

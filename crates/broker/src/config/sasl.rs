@@ -128,7 +128,9 @@ pub(crate) fn listener(values: &Values, name: &str) -> Result<Option<SaslListene
         return Ok(None);
     }
     let own = values.of_listener(name);
-    let (mut mechanisms, mut plain_users, mut tokens) = (vec![], None, None);
+    let mut mechanisms = vec![];
+    let mut plain_users = None;
+    let mut tokens = None;
     for mechanism in enabled(&own, name)? {
         let of_mechanism = values.of_mechanism(name, mechanism.name());
         check_handler(&of_mechanism, mechanism)?;
@@ -176,7 +178,8 @@ pub(super) fn check(
     for (scope, name, Stated { value, source }) in
         values.scoped().filter(|(_, name, _)| name.contains(".sasl."))
     {
-        let (at, value) = (source.clone(), value.clone());
+        let at = source.clone();
+        let value = value.clone();
         if [FIRST_USER, FIRST_PASSWORD, JAAS_FILE].iter().any(|of_node| name.ends_with(of_node)) {
             let reason = "it belongs to the whole node: remove the listener's prefix".to_owned();
             errors.push(ConfigError::Unsupported { at, name: name.to_owned(), value, reason });

@@ -94,7 +94,8 @@ impl Redaction {
             let is_usual = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
             name.contains('.') && name.chars().all(is_usual)
         };
-        let (mut after_secrets, mut secret) = (BTreeMap::new(), None);
+        let mut after_secrets = BTreeMap::new();
+        let mut secret = None;
         for Layer { source, key, .. } in
             layers.iter().filter(|layer| matches!(layer.source, Source::File { .. }))
         {

@@ -415,7 +415,8 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
         let one = all.into_iter().find(|one| one.name == name).unwrap();
         (one.value, one.source, one.read_only, one.synonyms.first().map(|set| set.value.clone()))
     };
-    let (fixed, stated) = (ConfigSource::Default, ConfigSource::StaticBroker);
+    let fixed = ConfigSource::Default;
+    let stated = ConfigSource::StaticBroker;
     let is = |value: &str, source| (Some(value.to_owned()), source, true, Some(value.to_owned()));
     assert_eq!(found("", "transaction.max.timeout.ms"), is("900000", fixed));
     assert_eq!(found("", "socket.send.buffer.bytes"), is("-1", fixed));

@@ -62,7 +62,8 @@ impl TlsSettings {
         let rules = rules.map_err(|allowed| invalid(values, RULES, allowed))?;
         let protocols = supported(values, PROTOCOLS, &tls::PROTOCOLS.map(str::to_owned))?;
         let cipher_suites = supported(values, CIPHER_SUITES, &tls::cipher_suites())?;
-        let (client_auth, verifies_host) = (client_auth(values)?, verifies_host(values)?);
+        let client_auth = client_auth(values)?;
+        let verifies_host = verifies_host(values)?;
         check_built_in(values)?;
         let interval_ms = values.number("internal.ssl.reload.interval.ms").unwrap_or_default();
         Ok(key_store.map(|key_store| TlsSettings {
@@ -244,7 +245,8 @@ fn protocols_in_use(values: &Values, of_peers: Option<&Listener>) -> Vec<Securit
 
 /// What a listener does otherwise than its settings suggest.
 fn notes_of(values: &Values, listener: &str, settings: &TlsSettings) -> Vec<Warning> {
-    let (values, mut notes) = (values.of_listener(listener), vec![]);
+    let values = values.of_listener(listener);
+    let mut notes = vec![];
     for (name, used) in [(PROTOCOLS, &settings.protocols), (CIPHER_SUITES, &settings.cipher_suites)] {
         if used.len() < values.list(name).len() {
             notes.push(note(&values, name, format!("only {} can be used", used.join(", "))));

@@ -52,7 +52,9 @@ impl Values {
         let mut layers = layers;
         layers.sort_by_key(|layer| layer.source.rank());
         let mut values = Values::default();
-        let (mut warnings, mut errors, mut for_listeners) = (Vec::new(), Vec::new(), Vec::new());
+        let mut warnings = Vec::new();
+        let mut errors = Vec::new();
+        let mut for_listeners = Vec::new();
         for layer in layers {
             match validate(&layer) {
                 Validated::Setting(setting) => warnings.extend(values.insert(setting, layer)),
@@ -108,7 +110,8 @@ impl Values {
 
     /// As [`Values::insert`], for one listener or mechanism.
     fn insert_scoped(&mut self, scope: Scope, setting: &'static ConfigDef, layer: Layer) -> Option<Warning> {
-        let (name, used) = (layer.key.clone(), layer.source.clone());
+        let name = layer.key.clone();
+        let used = layer.source.clone();
         let stated = Stated { value: layer.value.trim().to_owned(), source: layer.source };
         let (_, before) = self.scoped.insert((scope, setting.name), (layer.key, stated))?;
         (before.source.rank() == used.rank()).then_some(Warning::Repeated {
@@ -286,7 +289,9 @@ enum Validated {
 }
 
 fn validate(layer: &Layer) -> Validated {
-    let (at, name, value) = (layer.source.clone(), layer.key.clone(), layer.value.trim().to_owned());
+    let at = layer.source.clone();
+    let name = layer.key.clone();
+    let value = layer.value.trim().to_owned();
     if let Err(allowed) = check_not_joined(&name, &value) {
         let name = shown_name(&name);
         return Validated::Error(ConfigError::Invalid { at, name, value: HIDDEN.to_owned(), allowed });

@@ -52,7 +52,8 @@ mod tests {
     #[test]
     fn those_who_arrive_during_a_read_share_the_next_one() {
         norn_env::testing::run(|| async {
-            let (shared, reads) = (SharedRead::default(), AtomicU64::new(0));
+            let shared = SharedRead::default();
+            let reads = AtomicU64::new(0);
             let read = || async {
                 reads.fetch_add(1, SeqCst);
                 clock::sleep(Duration::from_millis(200)).await;

@@ -35,8 +35,8 @@ impl Forwarded {
         if understood[..] == *bytes {
             return Ok(forwarded);
         }
-        let (sent, understood): (Value, Value) =
-            (serde_json::from_slice(bytes)?, serde_json::from_slice(&understood)?);
+        let sent: Value = serde_json::from_slice(bytes)?;
+        let understood: Value = serde_json::from_slice(&understood)?;
         unknown_field(&sent, &understood)
             .map_or(Ok(forwarded), |name| Err(NotUnderstood::Field(name.to_owned())))
     }

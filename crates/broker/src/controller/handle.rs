@@ -82,7 +82,8 @@ impl Controller {
         mut image: watch::Receiver<Arc<Image>>,
         mut registration: Registration,
     ) -> Result<Controller, RequestError> {
-        let (node, incarnation) = (registration.node, registration.incarnation);
+        let node = registration.node;
+        let incarnation = registration.incarnation;
         let broker_epoch = loop {
             // A linearizable read shows the registration that this one replaces. So a delayed attempt of an earlier
             // incarnation cannot replace this one later.
@@ -237,7 +238,8 @@ impl Controller {
 
     /// Requests another ISR for a partition that this broker leads.
     pub async fn alter_isr(&self, change: IsrChange) -> AlterOutcome {
-        let (this, may_batch) = (self.clone(), self.image().has_level(FeatureLevel::GROUPS));
+        let this = self.clone();
+        let may_batch = self.image().has_level(FeatureLevel::GROUPS);
         let send = move |request, deadline| async move { this.request(request, deadline).await };
         self.inner.isr_batches.alter(change, may_batch, send).await
     }
@@ -331,7 +333,8 @@ impl Controller {
     /// Keeps this broker's session alive while the controller runs on this node. A controller on another node renews the
     /// session with each Raft message of this node. Those messages stop when the metadata log cannot be written.
     pub fn heartbeat(&self) {
-        let (node, incarnation) = (self.inner.node.0 as u64, self.inner.incarnation);
+        let node = self.inner.node.0 as u64;
+        let incarnation = self.inner.incarnation;
         // A full queue contains recent news of the brokers.
         let _ = self.inner.sender.reports.try_send(PeerReport::Heard { node, incarnation });
     }
@@ -339,7 +342,8 @@ impl Controller {
     /// Moves leadership to other brokers where possible. After that this broker is elected for no further partition. Returns
     /// when the other brokers know the new leaders and can redirect this broker's clients, or after a second.
     pub async fn begin_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         self.request(Request::BeginShutdown { node, broker_epoch, fence: false }, deadline).await?;
         if let Some(remote) = self.remote() {
             remote.await_handover(deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
@@ -349,13 +353,15 @@ impl Controller {
 
     /// Has this broker fenced for the rest of its incarnation, so that no other broker names it to clients.
     pub async fn end_shutdown(&self, deadline: Instant) -> Result<(), RequestError> {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         self.request(Request::BeginShutdown { node, broker_epoch, fence: true }, deadline).await.map(drop)
     }
 
     /// Reports the online data directories of this broker. Repeats the request until the controller has answered.
     pub async fn set_directories(&self, directories: Vec<Uuid>) {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         let request = Request::SetDirectories { node, broker_epoch, directories };
         if let Err(error) = self.request_until_answered(request).await {
             warn!("the controller may place new replicas in offline data directories: it rejected their report: {error}");
@@ -372,7 +378,8 @@ impl Controller {
         leader_epoch: LeaderEpoch,
         is_offline: bool,
     ) {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         let partition = PartitionIndex(partition);
         self.request_until_decided(Request::ResignLeadership {
             topic,
@@ -387,14 +394,16 @@ impl Controller {
 
     /// Reports that a replica is no longer offline, and can lead. Repeats the request until the controller has decided.
     pub async fn replica_online(&self, topic: TopicId, partition: i32) {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         let partition = PartitionIndex(partition);
         self.request_until_decided(Request::ReplicaOnline { topic, partition, node, broker_epoch }).await;
     }
 
     /// Reports that a replica's log has lost records. Repeats the request until the controller has decided.
     pub async fn replica_lost(&self, topic: TopicId, partition: i32) {
-        let (node, broker_epoch) = (self.inner.node, self.inner.broker_epoch);
+        let node = self.inner.node;
+        let broker_epoch = self.inner.broker_epoch;
         let partition = PartitionIndex(partition);
         self.request_until_decided(Request::ReplicaLost { topic, partition, node, broker_epoch }).await;
     }

@@ -75,14 +75,18 @@ mod tests {
 
     /// The sizes of the requests for so many changes at once. The controller rejects those of odd partitions.
     async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
-        let (batches, sizes) = (IsrBatches::default(), Arc::new(Mutex::new(vec![])));
-        let (leader_epoch, partition_epoch) = (LeaderEpoch(0), PartitionEpoch(0));
+        let batches = IsrBatches::default();
+        let sizes = Arc::new(Mutex::new(vec![]));
+        let leader_epoch = LeaderEpoch(0);
+        let partition_epoch = PartitionEpoch(0);
         let decide = |partition: PartitionIndex| match partition.0 % 2 {
             0 => Ok(()),
             _ => Err(Failure { code: ErrorCode::StaleBrokerEpoch, message: String::new() }),
         };
         let alter = |index: i32| {
-            let (topic, partition, sizes) = (TopicId::NONE, PartitionIndex(index), sizes.clone());
+            let topic = TopicId::NONE;
+            let partition = PartitionIndex(index);
+            let sizes = sizes.clone();
             let send = move |request: Request, _: Instant| async move {
                 clock::sleep(Duration::from_millis(20)).await;
                 match request {

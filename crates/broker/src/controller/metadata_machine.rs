@@ -46,7 +46,8 @@ impl MetadataMachine {
 
     /// At a higher level, other nodes write and send what this one would misread.
     fn check_level(&self) -> Result<(), Fatal> {
-        let (level, max) = (self.state.image().feature_level(), self.level_max);
+        let level = self.state.image().feature_level();
+        let max = self.level_max;
         match level <= max {
             true => Ok(()),
             false => Err(Fatal(format!(
@@ -106,7 +107,8 @@ mod tests {
         let records = vec![Record::Cluster { cluster_id: "c".to_owned() }, Record::FeatureLevel { level: 2 }];
         let entry = Batch { records }.encode();
         let machine = |level_max| MetadataMachine::new(FeatureLevel(level_max)).0;
-        let (mut newer, mut older) = (machine(2), machine(1));
+        let mut newer = machine(2);
+        let mut older = machine(1);
         newer.apply(1, &entry).unwrap();
         newer.snapshot(100).for_each(|chunk| older.restore_chunk(&chunk).unwrap());
         for Fatal(text) in [older.restore_end().unwrap_err(), machine(1).apply(1, &entry).unwrap_err()] {

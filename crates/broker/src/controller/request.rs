@@ -245,10 +245,12 @@ impl Remote {
     /// fenced that broker, or until it is reachable again. A broker that only this node cannot reach causes one such wait.
     pub async fn await_elections(&self) {
         self.peers.liveness.ask_all().await;
-        let (mut lost, mut images) = (self.peers.liveness.lost_processes(), self.image.clone());
+        let mut lost = self.peers.liveness.lost_processes();
+        let mut images = self.image.clone();
         loop {
             let lost_at = {
-                let (lost, image) = (lost.borrow_and_update(), images.borrow_and_update());
+                let lost = lost.borrow_and_update();
+                let image = images.borrow_and_update();
                 let named = lost.iter().filter(|((node, incarnation), _)| {
                     let broker = image.broker(NodeId(*node as i32));
                     broker.is_some_and(|broker| !broker.fenced && broker.incarnation == *incarnation)

@@ -82,7 +82,8 @@ impl StoredMetadata {
 
     /// The state after entry `at`.
     pub fn state(&self, at: u64) -> Result<State, StoredMetadataError> {
-        let (first, last) = (self.log.snapshot, self.last());
+        let first = self.log.snapshot;
+        let last = self.last();
         if !(first..=last).contains(&at) {
             return Err(StoredMetadataError::NotThere { first, last });
         }

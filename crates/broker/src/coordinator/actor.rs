@@ -90,11 +90,13 @@ struct Actor<M: Machine> {
 
 /// Runs one coordinator to its end.
 pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
-    let (partition, epoch) = (setup.partition.clone(), setup.epoch);
+    let partition = setup.partition.clone();
+    let epoch = setup.epoch;
     let moved = Arc::new(ReadySet::default());
     partition.watch(&moved, 0);
     let mut actor = Actor::new(setup);
-    let (context, seat) = (actor.setup.context.clone(), actor.seat);
+    let context = actor.setup.context.clone();
+    let seat = actor.seat;
     let loader = move || M::loader(&context, &seat);
     let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
     let end = loop {
@@ -145,7 +147,8 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
 
 impl<M: Machine> Actor<M> {
     fn new(setup: Setup<M>) -> Self {
-        let (topic_id, index) = (setup.partition.topic_id(), setup.partition.index());
+        let topic_id = setup.partition.topic_id();
+        let index = setup.partition.index();
         let seat =
             Seat { topic_id, index: PartitionIndex(index), epoch: setup.epoch, last_commit: Offset::NONE };
         M::observe(&seat, GroupObservation::Started);
@@ -281,7 +284,8 @@ impl<M: Machine> Actor<M> {
 
     /// Rejects a batch above the topic's limit. Its client gets only UNKNOWN_SERVER_ERROR, as from Kafka, so the log has the reason.
     fn limited(&mut self, batch: Batch) -> Result<Batch, ErrorCode> {
-        let (bytes, limit) = (batch.bytes.len(), self.setup.partition.view().record_rules.batch_bytes_max);
+        let bytes = batch.bytes.len();
+        let limit = self.setup.partition.view().record_rules.batch_bytes_max;
         if bytes <= limit {
             return Ok(batch);
         }

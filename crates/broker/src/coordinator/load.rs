@@ -54,7 +54,8 @@ pub(super) async fn load<M: Machine>(
     };
     // One view for all reads: between two views, compaction could remove the tombstone of a record that was read.
     let mut view = view_in_epoch(&partition, epoch)?;
-    let (mut loader, mut offset) = (new_loader(), view.log_start);
+    let mut loader = new_loader();
+    let mut offset = view.log_start;
     while offset < end {
         let next = read_some::<M>(&partition, &view, offset, end, &mut loader).await?;
         let newest = view_in_epoch(&partition, epoch)?;
@@ -147,7 +148,8 @@ async fn pass_corrupt<M: Machine>(
     let found = view.log.corrupt_range(offset).await.map_err(|cause| storage_error::<M>(&cause))?;
     // Otherwise they were replaced in the meantime.
     if let Some(range) = found {
-        let (first, next) = (range.first, range.next);
+        let first = range.first;
+        let next = range.next;
         let cause = ReadError::from(range);
         partition.log_read_error(&cause);
         if partition.view().corrupt_code(first) == ErrorCode::CorruptMessage {

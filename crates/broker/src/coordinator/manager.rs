@@ -77,7 +77,9 @@ impl<M: Machine> CoordinatorManager<M> {
             moved: Arc::default(),
             watched: BTreeMap::new(),
         };
-        let (controller, board, stopping) = (controller.clone(), board.clone(), stopping.clone());
+        let controller = controller.clone();
+        let board = board.clone();
+        let stopping = stopping.clone();
         (manager, Coordinators { table: published, controller, board, stopping })
     }
 

@@ -47,7 +47,8 @@ pub(crate) async fn find_logs(
     node: NodeId,
 ) -> LogsOnDisk {
     let mut identified = BTreeMap::new();
-    let (mut unidentified, mut unfinished) = (vec![], vec![]);
+    let mut unidentified = vec![];
+    let mut unfinished = vec![];
     for (index, logs) in logs.into_iter().enumerate() {
         unidentified.extend(logs.unidentified.into_iter().map(|log| (log, index)));
         unfinished.extend(logs.unfinished.into_iter().map(|log| (log, index)));

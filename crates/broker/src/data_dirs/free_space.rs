@@ -55,7 +55,8 @@ impl FreeSpace {
     /// Measures the free space until the task is dropped. Also keeps a reserve file of `reserve_bytes`, and frees it when the
     /// disk is almost full.
     pub async fn watch(self, dir: LogDir, reserve_bytes: u64, metrics: Arc<Metrics>) {
-        let (disk, min) = (dir.disk(), self.0.min);
+        let disk = dir.disk();
+        let min = self.0.min;
         let root = disk.root().display();
         let mut is_low = false;
         loop {

@@ -88,7 +88,8 @@ pub(crate) async fn close_unused(dirs: &[LogDir]) {
 /// If a directory belongs to another node or cluster, or if a directory other than the first one contains metadata.
 async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
     let mut cluster_id = None;
-    let (mut used, mut with_metadata) = (vec![], vec![]);
+    let mut used = vec![];
+    let mut with_metadata = vec![];
     for (index, path) in config.storage.log_dirs.iter().enumerate() {
         let Ok(disk) = Disk::open(path) else { continue };
         match dir::check_migratable(&disk, config.node_id, cluster_id.as_deref()).await {

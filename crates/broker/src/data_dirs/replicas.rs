@@ -21,7 +21,8 @@ pub(crate) async fn report_moved(
     logs: &BTreeMap<LogId, usize>,
     dirs: &[LogDir],
 ) -> Result<(), RequestError> {
-    let (node, broker_epoch) = (controller.node(), controller.broker_epoch());
+    let node = controller.node();
+    let broker_epoch = controller.broker_epoch();
     let moved = moved(&controller.image(), node, logs, &ids(dirs));
     for replicas in moved.chunks(ITEMS_MAX) {
         let replicas = replicas.to_vec();

@@ -25,8 +25,8 @@ pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Se
         ShareAction::ChangeStates { group, job, changes } => {
             norn_env::sometimes!("share group's intent committed, before its call");
             let fence = Fence { log: seat.topic_id, epoch: seat.epoch, offset: seat.last_commit };
-            let (states, timeout) =
-                (ShareStates::new(context.controller.clone()), context.config.share.write_timeout);
+            let states = ShareStates::new(context.controller.clone());
+            let timeout = context.config.share.write_timeout;
             let call = async move {
                 let failures = change_states(&states, &group, changes, fence, timeout).await;
                 Event::Share(ShareEvent::StatesChanged { group, job, failures })

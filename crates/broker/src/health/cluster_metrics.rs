@@ -24,7 +24,8 @@ pub(crate) struct ClusterMetrics {
 
 impl ClusterMetrics {
     pub fn new(controller: &Controller) -> ClusterMetrics {
-        let (images, quorum) = (controller.images(), controller.quorum_status());
+        let images = controller.images();
+        let quorum = controller.quorum_status();
         ClusterMetrics { node: controller.node(), images, quorum, members: controller.member_updates() }
     }
 }
@@ -37,7 +38,8 @@ impl fmt::Debug for ClusterMetrics {
 
 impl Collector for ClusterMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let (image, quorum) = (self.images.borrow().clone(), *self.quorum.borrow());
+        let image = self.images.borrow().clone();
+        let quorum = *self.quorum.borrow();
         let voters = self.members.borrow().voting_nodes();
         encode_nodes(&mut encoder, self.node, &image, &voters)?;
         let leader = quorum.leader.map_or(-1, |leader| leader as i64);

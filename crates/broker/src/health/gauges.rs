@@ -20,9 +20,14 @@ pub(super) struct Gauges {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let (mut no_quorum, mut isolated, mut stuck) = (0, 0, 0);
-        let (mut frozen, mut blocked, mut shares) = (0, 0, 0);
-        let (mut fenced, mut unreachable) = (BTreeSet::new(), BTreeSet::new());
+        let mut no_quorum = 0;
+        let mut isolated = 0;
+        let mut stuck = 0;
+        let mut frozen = 0;
+        let mut blocked = 0;
+        let mut shares = 0;
+        let mut fenced = BTreeSet::new();
+        let mut unreachable = BTreeSet::new();
         for trouble in &self.board.report().troubles {
             match trouble.subject {
                 Subject::NoQuorum => no_quorum = 1,

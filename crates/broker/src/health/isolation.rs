@@ -35,13 +35,15 @@ impl Isolation {
 
     /// The partitions that accept no records, and the image for clients if some of them are sent elsewhere.
     pub fn effects(&self, table: &PartitionTable, image: &Image) -> (Partitions, Option<Arc<Image>>) {
-        let (mut isolated, mut leaders) = (Partitions::default(), vec![]);
+        let mut isolated = Partitions::default();
+        let mut leaders = vec![];
         if !self.lasts() {
             return (isolated, None);
         }
         task::compute(true, || {
             for partition in table.iter() {
-                let (service, index) = (partition.view().service, partition.index());
+                let service = partition.view().service;
+                let index = partition.index();
                 if service != Service::Full {
                     isolated.add(format_args!("{}-{index}", partition.topic()));
                 }

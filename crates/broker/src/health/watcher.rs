@@ -52,7 +52,8 @@ pub(crate) struct Watched {
 
 /// Starts the task, and adds its gauges to the metrics.
 pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<()>) {
-    let (node, board) = (watched.controller.node(), watched.board.clone());
+    let node = watched.controller.node();
+    let board = watched.board.clone();
     metrics.register_collector(Gauges {
         node,
         board,
@@ -95,12 +96,16 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
 /// A node without peers has no troubles but frozen topics and stalled share-partitions. It is fenced only while it starts or stops,
 /// so the facts omit its image.
 async fn watch_single_node(watched: &Watched) {
-    let (mut troubles, mut frozen) = (Troubles::default(), FrozenTopics::default());
-    let (node, mut images) = (watched.controller.node(), watched.controller.images());
-    let (without_brokers, board) = (Image::default(), &watched.board);
+    let mut troubles = Troubles::default();
+    let mut frozen = FrozenTopics::default();
+    let node = watched.controller.node();
+    let mut images = watched.controller.images();
+    let without_brokers = Image::default();
+    let board = &watched.board;
     let mut shares = board.watch_stalled_shares();
     loop {
-        let (image, now) = (images.borrow_and_update().clone(), clock::now());
+        let image = images.borrow_and_update().clone();
+        let now = clock::now();
         let frozen = frozen.on(node, &image, &watched.effective_config);
         let facts = Facts {
             frozen,
@@ -126,8 +131,10 @@ async fn watch_cluster(
     reachability: &Reachability,
     mut confirmed: watch::Receiver<Instant>,
 ) {
-    let (mut troubles, mut isolation) = (Troubles::default(), Isolation::default());
-    let (mut frozen, mut images) = (FrozenTopics::default(), watched.controller.images());
+    let mut troubles = Troubles::default();
+    let mut isolation = Isolation::default();
+    let mut frozen = FrozenTopics::default();
+    let mut images = watched.controller.images();
     let mut short = vec![];
     loop {
         log_short_topics(&mut short, watched.factors.short_topics(&watched.controller.image()));
@@ -176,7 +183,9 @@ impl Watched {
         isolation: &mut Isolation,
         frozen: &mut FrozenTopics,
     ) -> Report {
-        let (now, node, image) = (clock::now(), self.controller.node(), self.controller.image());
+        let now = clock::now();
+        let node = self.controller.node();
+        let image = self.controller.image();
         let table = self.partitions.borrow().clone();
         // The controller has heard this node after `quorum_at`, so it elects no other leaders before that timeout.
         let is_isolated = quorum_at + self.silence_timeout.max(ISOLATED_AFTER_MIN) <= now;

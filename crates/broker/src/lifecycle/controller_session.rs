@@ -73,7 +73,8 @@ async fn finished(unfencing: &mut Option<BoxFuture<'static, ()>>) {
 
 /// Sends one request to unfence this broker. Pauses if it fails.
 async fn unfence(controller: Controller) {
-    let (node, broker_epoch) = (controller.node(), controller.broker_epoch());
+    let node = controller.node();
+    let broker_epoch = controller.broker_epoch();
     let request = Request::UnfenceBroker { node, broker_epoch };
     if let Err(error) = controller.request(request, clock::now() + UNFENCE_TIMEOUT).await {
         warn!("this broker is still fenced and leads no partitions, it asks the controller again: {error}");

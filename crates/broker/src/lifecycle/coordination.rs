@@ -34,9 +34,11 @@ pub(super) fn start(
     stopping: &Shutdown,
 ) -> (Component<()>, Coordination) {
     let Partitions { service: local, board, metrics, .. } = partitions;
-    let (controller, status) = (&local.controller, (board, stopping));
+    let controller = &local.controller;
+    let status = (board, stopping);
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
-    let (timeout_max, id_expiration) = (config.transactions.max_timeout, config.transactions.id_expiration);
+    let timeout_max = config.transactions.max_timeout;
+    let id_expiration = config.transactions.id_expiration;
     let context = Arc::new(TxnContext {
         config: TxnConfig {
             timeout_max,
@@ -61,7 +63,8 @@ pub(super) fn start(
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {
-        let (groups, transactions) = (group_manager.run(shutdown.clone()), txn_manager.run(shutdown.clone()));
+        let groups = group_manager.run(shutdown.clone());
+        let transactions = txn_manager.run(shutdown.clone());
         join3(groups, transactions, share_manager.run(shutdown)).await;
         drop(service);
     });
@@ -69,7 +72,9 @@ pub(super) fn start(
 }
 
 fn group_config(config: &Config) -> GroupConfig {
-    let (groups, offsets, protocols) = (&config.groups, &config.offsets, &config.group_protocols);
+    let groups = &config.groups;
+    let offsets = &config.offsets;
+    let protocols = &config.group_protocols;
     let millis = |duration: Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
     GroupConfig {
         initial_rebalance_delay: groups.initial_rebalance_delay,

@@ -9,7 +9,8 @@ use crate::{config::Config, error::BrokerError};
 /// The warning for the log and for health, if the settings are such.
 pub(crate) fn warning(config: &Config) -> Option<String> {
     let quorum = config.quorum.as_ref()?;
-    let (listener, protocol) = (&quorum.listener.name, quorum.unsupported_protocol.as_ref()?);
+    let listener = &quorum.listener.name;
+    let protocol = quorum.unsupported_protocol.as_ref()?;
     Some(format!(
         "listener {listener} is set to {protocol}, but the traffic between nodes is plaintext, without encryption or authentication: \
          give the nodes keys and {listener}:SSL, or protect the port in another way and set {listener}:PLAINTEXT in \

@@ -78,7 +78,8 @@ pub(super) async fn recover(
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
     config.set_founders(quorum.members().borrow().first_founders());
-    let (node, context) = (NodeId(config.node_id), peers.as_ref().map(|peers| peers.context.clone()));
+    let node = NodeId(config.node_id);
+    let context = peers.as_ref().map(|peers| peers.context.clone());
     let calls = Calls::new(node, incarnation, context.clone());
     let status = quorum.status();
     let remote =
@@ -173,8 +174,9 @@ impl QuorumStart<'_> {
                 None
             }
             Some((settings, port)) => {
-                let (reports, image, cluster_id) =
-                    (reports.clone(), published.image.clone(), cluster_id(dirs));
+                let reports = reports.clone();
+                let image = published.image.clone();
+                let cluster_id = cluster_id(dirs);
                 let request_timeout = config.quorum_timeouts.request;
                 let setup = PeerSetup {
                     settings,

@@ -213,7 +213,8 @@ async fn start_partitions(
     logs: LogsOnDisk,
     progress: &Progress,
 ) -> Partitions {
-    let (metrics, board) = (Metrics::new(API_NAMES), Arc::<Board>::default());
+    let metrics = Metrics::new(API_NAMES);
+    let board = Arc::<Board>::default();
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
@@ -315,7 +316,9 @@ fn start_oversight(
     partitions: &Partitions,
     dirs: &OpenDirs,
 ) -> Oversight {
-    let (config, controller, peers) = (&ctx.config, &membership.controller, membership.peers.as_ref());
+    let config = &ctx.config;
+    let controller = &membership.controller;
+    let peers = membership.peers.as_ref();
     let watched = Watched {
         controller: controller.clone(),
         board: ctx.board.clone(),
@@ -342,8 +345,10 @@ fn start_oversight(
     tasks.extend(interval.map(balance));
     tasks.push(task::spawn("blocked removals", blocked));
     tasks.push(task::spawn("changes of nodes", nodes::supervise(controller.clone(), ctx.meter.clone())));
-    let (tables, groups) = (partitions.table.clone(), ctx.coordinators.clone());
-    let (copying, metrics) = (ctx.mirrors.copying.clone(), ctx.metrics.clone());
+    let tables = partitions.table.clone();
+    let groups = ctx.coordinators.clone();
+    let copying = ctx.mirrors.copying.clone();
+    let metrics = ctx.metrics.clone();
     tasks.push(crate::mirror::copy::start(config, controller.clone(), tables.clone(), copying, metrics));
     tasks.push(mirrors::start(&ctx.mirrors));
     Oversight {
@@ -362,7 +367,8 @@ fn start_oversight(
 
 /// Waits until the controller has unfenced this broker, and its partitions lead.
 async fn wait_until_unfenced(controller: &Controller, replicas: &Replicas) {
-    let (mut images, node) = (controller.images(), controller.node());
+    let mut images = controller.images();
+    let node = controller.node();
     let unfenced = images.wait_for(|image| image.is_alive(node));
     let unfenced = task::wait(|| "the controller to unfence this broker".into(), unfenced).await;
     // An error means that the quorum has ended, which `Broker::run` reports.
@@ -388,7 +394,8 @@ fn context(
         Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
     partitions.metrics.register_collector(authorizer.metrics());
     partitions.metrics.register_collector(TlsMetrics(tls.clone()));
-    let (effective, metrics) = (partitions.effective_config.clone(), &partitions.metrics);
+    let effective = partitions.effective_config.clone();
+    let metrics = &partitions.metrics;
     let remote = RemoteCache::new(&config.tier(), controller.images(), effective, metrics.clone());
     let replicas = Replicas {
         remote: remote.clone(),

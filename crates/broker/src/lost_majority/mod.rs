@@ -90,7 +90,8 @@ impl Survivor {
         is_forced: bool,
     ) -> BoxFuture<'_, Result<Plan, RecoveryError>> {
         async move {
-            let (now, running) = (self.report(), self.running_nodes().await);
+            let now = self.report();
+            let running = self.running_nodes().await;
             if reports.iter().all(|report| report.node != now.node) {
                 reports.push(now.clone());
             }
@@ -134,8 +135,8 @@ impl Survivor {
                 others.push(endpoint.clone());
             }
         }
-        let (incarnation, cluster_id) =
-            (Uuid::from_bytes(rand::uuid_bytes()), Some(report.cluster_id.clone()));
+        let incarnation = Uuid::from_bytes(rand::uuid_bytes());
+        let cluster_id = Some(report.cluster_id.clone());
         let from =
             Identity::of_this_build(report.node.0 as u64, report.log_id, incarnation, cluster_id.clone());
         let hello = Hello { from, raft_id: None, log: HelloLog::Founded(members.clone()) };
@@ -179,8 +180,8 @@ impl Survivor {
             let founding = plan.refounding.as_ref().filter(|founding| founding.node == report.node);
             if let Some(founding) = founding {
                 let config = QuorumConfig { dir, ..QuorumConfig::new(report.node.0 as u64, id) };
-                let (last, chunks) =
-                    ((founding.last_term, founding.last_index), founding.state.snapshot(CHUNK_BYTES));
+                let last = (founding.last_term, founding.last_index);
+                let chunks = founding.state.snapshot(CHUNK_BYTES);
                 recovery::begin_log(&config, &first.disk().clone().private(), last, chunks).await?;
             }
             let former = first.switch_metadata_log(id, founding.is_some()).await?;

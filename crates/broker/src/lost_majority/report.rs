@@ -39,10 +39,12 @@ pub(super) struct Inventory {
 
 /// Opens the data directories, and reads them. The caller closes those in `open`, also after an error.
 pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Result<Inventory, RecoveryError> {
-    let (node, cluster_id) = (NodeId(config.node_id), cluster_id(config).await?);
+    let node = NodeId(config.node_id);
+    let cluster_id = cluster_id(config).await?;
     data_dirs::open_all(config, open).await?;
     let mut problems = Vec::from_iter(open.unavailable.iter().map(|(_, reason)| reason.clone()));
-    let (disk, log_id) = (open.dirs[0].disk().clone(), open.dirs[0].meta().quorum_id());
+    let disk = open.dirs[0].disk().clone();
+    let log_id = open.dirs[0].meta().quorum_id();
     let (metadata, members) = match read_metadata(&disk).await {
         Ok(found) => found.unzip(),
         Err(StoredMetadataError::Log(error)) if error.is_loss() => {
@@ -56,10 +58,12 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
     if image.broker(node).is_some_and(|own| own.directories.iter().any(|id| !ids.contains(id))) {
         problems.push("a data directory that it had is missing: check log.dirs and the mounts".to_owned());
     }
-    let (found, images) = (std::mem::take(&mut open.logs), watch::channel(image.clone()).1);
+    let found = std::mem::take(&mut open.logs);
+    let images = watch::channel(image.clone()).1;
     let dirs_of_logs = data_dirs::find_logs(&mut open.dirs, found, &images, node).await.identified;
     let logs = read_logs(&open.dirs, &dirs_of_logs, &image, &mut problems).await;
-    let (prepared_for, heard_of) = (Lineage::recovery_of(log_id), recovery::heard_of(&disk).await);
+    let prepared_for = Lineage::recovery_of(log_id);
+    let heard_of = recovery::heard_of(&disk).await;
     let report = Report { node, cluster_id, log_id, prepared_for, heard_of, problems, logs, metadata };
     Ok(Inventory { report, members, dirs_of_logs })
 }
@@ -83,7 +87,8 @@ async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
 async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, StoredMetadataError> {
     recovery::finish_installation(disk, METADATA_DIR).await?;
     let Some(stored) = StoredMetadata::read(disk).await? else { return Ok(None) };
-    let (state, members) = (stored.state(stored.last())?, stored.members().clone());
+    let state = stored.state(stored.last())?;
+    let members = stored.members().clone();
     if state.image().cluster_id().is_none() {
         return Ok(None);
     }
@@ -105,13 +110,15 @@ async fn read_logs(
     image: &Image,
     problems: &mut Vec<String>,
 ) -> Vec<FoundLog> {
-    let (all, mut logs) = (Vec::from_iter(dirs_of_logs), vec![]);
+    let all = Vec::from_iter(dirs_of_logs);
+    let mut logs = vec![];
     for some in all.chunks(OPEN_LOGS_MAX) {
         let reads = Vec::from_iter(some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)));
         let ends = join_all(reads).await;
         for ((log, _), end) in some.iter().zip(ends) {
             let end = end.map_err(|error| problems.push(format!("{log} cannot be opened: {error}"))).ok();
-            let (topic, partition) = (log.topic.clone(), PartitionIndex(log.partition));
+            let topic = log.topic.clone();
+            let partition = PartitionIndex(log.partition);
             logs.push(FoundLog { topic_id: log.topic_id, topic, partition, end });
         }
     }

@@ -96,7 +96,8 @@ impl CleanerMetrics {
     /// A line for the node's health, if logs cannot be cleaned.
     pub fn trouble(&self) -> Option<String> {
         let statuses = self.statuses.lock();
-        let (mut partitions, mut first) = (Partitions::default(), None);
+        let mut partitions = Partitions::default();
+        let mut first = None;
         for (log, status) in statuses.values().flat_map(|status| &status.logs) {
             if let Some(failure) = &status.failure {
                 partitions.add(log);

@@ -42,7 +42,8 @@ impl EncodeMetric for RequestTimes {
     fn encode(&self, mut encoder: MetricEncoder) -> Result<(), std::fmt::Error> {
         let counts = self.0.buckets.iter().map(|count| count.load(Relaxed));
         let buckets: Vec<(f64, u64)> = BOUNDS.into_iter().zip(counts).collect();
-        let (sum, count) = (self.0.sum_us.load(Relaxed), buckets.iter().map(|(_, count)| count).sum());
+        let sum = self.0.sum_us.load(Relaxed);
+        let count = buckets.iter().map(|(_, count)| count).sum();
         encoder.encode_histogram::<NoLabelSet>(sum as f64 / 1e6, count, &buckets, None)
     }
 
@@ -62,7 +63,8 @@ mod tests {
     use super::*;
 
     fn text(metric: impl Metric) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register("time", "Time", metric);
         encode(&mut text, &registry).unwrap();
         text
@@ -70,7 +72,8 @@ mod tests {
 
     #[test]
     fn the_text_is_that_of_the_librarys_histogram() {
-        let (own, library) = (RequestTimes::default(), Histogram::new(BOUNDS[..12].iter().copied()));
+        let own = RequestTimes::default();
+        let library = Histogram::new(BOUNDS[..12].iter().copied());
         for time in [0, 125, 250, 500, 60_000].map(Duration::from_millis) {
             own.observe(time);
             library.observe(time.as_secs_f64());

@@ -18,7 +18,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Writes a metadata log with these records, durably.
 pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), MigrationError> {
-    let (disk, meta) = (dir.disk(), dir.meta());
+    let disk = dir.disk();
+    let meta = dir.meta();
     let mut config = QuorumConfig::new(meta.node_id as u64, meta.quorum_id());
     config.dir = STAGED_METADATA_DIR.to_owned();
     config.is_only_voter = true;

@@ -90,7 +90,8 @@ pub(crate) async fn migrate(config: &Config, used: &[UsedDir]) -> Result<(), Bro
 
 /// Reads what the directory has to stage.
 async fn plan(dir: &OlderDir, is_first: bool, used: &[UsedDir]) -> Result<Plan, MigrationError> {
-    let (disk, meta) = (dir.disk(), dir.meta());
+    let disk = dir.disk();
+    let meta = dir.meta();
     let logs = old_files::read_logs(disk).await?;
     if !is_first {
         return Ok(Plan { logs, metadata: None });

@@ -72,7 +72,9 @@ struct JournalFile {
 
 impl JournalFile {
     fn scan(path: String, bytes: Bytes) -> JournalFile {
-        let (mut frames, mut after_invalid, mut at) = (vec![], 0, 0);
+        let mut frames = vec![];
+        let mut after_invalid = 0;
+        let mut at = 0;
         loop {
             let scan = frames::scan(&bytes, at, None);
             if let Some(first) = scan.frames.first().filter(|_| at > 0) {
@@ -95,7 +97,9 @@ impl JournalFile {
 
 /// The frames of all files. Fails if one that the replay needs is corrupt: it may have the only copy of acknowledged records.
 fn journal(disk: &Disk, files: &[JournalFile]) -> Result<Vec<(u64, OlderFrame)>, MigrationError> {
-    let (mut all, mut first_needed, mut newest) = (vec![], 0_u64, 0_u64);
+    let mut all = vec![];
+    let mut first_needed = 0_u64;
+    let mut newest = 0_u64;
     for file in files {
         for Frame { sequence, payload, .. } in &file.frames {
             newest = newest.max(*sequence);

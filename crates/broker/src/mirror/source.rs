@@ -45,8 +45,8 @@ impl Sources {
         address: Option<&str>,
         cluster: Option<&str>,
     ) -> Result<Client, ClientError> {
-        let (file, plain) =
-            (format!("{name}.properties"), Connector::checking(&format!("norn-mirror-{name}")));
+        let file = format!("{name}.properties");
+        let plain = Connector::checking(&format!("norn-mirror-{name}"));
         let path = self.dir.as_ref().filter(|_| !name.contains('/')).map(|dir| dir.join(&file));
         let shown = path.as_ref().map_or(file, |path| path.display().to_string());
         let content = match &path {

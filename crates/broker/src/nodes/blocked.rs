@@ -18,7 +18,8 @@ use crate::{controller::Controller, status::Board};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>, board: Arc<Board>) {
-    let (mut images, node) = (controller.images(), controller.node());
+    let mut images = controller.images();
+    let node = controller.node();
     let is_due = |image: &Image| {
         image.node_changes().leaving().next().is_some() && image.lowest_active_broker() == Some(node)
     };
@@ -32,7 +33,8 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
         }
         task::idle(|| "the next check of the removals".into(), clock::sleep(CHECK_INTERVAL)).await;
         let usage = meter.usage(&controller).await;
-        let (image, roster) = (controller.image(), roster(&controller));
+        let image = controller.image();
+        let roster = roster(&controller);
         let blocked = task::compute(true, || nodes::blocked_removals(&image, &roster, &usage));
         board.set_blocked_removals(blocked);
     }

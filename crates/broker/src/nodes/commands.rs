@@ -47,7 +47,8 @@ pub(crate) async fn execute(
         Command::CancelBalance {} => record(controller, NodeRequest::CancelBalance, deadline).await?,
     }
     // Before the reports, for which a node that has just removed itself may not live.
-    let (image, roster) = (controller.image(), roster(controller));
+    let image = controller.image();
+    let roster = roster(controller);
     let usage = meter.usage(controller).await;
     let mut answer = task::compute(true, || match command {
         Command::PlanBalance {} => {
@@ -78,7 +79,8 @@ async fn record(controller: &Controller, request: NodeRequest, deadline: Instant
 }
 
 async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result<(), Failure> {
-    let (image, roster) = (controller.image(), roster(controller));
+    let image = controller.image();
+    let roster = roster(controller);
     if image.is_leaving(node) {
         return Err(NodeError::Leaving { node }.into());
     }
@@ -98,7 +100,8 @@ async fn remove(
     deadline: Instant,
 ) -> Result<Vec<String>, Failure> {
     let usage = meter.usage(controller).await;
-    let (image, roster) = (controller.image(), roster(controller));
+    let image = controller.image();
+    let roster = roster(controller);
     let is_present = image.broker(node).is_some() || roster.members.contains(&node);
     if image.is_leaving(node) || !is_present && image.node_changes().departures.contains_key(&node) {
         return Ok(vec![]);

@@ -59,7 +59,8 @@ impl Meter {
     }
 
     async fn space(&self) -> Option<Space> {
-        let (mut sum, deadline) = (Space { total: 0, free: 0 }, clock::now() + SPACE_TIMEOUT);
+        let mut sum = Space { total: 0, free: 0 };
+        let deadline = clock::now() + SPACE_TIMEOUT;
         for dir in self.dirs.iter().filter(|dir| dir.online().is_some()) {
             let space = dir.space(deadline).await?;
             sum.total = sum.total.saturating_add(space.total);
@@ -70,7 +71,9 @@ impl Meter {
 
     /// The reports of all nodes that are not fenced, and answer in time.
     pub async fn usage(&self, controller: &Controller) -> Usage {
-        let (image, own, deadline) = (controller.image(), controller.node(), clock::now() + REPORT_TIMEOUT);
+        let image = controller.image();
+        let own = controller.node();
+        let deadline = clock::now() + REPORT_TIMEOUT;
         let may_ask = image.has_level(FeatureLevel::NODE_CHANGES);
         let others = image.registrations().filter(|it| may_ask && !it.fenced && it.node != own);
         let reports = others.map(|other| async {

@@ -21,7 +21,8 @@ use crate::controller::Controller;
 
 /// The members of the quorum, as this node has applied them.
 fn roster(controller: &Controller) -> Roster {
-    let (members, id) = (controller.members(), |node: u64| NodeId(node as i32));
+    let members = controller.members();
+    let id = |node: u64| NodeId(node as i32);
     Roster {
         members: members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).map(id).collect(),
         voters: members.voting_nodes().into_iter().map(id).collect(),
@@ -31,7 +32,8 @@ fn roster(controller: &Controller) -> Roster {
 
 /// Ends when this node has to shut down, since its removal is almost complete. The image may have skipped that stage.
 pub(crate) async fn dismissed(controller: &Controller) {
-    let (mut images, node) = (controller.images(), controller.node());
+    let mut images = controller.images();
+    let node = controller.node();
     let is_dismissed =
         images.wait_for(|image| image.is_stopping(node) || image.broker(node).is_none()).await.is_ok();
     if !is_dismissed {

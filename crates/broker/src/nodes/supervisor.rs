@@ -32,7 +32,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
-    let (mut status, mut images) = (controller.quorum_status(), controller.images());
+    let mut status = controller.quorum_status();
+    let mut images = controller.images();
     let own = Some(controller.node().0 as u64);
     loop {
         let elected =
@@ -67,8 +68,10 @@ async fn work(controller: &Controller, meter: &Meter, images: &mut watch::Receiv
 }
 
 async fn move_replicas(controller: &Controller, meter: &Meter) {
-    let (mut mover, mut images) = (Mover::default(), controller.images());
-    let (mut obstacles, mut failures) = (Warnings::default(), Warnings::default());
+    let mut mover = Mover::default();
+    let mut images = controller.images();
+    let mut obstacles = Warnings::default();
+    let mut failures = Warnings::default();
     loop {
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
@@ -104,7 +107,8 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
 }
 
 async fn end_nodes(controller: &Controller) {
-    let (mut failures, mut images) = (Warnings::default(), controller.images());
+    let mut failures = Warnings::default();
+    let mut images = controller.images();
     loop {
         images.mark_unchanged();
         let due = || nodes::next_steps(&controller.image(), &roster(controller));

@@ -210,7 +210,8 @@ impl Actor {
 
     /// As [`Actor::produce`], for the leader's Appends.
     async fn follow(&mut self, mut first: Box<ReceivedAppend>) -> Option<Message> {
-        let (mut permits, mut bytes) = (vec![], first.bytes());
+        let mut permits = vec![];
+        let mut bytes = first.bytes();
         let next = loop {
             if bytes >= RECEIVED_BYTES_PER_WRITE {
                 break None;
@@ -250,7 +251,8 @@ impl Actor {
     }
 
     async fn handle(&mut self, message: Message) {
-        let (log, state) = (&mut self.log, &mut self.state);
+        let log = &mut self.log;
+        let state = &mut self.state;
         match message {
             Message::Produce(produce) => append(log, state, vec![*produce]).await,
             Message::Append(received) => {

@@ -54,7 +54,8 @@ impl Compaction {
 
     /// Follows the replica. Returns whether the view has to change.
     pub fn update(&mut self, context: &PartitionContext, replica: &Replica, is_repairing: bool) -> bool {
-        let (config, cleaned) = (&context.config, replica.cleaned());
+        let config = &context.config;
+        let cleaned = replica.cleaned();
         if !config.cleanup_policy.compact && self.shown.rules.is_none() && self.shown.cleaned == cleaned {
             return false;
         }
@@ -102,7 +103,8 @@ impl Compaction {
 
     /// Asks the controller to take this replica out of ISR and ELR, until it has decided.
     pub fn give_up_eligibility(&mut self, context: &PartitionContext) {
-        let (controller, id) = (context.controller.clone(), context.id.clone());
+        let controller = context.controller.clone();
+        let id = context.id.clone();
         let request = async move { controller.replica_lost(id.topic_id, id.partition).await };
         self.leaving.get_or_insert_with(|| request.boxed());
     }

@@ -124,7 +124,8 @@ impl Partition {
     /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the task, which
     /// replaces them by those of another replica.
     pub fn log_read_error(&self, cause: &ReadError) {
-        let (topic, index) = (&self.topic, self.index);
+        let topic = &self.topic;
+        let index = self.index;
         if let ReadError::Corrupt { first, .. } = cause {
             self.report_corrupt(*first);
         }
@@ -224,7 +225,8 @@ impl Partition {
     /// Appends a marker unless it is a repetition, and waits until it is committed.
     pub async fn end_transaction(&self, ending: Ending, deadline: Instant) -> Result<(), ErrorCode> {
         let (reply, receiver) = oneshot::channel();
-        let (batch, origin) = (ending.marker.batch(clock::wall_ms()), Origin::Marker(ending));
+        let batch = ending.marker.batch(clock::wall_ms());
+        let origin = Origin::Marker(ending);
         self.produce(Produce { batch, acks: Acks::All, deadline, origin, reply }, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         match task::wait(name, clock::timeout_at(deadline, receiver)).await {

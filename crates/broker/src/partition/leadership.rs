@@ -65,7 +65,8 @@ impl Leadership {
 
     /// Requests that the controller elects another leader, until it has decided.
     pub fn resign(&mut self, context: &PartitionContext, epoch: LeaderEpoch, is_offline: bool) {
-        let (controller, id) = (context.controller.clone(), context.id.clone());
+        let controller = context.controller.clone();
+        let id = context.id.clone();
         self.resigning = Some(
             async move {
                 controller.resign_leadership(id.topic_id, id.partition, epoch, is_offline).await;

@@ -41,7 +41,8 @@ pub(super) fn visit_producers(
 
 /// The producers' states according to the log, and the offsets of the corrupt records that they lack.
 pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSet<Offset>), LogError> {
-    let (mut producers, mut hidden) = (ProducerTable::new(), BTreeSet::new());
+    let mut producers = ProducerTable::new();
+    let mut hidden = BTreeSet::new();
     let now = Millis(clock::wall_ms());
     let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, log.id());
     log.replay_producers(&mut visit).await?;

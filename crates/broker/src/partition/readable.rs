@@ -36,7 +36,8 @@ pub(crate) async fn readable_offsets(
     partitions: &[PartitionId],
     deadline: Instant,
 ) -> BTreeMap<PartitionId, Range<Offset>> {
-    let (image, is_long) = (controller.image(), partitions.len() > PARTITIONS_AT_ONCE);
+    let image = controller.image();
+    let is_long = partitions.len() > PARTITIONS_AT_ONCE;
     let mut by_leader: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
     task::compute(is_long, || {
         for &(topic, index) in partitions {

@@ -61,7 +61,8 @@ pub(super) async fn wait_until_topics_led(
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
     topics: impl IntoIterator<Item = TopicId>,
 ) {
-    let (image, changes) = (images.borrow().clone(), Arc::new(ReadySet::default()));
+    let image = images.borrow().clone();
+    let changes = Arc::new(ReadySet::default());
     for topic in topics.into_iter().filter_map(|id| image.topic(id)) {
         for (index, assigned) in topic.partitions().filter(|(_, assigned)| assigned.leader == Some(node)) {
             let open = partitions.wait_for(|table| table.is_open_or_offline(topic.id, index.0));

@@ -119,7 +119,9 @@ impl Searcher {
                 return SearchEnd::Missing(offset);
             }
         };
-        let (mut unanswered, mut leader_has_others, mut is_too_early) = (replicas, false, false);
+        let mut unanswered = replicas;
+        let mut leader_has_others = false;
+        let mut is_too_early = false;
         loop {
             let mut deadline = deadline;
             let mut is_cleaning = false;
@@ -197,7 +199,8 @@ impl Searcher {
         offset: Offset,
         range: &CorruptRange,
     ) -> Result<Answer, RewriteError> {
-        let (mut rewriter, mut sparse_end) = (self.log.repair_by_rewrite(range).await?, Offset::ZERO);
+        let mut rewriter = self.log.repair_by_rewrite(range).await?;
+        let mut sparse_end = Offset::ZERO;
         let mut is_dirty = false;
         while let Some(from) = rewriter.wanted() {
             let Some((read, _permit)) = self.read(source, from, range).await else {
@@ -230,7 +233,8 @@ impl Searcher {
         from: Offset,
         range: &CorruptRange,
     ) -> Option<(ReadRecordsResponse, Permit)> {
-        let ((topic, partition), cleaned) = (self.partition, self.log.cleaned_for_repair(range).0);
+        let (topic, partition) = self.partition;
+        let cleaned = self.log.cleaned_for_repair(range).0;
         let request = ReadRecordsRequest {
             topic: topic.0.as_bytes().to_vec(),
             partition: partition.0,

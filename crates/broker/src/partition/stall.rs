@@ -97,7 +97,8 @@ mod tests {
     #[test]
     fn a_disk_is_stalled_until_no_operation_exceeds_the_timeout() {
         norn_env::testing::run(|| async {
-            let (metrics, dir) = (Metrics::new(&[]), DirStalls::default());
+            let metrics = Metrics::new(&[]);
+            let dir = DirStalls::default();
             let is_dir_stalled = || dir.until_any().now_or_never().is_some();
             let mut stalls = StallDetector::new(Duration::from_secs(10), metrics.clone(), dir.clone());
             let began = clock::now();

@@ -177,14 +177,16 @@ impl PartitionState {
 
     /// Passes all requests of the finished write to the replica, which decides when to acknowledge them.
     pub fn await_acks(&mut self) {
-        let (replica, actions) = (&mut self.replica, &mut self.actions);
+        let replica = &mut self.replica;
+        let actions = &mut self.actions;
         self.acks.write_ended(|event| replica.step(event, clock::now(), actions));
         self.execute_actions();
     }
 
     /// Has a DeleteRecords request wait until all replicas in sync have deleted the records before `start`.
     pub fn await_log_start(&mut self, start: Offset, reply: DeletionReply) {
-        let (slot, deadline) = (self.acks.await_deletion(reply), clock::now() + DELETION_TIMEOUT);
+        let slot = self.acks.await_deletion(reply);
+        let deadline = clock::now() + DELETION_TIMEOUT;
         self.step(Event::AwaitLogStart { slot, start, deadline });
     }
 
@@ -408,7 +410,8 @@ impl PartitionState {
 
     /// Lets the components follow the replica. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
-        let (context, replica) = (&self.context, &self.replica);
+        let context = &self.context;
+        let replica = &self.replica;
         self.replication.update_paces(context, replica);
         self.replication.trim_tail(replica);
         self.standing.set_awaits_repair(self.repairs.blocks_producers() && replica.leads_in().is_some());
@@ -421,7 +424,8 @@ impl PartitionState {
             }
         }
         self.standing.continue_drains(replica);
-        let (is_isolated, is_stopping) = (self.standing.is_isolated(), self.availability.is_stopping());
+        let is_isolated = self.standing.is_isolated();
+        let is_stopping = self.availability.is_stopping();
         self.publisher.invalidate_if(self.replication.update_reads(
             context,
             replica,
@@ -437,7 +441,8 @@ impl PartitionState {
         if view.is_abandoned {
             self.acks.clear();
         }
-        let (milestone, has_suspects) = (Compaction::milestone(context, &view), view.has_suspects);
+        let milestone = Compaction::milestone(context, &view);
+        let has_suspects = view.has_suspects;
         self.publisher.publish(view, replica);
         if !std::mem::replace(&mut self.has_suspects, has_suspects) && has_suspects {
             context.suspected.notify_one();
@@ -446,7 +451,9 @@ impl PartitionState {
     }
 
     fn view(&self) -> View {
-        let (bounds, leads_in, log) = (self.replica.bounds(), self.replica.leads_in(), self.log.snapshot());
+        let bounds = self.replica.bounds();
+        let leads_in = self.replica.leads_in();
+        let log = self.log.snapshot();
         // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
         let is_abandoned =
             self.availability.is_stalled() && (self.leadership.is_resigning() || leads_in.is_none());

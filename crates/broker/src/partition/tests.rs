@@ -80,7 +80,8 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
         effective_edits,
     };
     let incarnation = Uuid::from_u128(1);
-    let (reports, quorum_of_controller) = (mpsc::channel(8), quorum.clone());
+    let reports = mpsc::channel(8);
+    let quorum_of_controller = quorum.clone();
     let (sender, controller_task) = controller::start(ControllerSetup {
         config,
         incarnation,
@@ -234,14 +235,17 @@ fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself(
             senders.queue.try_send(Message::Produce(Box::new(produce))).unwrap();
             async move { answer.await.unwrap().map(|produced| produced.base_offset) }
         };
-        let (first, second) = (CoordinatorIncarnation(1), CoordinatorIncarnation(2));
+        let first = CoordinatorIncarnation(1);
+        let second = CoordinatorIncarnation(2);
         let unknown = append(first).await;
         assert_eq!(unknown, Err(ErrorCode::NotLeaderOrFollower), "the coordinator has not announced itself");
         assert_eq!(announce(first).await.unwrap(), Ok(Offset(0)));
         assert_eq!(append(first).await, Ok(Offset(0)));
         // A queued append of the first coordinator is below the end that the second one gets, or rejected.
-        let (queued, end) = (append(first), announce(second));
-        let (queued, end) = (queued.await, end.await.unwrap().unwrap());
+        let queued = append(first);
+        let end = announce(second);
+        let queued = queued.await;
+        let end = end.await.unwrap().unwrap();
         assert!(queued == Err(ErrorCode::NotLeaderOrFollower) || queued.unwrap() < end);
         assert_eq!(append(first).await, Err(ErrorCode::NotLeaderOrFollower));
         assert_eq!(append(second).await, Ok(end));
@@ -349,7 +353,8 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
         let (setup, _senders) = set_up(root.path(), 0).await;
         let mut actor = Actor::new(setup);
         let sequenced = |sequence| {
-            let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
+            let producer_id = ProducerId(7);
+            let producer_epoch = ProducerEpoch(0);
             let options = BatchOptions {
                 producer_id,
                 producer_epoch,
@@ -398,7 +403,8 @@ fn an_aborted_transaction_is_known_until_its_segment_is_removed() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (mut setup, _senders) = set_up(root.path(), 0).await;
-        let (log, mut producers) = (&mut setup.log, ProducerTable::new());
+        let log = &mut setup.log;
+        let mut producers = ProducerTable::new();
         let marker = EndMarker {
             producer_id: ProducerId(7),
             producer_epoch: ProducerEpoch(0),
@@ -428,7 +434,8 @@ fn a_request_waits_until_the_high_watermark_of_a_new_leader_covers_its_offset() 
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (_setup, senders) = set_up(root.path(), 2).await;
-        let (partition, published) = (&senders.partition, &senders.published);
+        let partition = &senders.partition;
+        let published = &senders.published;
         let leading = View { unavailable: None, epoch_start: Offset(2), ..View::clone(&partition.view()) };
         published.publish(View { high_watermark: Offset(1), ..leading.clone() });
         assert_eq!(partition.await_high_watermark(Offset(1), clock::now()).await, Ok(()));
@@ -458,14 +465,16 @@ fn a_topic_is_usable_once_its_local_partitions_lead_in_the_epoch_of_the_image() 
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, senders) = set_up(root.path(), 0).await;
-        let (topics, deadline) = ([senders.partition.topic_id()], soon());
+        let topics = [senders.partition.topic_id()];
+        let deadline = soon();
         let mut table = PartitionTable::default();
         table.insert(Arc::new(senders.partition));
         let (_manager, tables) = watch::channel(Arc::new(table));
         let service = PartitionService { controller: setup.state.context.controller.clone(), tables };
         let mut usable = Box::pin(service.wait_until_usable(&topics, deadline));
         assert!(usable.as_mut().now_or_never().is_none(), "the partition is open, but does not lead");
-        let (epoch, view) = (setup.assignment.leader_epoch, View::clone(&senders.published.view()));
+        let epoch = setup.assignment.leader_epoch;
+        let view = View::clone(&senders.published.view());
         senders.published.publish(View { epoch, unavailable: None, ..view });
         usable.await;
         assert!(clock::now() < deadline);

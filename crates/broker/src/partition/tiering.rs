@@ -71,7 +71,9 @@ impl Tiering {
 
     /// The offset below which a leader has to delete its records now. Its followers then do the same.
     pub fn next_local_start(&mut self, replica: &Replica) -> Option<Offset> {
-        let (tier, epoch, bounds) = (self.tier.as_ref()?, replica.leads_in()?, replica.bounds());
+        let tier = self.tier.as_ref()?;
+        let epoch = replica.leads_in()?;
+        let bounds = replica.bounds();
         // A request may have overtaken the tier that allows it.
         let wanted = self.wanted.take_if(|(of, start)| *of == epoch && *start <= tier.end);
         let start = wanted.map_or(tier.start, |(_, start)| start.max(tier.start)).min(bounds.end);

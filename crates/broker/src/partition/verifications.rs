@@ -132,8 +132,9 @@ fn ask(
     deadline: Instant,
 ) -> BoxFuture<'static, Answer> {
     let controller = context.controller.clone();
-    let (producer_id, producer_epoch, bumps_epoch) =
-        (question.producer_id, question.producer_epoch, question.adds);
+    let producer_id = question.producer_id;
+    let producer_epoch = question.producer_epoch;
+    let bumps_epoch = question.adds;
     async move {
         if is_repeated {
             norn_env::sometimes!("verification repeated after a marker");

@@ -67,7 +67,8 @@ impl PeerAcceptor {
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, peer)) => {
                         let entered = pending.enter(stream.scarcity());
-                        let (slot, context) = (entered.await, self.context.clone());
+                        let slot = entered.await;
+                        let context = self.context.clone();
                         connections.spawn(format!("connection of node {peer}"), async move {
                             if let Err(error) = serve(stream, slot, &context).await {
                                 debug!(%peer, "a connection of another node has ended: {error}");

@@ -230,7 +230,8 @@ impl FrameSink {
     pub async fn flush(&mut self) -> io::Result<()> {
         let unsent = |queue: &VecDeque<Bytes>| (queue.len(), queue.front().map(Bytes::len));
         loop {
-            let (before, deadline) = (unsent(&self.queue), clock::now() + WRITE_TIMEOUT + self.drain_time());
+            let before = unsent(&self.queue);
+            let deadline = clock::now() + WRITE_TIMEOUT + self.drain_time();
             match clock::timeout_at(deadline, self.half.write_all(&mut self.queue)).await {
                 Err(_) if unsent(&self.queue) != before => {}
                 written => return written?,

@@ -243,14 +243,16 @@ impl PeerContext {
 
     /// The greeting of this node for the one at this address.
     pub(super) fn greeting(&self, to: &Endpoint) -> Greeting {
-        let (hello, reached) = (self.hello(), self.processes.borrow().all_reached());
+        let hello = self.hello();
+        let reached = self.processes.borrow().all_reached();
         let addresses = self.addresses.borrow();
         // Settings that name the other node were written for its cluster, whatever routes they have to the rest.
         let expected = match addresses.is_stated(to) {
             true => BTreeMap::new(),
             false => addresses.stated_elsewhere(&hello.member()),
         };
-        let (listed, is_known_copy) = (addresses.listed(), addresses.is_refused_as_copy(to));
+        let listed = addresses.listed();
+        let is_known_copy = addresses.is_refused_as_copy(to);
         let company = Company { reached, expected, listed, is_known_copy };
         Greeting { company, ..Greeting::new(hello, self.endpoint.clone()) }
     }

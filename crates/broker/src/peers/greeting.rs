@@ -196,7 +196,8 @@ impl Refusal {
 
 impl Answer {
     pub fn encode(&self) -> Bytes {
-        let (hello, is_accepted) = (self.hello.encode(), self.is_accepted);
+        let hello = self.hello.encode();
+        let is_accepted = self.is_accepted;
         AnswerFields { hello, is_accepted, ..AnswerFields::default() }.encode_to_vec().into()
     }
 

@@ -229,14 +229,17 @@ impl Joining {
     /// Answers the greeting of another node.
     async fn greeted(&mut self, greeted: Greeted) {
         let Greeted { greeting: Greeting { hello, endpoint, .. }, reply } = greeted;
-        let (member, raft_id, members) = (hello.member(), hello.raft_id, hello.members());
+        let member = hello.member();
+        let raft_id = hello.raft_id;
+        let members = hello.members();
         // The bootstrap servers may include this node.
         let is_own = hello.from.incarnation == self.context.hello().from.incarnation;
         let mut actions = vec![];
         self.context.levels.heard(&hello.from);
         self.founding.set_protocol(self.context.levels.protocol());
         self.founding.step(Event::Hello(hello.clone()), &mut actions);
-        let (mut answer, mut is_accepted) = (None, true);
+        let mut answer = None;
+        let mut is_accepted = true;
         for action in actions {
             match action {
                 Action::Answer(hello) => answer = Some(hello),

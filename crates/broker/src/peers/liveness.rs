@@ -69,7 +69,8 @@ impl Liveness {
     ///
     /// Above a fixed rate nobody is pinged, and the caller shares the last question.
     pub async fn ask_all(&self) {
-        let (processes, now) = (self.answers.borrow().len(), clock::now());
+        let processes = self.answers.borrow().len();
+        let now = clock::now();
         self.question.send_if_modified(|question| question.ask(processes, now));
         let Question { number, open_until, .. } = *self.question.borrow();
         let Some(open_until) = open_until.filter(|until| now < *until) else { return };

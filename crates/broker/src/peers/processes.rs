@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn a_silent_process_keeps_its_place_while_it_is_connected() {
-        let (mut processes, member) = (Processes::default(), member(7));
+        let mut processes = Processes::default();
+        let member = member(7);
         processes.admit(&member, FIRST, &Members::default());
         processes.reached(&member, Endpoint { host: "h".to_owned(), port: 1 });
         let answer = |directory, incarnation| Identity::of_this_build(1, directory, incarnation, None);

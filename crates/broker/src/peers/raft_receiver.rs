@@ -53,7 +53,8 @@ pub(super) async fn run(
     context: &PeerContext,
 ) -> io::Result<()> {
     let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
-    let (raft_id, member) = (greeting.hello.raft_id, greeting.hello.member());
+    let raft_id = greeting.hello.raft_id;
+    let member = greeting.hello.member();
     let from = greeting.hello.from;
     let mut received = 0u64;
     let mut confirmed_at = clock::now();

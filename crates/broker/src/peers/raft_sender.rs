@@ -110,7 +110,8 @@ async fn greet(
     endpoint: &Endpoint,
     context: &PeerContext,
 ) -> io::Result<(Uuid, FrameSource, FrameSink)> {
-    let (greeting, deadline) = (context.greeting(endpoint), clock::now() + GREETING_TIMEOUT);
+    let greeting = context.greeting(endpoint);
+    let deadline = clock::now() + GREETING_TIMEOUT;
     let (answer, source, sink) = greeting.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
     // The other node's reason, which counts only if it is of the same cluster.
     let removal = match answer.hello.accept(&greeting.hello) {

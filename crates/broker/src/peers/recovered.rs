@@ -30,7 +30,8 @@ pub(crate) async fn greet_once(
     own: Endpoint,
     others: Vec<Endpoint>,
 ) -> Vec<Hello> {
-    let (greeting, deadline) = (Greeting::question(hello, own), clock::now() + GREETING_TIMEOUT);
+    let greeting = Greeting::question(hello, own);
+    let deadline = clock::now() + GREETING_TIMEOUT;
     let questions =
         Vec::from_iter(others.iter().map(|other| greeting.send(transport, other, Purpose::Raft, deadline)));
     let answers = task::wait(|| "the answers of other nodes".into(), join_all(questions)).await;

@@ -40,8 +40,10 @@ impl PeerContext {
     /// # Errors
     /// If that cannot be decided yet. The sender tries again.
     pub(super) async fn vet(&self, greeting: &Greeting) -> io::Result<Option<Refusal>> {
-        let (own, hello) = (self.hello(), &greeting.hello);
-        let (member, incarnation) = (hello.member(), hello.from.incarnation);
+        let own = self.hello();
+        let hello = &greeting.hello;
+        let member = hello.member();
+        let incarnation = hello.from.incarnation;
         // A copy must not be told of the original's removal. All other errors reject the sender as another cluster's.
         let is_ours =
             matches!(own.accept(hello), Ok(()) | Err(HelloError::Ended { .. } | HelloError::RaftId { .. }));
@@ -73,7 +75,9 @@ impl PeerContext {
     /// The refusal of a process whose original is down, if its own greeting shows that it has not just moved. `has_other_peers`: it also
     /// knows another member that does not run at the address that this node knows.
     fn evident_copy(&self, greeting: &Greeting, has_other_peers: bool) -> Option<Refusal> {
-        let (own, member, company) = (self.hello().from.node, greeting.hello.member(), &greeting.company);
+        let own = self.hello().from.node;
+        let member = greeting.hello.member();
+        let company = &greeting.company;
         let Endpoint { host, port } = &greeting.endpoint;
         let is_contradicted =
             self.addresses.borrow().contradicts(own, &member, &greeting.endpoint, &company.listed);
@@ -104,7 +108,8 @@ impl PeerContext {
 
     /// The other members about which a greeting disagrees with this node, each with the process that the greeting names.
     fn disputed(&self, greeting: &Greeting, own: &Hello) -> Vec<(Member, Option<Uuid>)> {
-        let (Company { reached, expected, .. }, sender) = (&greeting.company, greeting.hello.from.node);
+        let Company { reached, expected, .. } = &greeting.company;
+        let sender = greeting.hello.from.node;
         let mut known = self.processes.borrow().all_reached();
         known.insert(own.member(), own.from.incarnation);
         let addresses = self.addresses.borrow();
@@ -146,7 +151,8 @@ impl PeerContext {
 
     /// Lets the process that says this stand for its member. With `reached_at`, it has answered there.
     pub(super) fn admit(&self, hello: &Hello, reached_at: Option<Endpoint>) {
-        let (member, addresses) = (hello.member(), self.addresses.borrow());
+        let member = hello.member();
+        let addresses = self.addresses.borrow();
         self.processes.send_modify(|processes| {
             processes.admit(&member, hello.from.incarnation, addresses.members());
             reached_at.into_iter().for_each(|endpoint| processes.reached(&member, endpoint));
@@ -180,7 +186,8 @@ impl PeerContext {
 
     /// Whether a call that only brokers make may be served, although it names no process.
     pub fn admits_unnamed_broker(&self) -> bool {
-        let (own, image) = (NodeId(self.hello().from.node as i32), self.image.borrow().clone());
+        let own = NodeId(self.hello().from.node as i32);
+        let image = self.image.borrow().clone();
         let is_stranger = self.named.are_all(&image, own);
         if is_stranger {
             self.strangers.refused("(unnamed)", "it has sent a call with an older build than any broker has");
@@ -193,7 +200,8 @@ impl PeerContext {
         if self.knows(node, incarnation) {
             return true;
         }
-        let (mut images, mut processes) = (self.image.clone(), self.processes.subscribe());
+        let mut images = self.image.clone();
+        let mut processes = self.processes.subscribe();
         let known = async {
             while !self.knows(node, incarnation) {
                 select! {
@@ -215,7 +223,8 @@ impl PeerContext {
 
 /// The refusal of a greeting, since `node` runs at this endpoint.
 fn refusal(greeting: &Greeting, node: u64, Endpoint { host, port }: &Endpoint) -> Refusal {
-    let (sender, from) = (greeting.hello.from.node, &greeting.endpoint);
+    let sender = greeting.hello.from.node;
+    let from = &greeting.endpoint;
     let is_copy = node == sender;
     let from = format!("{}:{}", from.host, from.port);
     let reason = match is_copy {

@@ -163,7 +163,8 @@ impl Debt {
 }
 
 async fn run(shared: Arc<Shared>) {
-    let (mut running, pending) = (FuturesUnordered::new(), PendingWork::of("tier cache"));
+    let mut running = FuturesUnordered::new();
+    let pending = PendingWork::of("tier cache");
     let mut debt = Debt { bytes: 0.0, at: clock::now() };
     loop {
         let now = clock::now();
@@ -219,7 +220,8 @@ impl Shared {
     }
 
     fn finish(&self, Outcome { topic, bytes, entries }: Outcome) {
-        let (metrics, now) = (&self.metrics.remote_reads, clock::now());
+        let metrics = &self.metrics.remote_reads;
+        let now = clock::now();
         metrics.requests.inc();
         metrics.bytes.inc_by(bytes);
         metrics.errors.inc_by(entries.iter().any(|(_, result)| result.is_err()).into());

@@ -158,7 +158,8 @@ impl RemoteLog<'_> {
             }
             Some(Value::Chunk(_)) | None => return Ok(None),
         };
-        let (topic, index) = (self.partition.topic(), self.partition.index());
+        let topic = self.partition.topic();
+        let index = self.partition.index();
         let cause = format!(
             "{topic}-{index} from offset {offset} up to {next_stored}: they were lost before their copy, so consumers must seek past them"
         );

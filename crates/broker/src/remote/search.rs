@@ -62,7 +62,8 @@ impl RemoteLog<'_> {
         decoding: &Decoding,
         deadline: Instant,
     ) -> Result<Option<TimestampedOffset>, ErrorCode> {
-        let (start, mut max) = (self.view.log_start, local.map_or(-1, |found| found.timestamp));
+        let start = self.view.log_start;
+        let mut max = local.map_or(-1, |found| found.timestamp);
         if !self.may_reach(max) {
             return Ok(local);
         }
@@ -102,7 +103,8 @@ impl RemoteLog<'_> {
         epoch: LeaderEpoch,
         deadline: Instant,
     ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
-        let (view, local) = (self.view, &self.view.log);
+        let view = self.view;
+        let local = &self.view.log;
         let first_local = local.epochs.entries().first().map_or(view.epoch, |first| first.epoch);
         let is_tiered = is_remote(view, view.log_start) && (LeaderEpoch(0)..first_local).contains(&epoch);
         let Some(tier) = view.tier.filter(|_| is_tiered) else { return Ok(local.end_of_epoch(epoch)) };
@@ -139,7 +141,8 @@ impl RemoteLog<'_> {
 
     /// The chunks of an object that have offsets which only the store has.
     async fn chunks(&self, object: &ObjectEntry, deadline: Instant) -> Result<Vec<Chunk>, ErrorCode> {
-        let (start, end) = (self.view.log_start, self.view.log.start);
+        let start = self.view.log_start;
+        let end = self.view.log.start;
         let Value::Footer(object) = self.wait_for(Kind::Footer, object.first.max(start), deadline).await?
         else {
             unreachable!("an entry has the kind of its key")

@@ -68,7 +68,8 @@ async fn keep_connected(node: NodeId, context: Connections) {
 
 /// Runs a task for each lane, until one of them ends or the feature level allows more.
 async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::Result<()> {
-    let (link, count) = (context.links.to(node), lanes.len());
+    let link = context.links.to(node);
+    let count = lanes.len();
     let queues = link.connected(lanes[0].epoch, count, context.dirs);
     let mut tasks = Tasks::new();
     for (index, (Opened { source, sink, .. }, queues)) in lanes.into_iter().zip(queues).enumerate() {

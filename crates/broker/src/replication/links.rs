@@ -243,7 +243,8 @@ impl Link {
     fn send(&self, dir: usize, message: ToReplica) {
         let is_of_leader =
             matches!(message.message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));
-        let (queues, partition) = (self.queues(), message.partition);
+        let queues = self.queues();
+        let partition = message.partition;
         // The rest of the protocol expects losses.
         let _sent = match is_of_leader {
             true => {
@@ -329,7 +330,8 @@ mod tests {
     #[test]
     fn the_opens_of_all_partitions_fit_into_the_queues_of_their_lanes() {
         run(|| async {
-            let (links, control) = (Links::default(), Arc::new(ControlMailbox::default()));
+            let links = Links::default();
+            let control = Arc::new(ControlMailbox::default());
             let partitions = 0..3 * QUEUE_LEN as i32;
             for partition in partitions.clone() {
                 Routes::default().watch(&links, PEER, (TopicId::NONE, PartitionIndex(partition)), &control);
@@ -352,9 +354,11 @@ mod tests {
     #[test]
     fn the_queues_of_open_connections_grow_with_the_partitions() {
         run(|| async {
-            let (links, control) = (Links::default(), Arc::new(ControlMailbox::default()));
+            let links = Links::default();
+            let control = Arc::new(ControlMailbox::default());
             let link = links.to(PEER);
-            let (lanes, answers) = (link.connected(BrokerEpoch(1), 1, 1), link.accepted(Lane::ONLY));
+            let lanes = link.connected(BrokerEpoch(1), 1, 1);
+            let answers = link.accepted(Lane::ONLY);
             for partition in 0..100 {
                 link.watch((TopicId::NONE, PartitionIndex(partition)), &control);
             }
@@ -370,7 +374,8 @@ mod tests {
     #[test]
     fn a_connection_replaces_that_of_its_lane_or_all_of_another_number() {
         run(|| async {
-            let (links, partition) = (Links::default(), (TopicId::NONE, PartitionIndex(1)));
+            let links = Links::default();
+            let partition = (TopicId::NONE, PartitionIndex(1));
             let link = links.to(PEER);
             let only = link.accepted(Lane::ONLY);
             let first = link.accepted(Lane { index: 0, count: 2 });

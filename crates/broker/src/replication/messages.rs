@@ -102,7 +102,8 @@ fn from_us(us: Option<u32>) -> Option<Duration> {
 
 impl Identity {
     pub(super) fn encode(&self, lane: Lane) -> Bytes {
-        let (node, broker_epoch) = (self.node.0, self.broker_epoch.0);
+        let node = self.node.0;
+        let broker_epoch = self.broker_epoch.0;
         let (lane, last_lane) = (lane.index as u32, lane.count as u32 - 1);
         IdentityFields {
             version: VERSION,
@@ -129,11 +130,13 @@ impl Identity {
         if fields.cluster_id != self.cluster_id {
             return Err(invalid(format!("node {} belongs to cluster {}", fields.node, fields.cluster_id)));
         }
-        let (index, last) = (fields.lane as usize, fields.last_lane as usize);
+        let index = fields.lane as usize;
+        let last = fields.last_lane as usize;
         if index > last || last >= LANES_MAX {
             return Err(invalid(format!("node {} opens lane {index} of 0 to {last}", fields.node)));
         }
-        let (node, broker_epoch) = (NodeId(fields.node), BrokerEpoch(fields.broker_epoch));
+        let node = NodeId(fields.node);
+        let broker_epoch = BrokerEpoch(fields.broker_epoch);
         let incarnation = Uuid::from_slice(&fields.incarnation).ok();
         Ok((
             Identity { node, broker_epoch, incarnation, cluster_id: fields.cluster_id },
@@ -251,7 +254,9 @@ fn append(
     high_watermark: Offset,
     log_start: Offset,
 ) -> io::Result<Append> {
-    let (mut end, mut epoch, mut epochs) = (prev.end, prev.epoch, vec![]);
+    let mut end = prev.end;
+    let mut epoch = prev.epoch;
+    let mut epochs = vec![];
     for batch in batches {
         if !continues(&batch.header, prev.end, end) {
             return Err(invalid("the records of an Append have a gap"));
@@ -281,7 +286,8 @@ mod tests {
 
     fn read_back(body: Body, records: &[u8]) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(3), attempt: 7 };
-        let (partition, message) = ((TopicId(Uuid::max()), PartitionIndex(5)), Message { id, body });
+        let partition = (TopicId(Uuid::max()), PartitionIndex(5));
+        let message = Message { id, body };
         let received = decode([&encode(partition, &message)[..], records].concat().into()).unwrap();
         assert_eq!((&received.partition, &received.message), (&partition, &message));
         received

@@ -109,7 +109,9 @@ impl Connections {
     /// Fails unless `peer` is its node's registered process. Waits while the image may only lag: without that registration it has no
     /// leadership of the process either, and no place for it in an ISR.
     async fn check_registered(&self, peer: &Identity, deadline: Instant) -> io::Result<()> {
-        let (node, epoch, mut images) = (peer.node, peer.broker_epoch, self.images.clone());
+        let node = peer.node;
+        let epoch = peer.broker_epoch;
+        let mut images = self.images.clone();
         let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|it| it.epoch >= epoch);
         let registered =
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };

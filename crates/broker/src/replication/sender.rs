@@ -135,7 +135,8 @@ async fn send_all(
 ) {
     let mut backlogs = Backlogs::new(context.dirs, lane.count);
     let mut throttler = Throttler::new(node, lane.count, context);
-    let (mut checked_at, mut has_released) = (clock::now(), false);
+    let mut checked_at = clock::now();
+    let mut has_released = false;
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
         shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
@@ -240,7 +241,8 @@ async fn push(
             }
             (released, _) => released.unwrap_or_default(),
         };
-        let (before, is_move) = (frames.bytes, outgoing.pace.as_ref().is_some_and(|pace| pace.is_move()));
+        let before = frames.bytes;
+        let is_move = outgoing.pace.as_ref().is_some_and(|pace| pace.is_move());
         let bytes_max = throttler.message_bytes(limits);
         let pushed = push_part(outgoing, frames, (backlogs.is_full(), bytes_max), context).await;
         throttler.sent(limits, frames.bytes - before);
@@ -407,7 +409,9 @@ mod tests {
             };
             let (leader, queue) = mpsc::channel::<Queued>(1);
             let (writer, mut written) = mpsc::channel::<Frames>(1);
-            let (context, acks, transit) = (context().await, Acknowledgements::default(), Transit::default());
+            let context = context().await;
+            let acks = Acknowledgements::default();
+            let transit = Transit::default();
             let sender = send_all((NodeId(2), Lane::ONLY), queue, writer, &acks, &transit, &context);
             let exchange = async move {
                 leader.try_send(queued(Body::Append(append), Some(records))).unwrap();

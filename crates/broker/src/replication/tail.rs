@@ -48,7 +48,8 @@ impl TailMemory {
 
     /// A chunk of one large batch, or of small ones. `None` if the memory is exhausted, or if the copy would take long.
     fn chunk(&self, batches: &[WrittenBatch]) -> Option<Chunk> {
-        let (first, last) = (batches.first()?, batches.last()?);
+        let first = batches.first()?;
+        let last = batches.last()?;
         let [header, records] = &first.bytes;
         let rest = self.is_large(first).then(|| InFile {
             file: first.file.clone(),
@@ -148,7 +149,9 @@ pub(super) fn next_pieces(
     prev: EpochEnd,
     bytes_max: u64,
 ) -> Option<(Vec<Piece>, EpochEnd)> {
-    let (mut pieces, mut last, mut len) = (vec![], prev, 0);
+    let mut pieces = vec![];
+    let mut last = prev;
+    let mut len = 0;
     for chunk in &chunks[chunks.partition_point(|chunk| chunk.start < prev.end)..] {
         len += chunk.len as u64;
         if chunk.start != last.end || len > bytes_max && !pieces.is_empty() {
@@ -198,7 +201,8 @@ mod tests {
             let bytes = build_batch(&[record], BatchOptions::default()).unwrap();
             (Batch::split_all(bytes).unwrap().remove(0), Offset(offset))
         };
-        let (batches, mut written) = (Vec::from_iter(lengths.iter().zip(0..).map(batch)), vec![]);
+        let batches = Vec::from_iter(lengths.iter().zip(0..).map(batch));
+        let mut written = vec![];
         log.append_showing(&batches, EPOCH, Some(1234), Some(&mut written)).await.unwrap();
         let stored = written[0].file.read_at(0, log.view().size() as usize).await.unwrap();
         (written, stored)
@@ -211,7 +215,9 @@ mod tests {
         norn_env::testing::run(move || async move {
             let (written, stored) = write(&path, &[10, 20, SEND_FILE_BYTES_MIN, 30]).await;
             for (has_tls, in_memory) in [(true, stored.len()), (false, 4 * HEADER_LEN + 100)] {
-                let (memory, mut tail, mut kept) = (TailMemory::new(1, has_tls), Tail::default(), vec![]);
+                let memory = TailMemory::new(1, has_tls);
+                let mut tail = Tail::default();
+                let mut kept = vec![];
                 tail.add(&memory, &written);
                 for chunk in &tail.0 {
                     kept.extend_from_slice(&chunk.bytes);
@@ -233,7 +239,8 @@ mod tests {
         let path = root.path().to_owned();
         norn_env::testing::run(move || async move {
             let (written, _) = write(&path, &[10; 5]).await;
-            let (memory, mut tail) = (TailMemory::default(), Tail::default());
+            let memory = TailMemory::default();
+            let mut tail = Tail::default();
             for (offset, write) in written.chunks(1).enumerate() {
                 let _exhausted = (offset == 2).then(|| memory.budget.try_count(BYTES_MAX));
                 tail.add(&memory, write);

@@ -33,7 +33,9 @@ pub(super) struct Throttler<'a> {
 
 impl<'a> Throttler<'a> {
     pub fn new(follower: NodeId, lanes: usize, context: &'a Connections) -> Self {
-        let (sources, totals, reviewed_at) = (Sources::default(), BTreeMap::new(), clock::now());
+        let sources = Sources::default();
+        let totals = BTreeMap::new();
+        let reviewed_at = clock::now();
         Throttler {
             follower,
             lanes: lanes as u64,
@@ -73,7 +75,8 @@ impl<'a> Throttler<'a> {
     }
 
     fn has_paid(&mut self, limit: Limit, rates: &Rates, now: Instant) -> bool {
-        let (rate, totals) = (rates.of(limit, self.sources), &mut self.totals);
+        let rate = rates.of(limit, self.sources);
+        let totals = &mut self.totals;
         self.context.links.buckets().with(limit, self.follower, |bucket| {
             let total = *totals.entry(limit).or_insert_with(|| bucket.spend(0));
             bucket.has_paid(total, rate, now)

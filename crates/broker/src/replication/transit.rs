@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn the_delay_is_that_of_the_oldest_message_until_the_receipt_after_its_own() {
-        let (transit, start) = (Transit::default(), norn_env::clock::now());
+        let transit = Transit::default();
+        let start = norn_env::clock::now();
         // The count wraps between the two writes.
         transit.state().sent = u32::MAX - 2;
         transit.sent(2, start);
@@ -113,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_broker_that_sends_no_receipts_delays_nothing_and_costs_little() {
-        let (transit, start) = (Transit::default(), norn_env::clock::now());
+        let transit = Transit::default();
+        let start = norn_env::clock::now();
         (0..10_000).for_each(|second| transit.sent(1, start + second * SECOND));
         assert_eq!(transit.delay(start + 10_000 * SECOND), Duration::ZERO);
         assert_eq!(transit.state().writes.len(), WRITES_MAX);

@@ -127,8 +127,10 @@ mod tests {
     #[test]
     fn a_call_awaits_its_service_only_if_its_method_says_so_and_only_during_the_start() {
         norn_env::testing::run(|| async {
-            let (node, deadline) = (NodeId(1), clock::now() + Duration::from_secs(600));
-            let (calls, handler) = (Calls::new(node, Uuid::nil(), None), Arc::new(Empty));
+            let node = NodeId(1);
+            let deadline = clock::now() + Duration::from_secs(600);
+            let calls = Calls::new(node, Uuid::nil(), None);
+            let handler = Arc::new(Empty);
             let refused = calls.call(node, UsageRequest {}, deadline).now_or_never().unwrap();
             assert_eq!(refused.unwrap_err().code(), Code::Unavailable);
             let mut early = calls.call(node, LogEndRequest {}, deadline).boxed();

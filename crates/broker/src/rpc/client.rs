@@ -117,7 +117,8 @@ impl Clients {
     }
 
     async fn attempt<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
-        let ((node, endpoint), began) = (to, clock::now());
+        let (node, endpoint) = to;
+        let began = clock::now();
         if let Some(delay) = norn_env::fail_point!("call is late") {
             clock::sleep_until(deadline.min(began + delay)).await;
         }

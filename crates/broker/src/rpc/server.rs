@@ -112,7 +112,8 @@ impl<M: Method> UnaryService<M> for Unary {
     type Future = BoxFuture<'static, Result<Response<M::Response>, Status>>;
 
     fn call(&mut self, request: Request<M>) -> Self::Future {
-        let (services, deadline) = (self.services.clone(), self.deadline);
+        let services = self.services.clone();
+        let deadline = self.deadline;
         Box::pin(async move { services.answer(request.into_inner(), deadline).await.map(Response::new) })
     }
 }

@@ -73,7 +73,8 @@ impl Audit {
     /// `mechanism` is that of SASL, or "SSL" for a certificate.
     pub fn login(&self, peer: SocketAddr, listener: &str, mechanism: &str, principal: &Principal) {
         if self.admits(&self.logins, "logins", |window| window.add(LINES_MAX)) {
-            let (principal, mechanism) = (clipped(principal.as_str()), clipped(mechanism));
+            let principal = clipped(principal.as_str());
+            let mechanism = clipped(mechanism);
             info!(target: TARGET, principal, %peer, listener, mechanism, "login");
         }
     }
@@ -88,7 +89,9 @@ impl Audit {
         reason: &str,
     ) {
         if self.admits(&self.failed_logins, "failed logins", |window| window.add(LINES_MAX)) {
-            let (user, mechanism, reason) = (user.map(clipped), clipped(mechanism), clipped(reason));
+            let user = user.map(clipped);
+            let mechanism = clipped(mechanism);
+            let reason = clipped(reason);
             warn!(target: TARGET, user, %peer, listener, mechanism, reason, "login failed");
         }
     }
@@ -97,7 +100,8 @@ impl Audit {
     pub fn change(&self, principal: &Principal, peer: SocketAddr, what: &str) {
         self.counts.changes.inc();
         if self.admits(&self.changes, "changes", |window| window.add(CHANGES_MAX)) {
-            let (principal, change) = (clipped(principal.as_str()), clipped(what));
+            let principal = clipped(principal.as_str());
+            let change = clipped(what);
             info!(target: TARGET, principal, %peer, change, "security change");
         }
     }
@@ -122,8 +126,8 @@ impl Audit {
         if self.admits(&self.admin_changes, "administrative changes", |window| {
             window.add_change(hash(principal))
         }) {
-            let (principal, outcome) =
-                (clipped(principal.as_str()), if is_certain { "done" } else { "unknown" });
+            let principal = clipped(principal.as_str());
+            let outcome = if is_certain { "done" } else { "unknown" };
             info!(target: TARGET, principal, %peer, outcome, change, "administrative change");
         }
     }
@@ -136,7 +140,8 @@ impl Audit {
             false => (&self.counts.audited_denials, "would be denied"),
         };
         count.inc();
-        let (who, what) = (hash(principal), hash((principal, peer.ip(), operation, resource, is_enforced)));
+        let who = hash(principal);
+        let what = hash((principal, peer.ip(), operation, resource, is_enforced));
         if self.admits(&self.denials, "denials", |window| window.add_denial(who, what)) {
             let reason = denial.reason.to_string();
             warn!(
@@ -242,7 +247,8 @@ mod tests {
     #[test]
     fn one_principal_neither_repeats_a_denial_nor_hides_those_of_others() {
         norn_env::testing::run(|| async {
-            let (mut window, start) = (Window::default(), clock::now());
+            let mut window = Window::default();
+            let start = clock::now();
             window.advance(start);
             let written = (0..5000).filter(|what| window.add_denial(1, *what) == Line::Written).count();
             assert_eq!(written, DENIALS_OF_ONE_MAX);

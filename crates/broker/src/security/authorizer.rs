@@ -52,7 +52,8 @@ impl Authorizer {
         audit: Arc<Audit>,
     ) -> Authorizer {
         let AclSettings { enabled, super_users, allow_if_no_acl, mode } = settings.clone();
-        let (switch, image) = (Switch { enabled, mode }, controller.image());
+        let switch = Switch { enabled, mode };
+        let image = controller.image();
         match switch.mode(&image).filter(|_| is_broker) {
             Some(Mode::Audit) => warn!("authorizer.mode=audit: denials are only logged, so each client may read and write all topics"),
             None if is_broker && !image.acls().is_empty() => {

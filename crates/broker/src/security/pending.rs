@@ -166,7 +166,8 @@ impl PendingLogins {
                         return Err(table.waiting.first().map_or(now + GRACE, |(grace_ends, _)| *grace_ends));
                     }
                 }
-                let (id, displaced) = (table.next_id, Arc::new(Notify::new()));
+                let id = table.next_id;
+                let displaced = Arc::new(Notify::new());
                 table.next_id += 1;
                 let grace_ends = now + GRACE;
                 let entry =
@@ -318,10 +319,12 @@ mod tests {
     #[test]
     fn a_full_port_displaces_the_connection_without_progress_after_its_grace() {
         norn_env::testing::run(|| async {
-            let (gauge, began) = (Gauge::default(), clock::now());
+            let gauge = Gauge::default();
+            let began = clock::now();
             let logins = PendingLogins::new(3, LONG, gauge.clone());
-            let (checked, talking, silent) =
-                (logins.enter(None).await, logins.enter(None).await, logins.enter(None).await);
+            let checked = logins.enter(None).await;
+            let talking = logins.enter(None).await;
+            let silent = logins.enter(None).await;
             let mut check = Box::pin(checked.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             clock::sleep(Duration::from_millis(2)).await;
@@ -338,7 +341,8 @@ mod tests {
     fn the_largest_request_gives_way_and_its_memory_is_reused_only_once_it_is_freed() {
         norn_env::testing::run(|| async {
             let logins = PendingLogins::new(3, LONG, Gauge::default());
-            let (large, small) = (logins.enter(None).await, logins.enter(None).await);
+            let large = logins.enter(None).await;
+            let small = logins.enter(None).await;
             let memory = large.reserve(LARGE_REQUEST_BYTES_MAX).await;
             let mut reserved = Box::pin(small.reserve(10_000));
             assert!(futures::poll!(&mut reserved).is_pending());
@@ -352,7 +356,8 @@ mod tests {
     fn a_failed_login_gives_way_at_once_whatever_it_does_next() {
         norn_env::testing::run(|| async {
             let logins = PendingLogins::new(2, LONG, Gauge::default());
-            let (valid, failed) = (logins.enter(None).await, logins.enter(None).await);
+            let valid = logins.enter(None).await;
+            let failed = logins.enter(None).await;
             let mut check = Box::pin(valid.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             failed.fail();

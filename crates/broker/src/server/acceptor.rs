@@ -45,7 +45,8 @@ pub(crate) fn listen(listeners: &[config::Listener], ports: Vec<Port>) -> Result
     for (listener, port) in listeners.iter().zip(ports) {
         let acceptor =
             Acceptor::listen(port, &listener.name).map_err(|source| cannot_listen(listener, source))?;
-        let (name, advertised) = (&listener.name, &listener.advertised);
+        let name = &listener.name;
+        let advertised = &listener.advertised;
         info!("listening on {name}://{}, advertised as {advertised}", acceptor.local_addr());
         acceptors.push(acceptor);
     }
@@ -131,8 +132,10 @@ impl Acceptor {
                 _ = shutdown.signaled() => break,
             };
             debug!(%peer, "connection accepted");
-            let (listener, ctx, shutdown, open) =
-                (self.name.clone(), ctx.clone(), shutdown.clone(), open.clone());
+            let listener = self.name.clone();
+            let ctx = ctx.clone();
+            let shutdown = shutdown.clone();
+            let open = open.clone();
             connections.spawn(format!("connection {peer}"), async move {
                 ctx.metrics.connections(open.count());
                 connection::serve(stream, listener, slot, &ctx, shutdown).await;

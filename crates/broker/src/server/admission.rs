@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn the_deadline_of_a_large_request_moves_with_its_progress() {
         norn_env::testing::run(|| async {
-            let (admission, memory) = (Admission::new(), Budget::new("memory", 1 << 20));
+            let admission = Admission::new();
+            let memory = Budget::new("memory", 1 << 20);
             let request = admission.admit_large(&[], 600_000, &memory).await;
             let deadline = |received| request.deadline(received) - request.admitted_at;
             assert_eq!(deadline(0), LAG_MAX);
@@ -125,7 +126,8 @@ mod tests {
     #[test]
     fn an_incomplete_request_has_no_pending_response() {
         norn_env::testing::run(|| async {
-            let (admission, memory) = (Admission::new(), Budget::new("memory", 1 << 20));
+            let admission = Admission::new();
+            let memory = Budget::new("memory", 1 << 20);
             let earlier = admission.admit(&[0, 1], 100).await;
             let incomplete = admission.admit_large(&[0, 1], 20_000, &memory).await;
             assert!(admission.has_pending_responses(Some(&incomplete)));
@@ -138,7 +140,8 @@ mod tests {
     fn responses_wait_only_for_their_own_peer() {
         norn_env::testing::run(|| async {
             let memory = Budget::new("memory", 2 << 20);
-            let (one, other) = (Admission::new(), Admission::new());
+            let one = Admission::new();
+            let other = Admission::new();
             let first = one.admit_response(600_000, &memory).await;
             let mut second = Box::pin(one.admit_response(600_000, &memory));
             assert!(futures::poll!(&mut second).is_pending());

@@ -77,11 +77,13 @@ pub(super) async fn serve(
 
 async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
     let Admitted { incoming, wr, client, refusal, _open } = admitted;
-    let (peer, idle_timeout) = (client.peer, ctx.config.network.connections_max_idle.unwrap_or(NEVER));
+    let peer = client.peer;
+    let idle_timeout = ctx.config.network.connections_max_idle.unwrap_or(NEVER);
     let (tx, rx) = mpsc::channel(ctx.config.network.queued_max_requests);
     let (sent, last_sent) = watch::channel(clock::now());
     let deleted = OptionFuture::from(incoming.sasl.as_ref().map(|sasl| sasl.until_deleted()));
-    let (credential, logins) = (Credential::new(incoming.slot.is_none()), ctx.logins.of(&client.listener));
+    let credential = Credential::new(incoming.slot.is_none());
+    let logins = ctx.logins.of(&client.listener);
     let revoked = async {
         let end = select! {
             Some(()) = deleted => ReadEnd::UserDeleted,

@@ -92,7 +92,8 @@ impl Credential {
         pending: BoxFuture<'static, T>,
         ends: Option<Instant>,
     ) -> BoxFuture<'static, T> {
-        let (mut revoked, outlived) = (self.revoked.subscribe(), self.outlived.clone());
+        let mut revoked = self.revoked.subscribe();
+        let outlived = self.outlived.clone();
         async move {
             let expired = ends.map(|at| clock::timeout_at(at, std::future::pending::<()>()));
             let made = select! {
@@ -134,8 +135,10 @@ mod tests {
     #[test]
     fn a_response_is_made_only_before_the_expiry_and_the_revocation() {
         norn_env::testing::run(|| async {
-            let (credential, now) = (Credential::new(true), clock::now());
-            let (soon, late) = (now + Duration::from_millis(10), now + Duration::from_secs(600));
+            let credential = Credential::new(true);
+            let now = clock::now();
+            let soon = now + Duration::from_millis(10);
+            let late = now + Duration::from_secs(600);
             assert!(!is_withheld(&credential, ready(()).boxed(), Some(late)).await);
             assert!(is_withheld(&credential, ready(()).boxed(), Some(now)).await);
             assert!(is_withheld(&credential, pending().boxed(), Some(soon)).await);

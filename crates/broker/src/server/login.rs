@@ -72,7 +72,8 @@ pub(super) async fn admit(
     slot: LoginSlot,
     ctx: &Context,
 ) -> Option<Admitted> {
-    let (peer, logins) = (stream.peer_addr(), ctx.logins.of(&listener));
+    let peer = stream.peer_addr();
+    let logins = ctx.logins.of(&listener);
     let opened = slot.guard(Box::pin(open(stream, listener, &slot, ctx))).await.unwrap_or_else(|evicted| {
         logins.count_eviction(evicted);
         Err(evicted.into())
@@ -90,7 +91,8 @@ async fn open(
     slot: &LoginSlot,
     ctx: &Context,
 ) -> Result<Admitted, LoginEnd> {
-    let (peer, logins) = (stream.peer_addr(), ctx.logins.of(&listener));
+    let peer = stream.peer_addr();
+    let logins = ctx.logins.of(&listener);
     let Accepted { stream, user, refusal, open } = match ctx.tls.accept(&listener, stream).await {
         Ok(accepted) => accepted,
         // A probe of the port ends without a byte, and is no failed login.
@@ -102,8 +104,8 @@ async fn open(
     };
     let client = Arc::new(Client::new(peer, listener, ctx.audit.clone()));
     let (mut rd, mut wr) = stream.split();
-    let (mut frames, mut sasl) =
-        (FrameReader::new(0), Authenticator::new(logins, peer, &ctx.audit).map(Box::new));
+    let mut frames = FrameReader::new(0);
+    let mut sasl = Authenticator::new(logins, peer, &ctx.audit).map(Box::new);
     slot.progress();
     if let Some(sasl) = &mut sasl {
         frames.set_max(sasl.request_bytes_max());

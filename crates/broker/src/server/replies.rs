@@ -124,7 +124,8 @@ pub(super) async fn send_replies(
     budget: &Budget,
     sent: watch::Sender<Instant>,
 ) -> SendEnd {
-    let (mut buffer, mut sent_memory) = (WriteBuffer::default(), vec![]);
+    let mut buffer = WriteBuffer::default();
+    let mut sent_memory = vec![];
     let mut next = None;
     loop {
         let first = match next.take() {

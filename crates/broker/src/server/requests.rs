@@ -55,7 +55,8 @@ pub(super) struct Requests<'a> {
 impl Requests<'_> {
     /// The next request that may be handled. A large one comes with its permits.
     pub async fn next(&mut self) -> Result<(Bytes, Option<LargeRequest>), ReadEnd> {
-        let (mut large_request, slot) = (None, self.slot.take());
+        let mut large_request = None;
+        let slot = self.slot.take();
         self.is_overdue = false;
         loop {
             match self.frames.next() {

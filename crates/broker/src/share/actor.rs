@@ -90,7 +90,8 @@ impl Actor {
     }
 
     pub async fn run(mut self, mut messages: mpsc::Receiver<Message>) {
-        let (partition, changes) = (self.led.partition.clone(), Arc::new(ReadySet::default()));
+        let partition = self.led.partition.clone();
+        let changes = Arc::new(ReadySet::default());
         partition.watch(&changes, 0);
         let pending = PendingWork::of(format_args!("share-partition {}", self.led.name()));
         loop {
@@ -286,7 +287,8 @@ impl Actor {
         let metrics = &self.led.context.metrics;
         for (offsets, deliveries) in &acquisition.ranges {
             metrics.share.acquired.inc_by(count(offsets) as u64);
-            let (first, last) = (offsets.start, offsets.end.plus(-1));
+            let first = offsets.start;
+            let last = offsets.end.plus(-1);
             self.led.observe(ShareObservation::Acquired { first, last, delivery_count: *deliveries });
         }
         let batches = found.parts(&acquisition.spans);
@@ -311,7 +313,8 @@ impl Actor {
                 let State::Loaded { records, version, is_written_back } = &mut self.state else { return };
                 *version = written;
                 if !std::mem::replace(is_written_back, true) {
-                    let (leader_epoch, start) = (self.led.epoch, records.start());
+                    let leader_epoch = self.led.epoch;
+                    let start = records.start();
                     self.led.observe(ShareObservation::Loaded { leader_epoch, start });
                 }
                 self.writes.succeeded(clock::now());

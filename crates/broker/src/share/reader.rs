@@ -90,7 +90,8 @@ pub(super) struct Reader {
 impl Reader {
     /// After some batches, an error only ends the search. The next request meets it.
     pub async fn find(self) -> Result<Found, ErrorCode> {
-        let (mut found, mut scanned) = (Found::default(), 0);
+        let mut found = Found::default();
+        let mut scanned = 0;
         let mut from = Offset::ZERO;
         while let Some(offset) = self.ranges_from(from).first().map(|range| range.start.max(from)) {
             if scanned > 0 {
@@ -121,7 +122,8 @@ impl Reader {
         found: &mut Found,
         scanned: &mut u64,
     ) -> Result<Option<Offset>, ErrorCode> {
-        let (partition, view) = (&self.led.partition, &self.view);
+        let partition = &self.led.partition;
+        let view = &self.view;
         let end = match self.want.settings.share_read_committed {
             true => partition.committed_end(view, offset)?,
             false => view.high_watermark,
@@ -191,10 +193,13 @@ impl Reader {
         aborted: &Aborted,
         found: &mut Found,
     ) -> Option<Offset> {
-        let (read, mut next, end) = (found.homes.len() - 1, readable.start, readable.end);
+        let read = found.homes.len() - 1;
+        let mut next = readable.start;
+        let end = readable.end;
         let aborted = self.aborted(aborted, next, bytes);
         for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
-            let (offsets, len) = (header.base_offset..header.next_offset(), batch.len() as u64);
+            let offsets = header.base_offset..header.next_offset();
+            let len = batch.len() as u64;
             let ranges = self.ranges_from(offsets.start);
             if offsets.end > end || ranges.is_empty() {
                 return None;
@@ -237,7 +242,8 @@ impl Reader {
             transactions.sort_unstable();
         }
         move |header: &BatchHeader| {
-            let (producer, last) = (header.producer_id, header.last_offset());
+            let producer = header.producer_id;
+            let last = header.last_offset();
             let next = transactions.partition_point(|(id, marker, _)| (*id, *marker) < (producer, last));
             header.is_transactional()
                 && transactions.get(next).is_some_and(|(id, _, first)| *id == producer && *first <= last)

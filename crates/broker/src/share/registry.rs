@@ -110,7 +110,8 @@ impl Shares {
         waker: Waker,
         deadline: Instant,
     ) -> Result<Link, LinkError> {
-        let (topic_id, index) = (partition.topic_id(), PartitionIndex(partition.index()));
+        let topic_id = partition.topic_id();
+        let index = PartitionIndex(partition.index());
         let key = ShareKey { group: group.clone(), topic_id, partition: index };
         let (link, join) =
             self.find_or_start(Led { context: self.context.clone(), key, partition, epoch }, waker)?;
@@ -143,7 +144,8 @@ impl Shares {
         let (link, join) = Link::new(holder, waker, queue.clone());
         // A task without members ends at once.
         assert!(queue.try_send(join).is_ok(), "a new queue has space");
-        let (key, name) = (led.key.clone(), format!("share-partition {}", led.name()));
+        let key = led.key.clone();
+        let name = format!("share-partition {}", led.name());
         let ending = tasks.by_key.remove(&key);
         let run = async move {
             let _slot = slot;

@@ -142,7 +142,8 @@ async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
         OffsetReset::ByDuration(age) => age,
     };
     let since = clock::wall_ms().saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX)).max(0);
-    let (decoding, deadline) = (led.context.budgets.decoding(), clock::now() + SEARCH_TIMEOUT);
+    let decoding = led.context.budgets.decoding();
+    let deadline = clock::now() + SEARCH_TIMEOUT;
     if let Some(found) = led.remote(&view).offset_for_timestamp(since, decoding, deadline).await? {
         return Ok(found.offset.min(view.high_watermark));
     }
@@ -176,7 +177,8 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
     led: &Led,
     attempt: impl Fn(Instant) -> F,
 ) -> Result<T, StateError> {
-    let (began, mut stalled) = (clock::now(), None);
+    let began = clock::now();
+    let mut stalled = None;
     loop {
         match attempt(clock::now() + ATTEMPT_TIMEOUT).await {
             Err(StateError::Unavailable) => {}

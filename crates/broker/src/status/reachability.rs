@@ -106,8 +106,10 @@ mod tests {
 
     #[test]
     fn a_node_is_reachable_if_one_of_its_members_is() {
-        let (all, node) = (Reachability::default(), NodeId(2));
-        let (former, present) = (all.track(node, Link::Raft, 2), all.track(node, Link::Raft, 4));
+        let all = Reachability::default();
+        let node = NodeId(2);
+        let former = all.track(node, Link::Raft, 2);
+        let present = all.track(node, Link::Raft, 4);
         former.failed(&io::Error::other("another data directory answers"));
         present.opened();
         assert!(all.unreachable().is_empty());

@@ -45,7 +45,8 @@ impl TierFailures {
 
     /// `subject` names the work for the operator, such as by its partition.
     pub fn failed(&self, work: TierWork, subject: &str, cause: &dyn Display) {
-        let (mut all, cause) = (self.all(), cause.to_string().replace(char::is_control, " "));
+        let mut all = self.all();
+        let cause = cause.to_string().replace(char::is_control, " ");
         if let Some(known) = all.get_mut(&work) {
             known.cause = cause;
             return;
@@ -74,7 +75,9 @@ impl TierFailures {
 
     /// A line for health, with the most general cause.
     pub fn trouble(&self) -> Option<String> {
-        let (all, mut subjects, mut cause) = (self.all(), Partitions::default(), None);
+        let all = self.all();
+        let mut subjects = Partitions::default();
+        let mut cause = None;
         for failure in all.values().filter(|failure| failure.since + REPORTED_AFTER <= clock::now()) {
             subjects.add(&failure.subject);
             cause = cause.or(Some(&failure.cause));

@@ -33,7 +33,8 @@ struct Checker {
 /// Runs as long as any topic uses the store with this id.
 pub(super) async fn check_store(context: Arc<TierContext>, id: Uuid) {
     let mut reporter = Reporter::new(&context, TierWork::Check, "this broker".to_owned());
-    let (folder, interval) = (store_folder(&context.cluster, id), context.settings.task_interval);
+    let folder = store_folder(&context.cluster, id);
+    let interval = context.settings.task_interval;
     let mut checker = Checker { context, id, folder, watch: ClaimWatch::default(), claimed_at: 0 };
     loop {
         let next = clock::now() + interval;

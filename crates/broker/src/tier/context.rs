@@ -72,7 +72,8 @@ impl TierContext {
         board: Arc<Board>,
         metrics: Arc<Metrics>,
     ) -> TierContext {
-        let (settings, controller) = (config.tier(), partitions.controller.clone());
+        let settings = config.tier();
+        let controller = partitions.controller.clone();
         let cluster = controller.image().cluster_id().unwrap_or_default().into();
         TierContext {
             store: Store::new(&settings, metrics.tier.deleted_objects.clone()),

@@ -140,7 +140,8 @@ impl Copier<'_> {
     /// Puts the next object, if one is due. A short one is put only just before a manifest.
     async fn copy(&mut self, now: Snapshot, is_manifest_due: bool) -> Result<bool, TierError> {
         let context = &self.led.context;
-        let (first, stable) = (self.uploads.next_offset(&now.tier, now.view.log.start), now.view.last_stable);
+        let first = self.uploads.next_offset(&now.tier, now.view.log.start);
+        let stable = now.view.last_stable;
         if !now.may_copy() || first >= stable {
             self.waiting_since = None;
             return Ok(false);
@@ -192,7 +193,8 @@ impl Copier<'_> {
 
     /// The bytes from `first` to the last stable offset. It reads nothing while the partition is idle.
     async fn measure(&mut self, now: &Snapshot, first: Offset) -> u64 {
-        let (log, stable) = (&now.view.log, now.view.last_stable);
+        let log = &now.view.log;
+        let stable = now.view.last_stable;
         if let Some((.., bytes)) = self.measured.filter(|(from, to, _)| (*from, *to) == (first, stable)) {
             return bytes;
         }
@@ -205,7 +207,8 @@ impl Copier<'_> {
 
     /// Deletes the known garbage. At the start of the epoch, after a failed put and daily, it also lists the folder for more.
     async fn tidy(&mut self) -> Result<(), TierError> {
-        let (context, garbage) = (&self.led.context, std::mem::take(&mut self.garbage));
+        let context = &self.led.context;
+        let garbage = std::mem::take(&mut self.garbage);
         if !garbage.is_empty() && context.may_change() {
             let _permit = context.permits.acquire(1).await;
             while_mounted(context, context.store.delete(&garbage))
@@ -244,13 +247,15 @@ impl Copier<'_> {
 
     /// Puts and commits the next manifest, if it would differ from the last.
     async fn publish(&mut self) -> Result<(), TierError> {
-        let (led, context) = (self.led, &self.led.context);
+        let led = self.led;
+        let context = &self.led.context;
         if !self.snapshot().is_some_and(|now| self.needs_manifest(&now)) {
             return Ok(());
         }
         let _permit = context.permits.acquire(1).await;
         let Some(now) = self.snapshot().filter(|now| self.needs_manifest(now)) else { return Ok(()) };
-        let (tier, base) = (now.tier, committed_manifest(led, &now).await?);
+        let tier = now.tier;
+        let base = committed_manifest(led, &now).await?;
         let mut next = self.uploads.next_manifest(&base, &tier, now.view.log.start);
         (next.id, next.written_ms) = (self.uploads.next_id(rand::u64()), clock::wall_ms());
         (next.partitions, next.replication_factor, next.configs) = describe(&now.topic);

@@ -69,7 +69,8 @@ impl Purger {
     }
 
     async fn purge(&mut self, topic_id: TopicId) -> Result<(), TierError> {
-        let (context, mut had_objects) = (&*self.context, false);
+        let context = &*self.context;
+        let mut had_objects = false;
         let parent = topic_folder(&context.cluster, topic_id);
         let folders = async { Ok(context.store.objects.folders(&parent, context.store.deadline()).await?) };
         for folder in while_mounted(context, folders).await? {
@@ -88,10 +89,12 @@ impl Purger {
 
     /// Such a folder may be of a topic that a recovery has lost, or of another cluster with the same id. So it stays.
     async fn survey(&mut self) -> Result<(), TierError> {
-        let (context, store) = (&*self.context, &self.context.store);
+        let context = &*self.context;
+        let store = &self.context.store;
         let folders = store.objects.folders(&cluster_folder(&context.cluster), store.deadline()).await?;
         let image = context.controller.current_image(store.deadline()).await?;
-        let (deleted, mut unknown) = (BTreeSet::from_iter(image.deleted_tiers()), Partitions::default());
+        let deleted = BTreeSet::from_iter(image.deleted_tiers());
+        let mut unknown = Partitions::default();
         for folder in folders {
             let Some(id) = parse_uuid(&folder).map(TopicId) else { continue };
             if deleted.contains(&id) || image.topic(id).is_some_and(|topic| topic.uses_store()) {
@@ -123,7 +126,9 @@ impl Purger {
         if !image.tier_store().is_some_and(|store| store.is_inherited) {
             return Ok(0);
         }
-        let (context, store, mut count) = (&*self.context, &self.context.store, 0);
+        let context = &*self.context;
+        let store = &self.context.store;
+        let mut count = 0;
         let tiered = Vec::from_iter(image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id));
         for id in tiered {
             let folders =

@@ -28,7 +28,8 @@ pub(super) async fn run(led: &LedPartition, changed: &Notify) {
 
 async fn run_total(led: &LedPartition) {
     let metrics = &led.context.metrics.tier;
-    let (mut lag, mut bytes) = (GaugePart::of(&metrics.lag), GaugePart::of(&metrics.bytes));
+    let mut lag = GaugePart::of(&metrics.lag);
+    let mut bytes = GaugePart::of(&metrics.bytes);
     let mut expire_at = clock::now();
     loop {
         if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
@@ -45,7 +46,8 @@ async fn run_total(led: &LedPartition) {
 }
 
 async fn run_local(led: &LedPartition, changed: &Notify) {
-    let (mut move_start, mut reporter) = (None, None::<Reporter>);
+    let mut move_start = None;
+    let mut reporter = None::<Reporter>;
     let new_reporter = || {
         let work = TierWork::Discard(led.prefix.topic_id, led.index.0);
         Reporter::new(&led.context, work, format!("the local retention of {}", led.name))

@@ -52,7 +52,8 @@ async fn obsolete_manifest(led: &LedPartition, tier: &Tier) -> Result<Manifest, 
 
 /// Commits the store's newest manifest, if the metadata does not know it.
 pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
-    let (store, tier) = (&led.context.store, now.tier);
+    let store = &led.context.store;
+    let tier = now.tier;
     let names = while_mounted(&led.context, store.list(&led.prefix.folder())).await?;
     let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
     let newest = match id {
@@ -98,7 +99,8 @@ pub(super) fn may_have_forgotten(led: &LedPartition, now: &Snapshot) -> bool {
 
 /// Commits those records, or that there are none.
 pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
-    let (store, log) = (&led.context.store, &now.view.log);
+    let store = &led.context.store;
+    let log = &now.view.log;
     let names = while_mounted(&led.context, store.list(&led.prefix.folder())).await?;
     let mut newest = now.tier;
     if let Some(id) = newest_manifest(&names) {

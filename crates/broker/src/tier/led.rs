@@ -62,7 +62,8 @@ impl LedPartition {
         if view.epoch != self.epoch || topic.partition(self.index)?.leader_epoch != self.epoch {
             return None;
         }
-        let (tier, (config, total)) = (topic.tier(self.index)?, self.context.settings_of(&image, &topic));
+        let tier = topic.tier(self.index)?;
+        let (config, total) = self.context.settings_of(&image, &topic);
         Some(Snapshot { partition, view, image, topic, tier, config, total })
     }
 
@@ -73,7 +74,8 @@ impl LedPartition {
 
     /// Asks the controller until it has decided. Only the image shows the outcome, since a repetition is rejected.
     pub async fn commit(&self, on: &Tier, change: TierChange) {
-        let (topic, generation) = (self.prefix.topic_id, on.generation);
+        let topic = self.prefix.topic_id;
+        let generation = on.generation;
         let commit =
             TierCommit { topic, partition: self.index, leader_epoch: self.epoch, generation, change };
         let mut backoff = self.context.backoff();

@@ -131,9 +131,11 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
 
 /// Makes the store at this broker's URL the cluster's, if all brokers find a new marker there.
 async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Result<(), Failure> {
-    let (controller, replaces) = (&context.controller, image.tier_store().map(|store| store.id));
+    let controller = &context.controller;
+    let replaces = image.tier_store().map(|store| store.id);
     // Each attempt has its own id. Otherwise attempts on all brokers would leave the marker in each unshared directory.
-    let (id, objects) = (Uuid::from_bytes(rand::uuid_bytes()), &context.store.objects);
+    let id = Uuid::from_bytes(rand::uuid_bytes());
+    let objects = &context.store.objects;
     let marker = marker_name(context, id);
     let put = objects.put(&marker, vec![Bytes::from(id.to_string())], in_time_for(deadline)).await;
     put.map_err(|error| refusal(context, &error))?;
@@ -172,7 +174,8 @@ async fn ask_all(
 
 /// Tries each operation that a tiered topic needs, since a store may permit them separately.
 async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(), TierError> {
-    let (objects, folder) = (&context.store.objects, store_folder(&context.cluster, id));
+    let objects = &context.store.objects;
+    let folder = store_folder(&context.cluster, id);
     let trial = [Claim::TRIAL.name(&folder, rand::u64())];
     // A broker that may not delete learns so before it has put an object.
     let (read, listed, deleted) = join3(
@@ -252,7 +255,8 @@ pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {
 }
 
 pub(super) fn other_store(context: &TierContext, id: Uuid) -> TierError {
-    let (location, marker) = (context.store.objects.location().to_owned(), marker_name(context, id));
+    let location = context.store.objects.location().to_owned();
+    let marker = marker_name(context, id);
     let image = context.controller.image();
     match image.uses_store() && !image.topics().any(|topic| topic.is_tiered()) {
         true => TierError::PendingDeletions { location, marker, id },

@@ -45,7 +45,8 @@ impl Source {
         first: Offset,
         bytes_max: u64,
     ) -> Result<BuiltObject, TierError> {
-        let (view, mut builder) = (&*now.view, ObjectBuilder::new(first, led.context.settings.chunk_bytes));
+        let view = &*now.view;
+        let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
         if first < view.log.start {
             return Ok(lost(led, view, id, first, view.log.start));
         }
@@ -154,14 +155,16 @@ fn headers(batches: &[u8]) -> impl Iterator<Item = BatchHeader> + '_ {
 
 /// The aborted transactions in `first..corrupt`, and those without a marker there. Nobody can exclude that they were aborted too.
 async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<Aborted, ReadError> {
-    let (mut open, mut offset) = (BTreeMap::new(), first);
+    let mut open = BTreeMap::new();
+    let mut offset = first;
     while offset < corrupt {
         let batches = match read_below(view, offset, corrupt, READ_BYTES).await {
             Err(ReadError::Corrupt { .. }) => break,
             read => read?,
         };
         for header in headers(&batches) {
-            let (producer_id, marker) = (header.producer_id, header.last_offset());
+            let producer_id = header.producer_id;
+            let marker = header.last_offset();
             offset = header.next_offset();
             if header.is_control() {
                 open.remove(&producer_id);

@@ -71,8 +71,10 @@ impl Store {
     }
 
     pub async fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, TierError> {
-        let (name, mut cause) = (prefix.manifest(id), FormatError::Invalid("name"));
-        let (mut first, mut is_garbled) = (None, false);
+        let name = prefix.manifest(id);
+        let mut cause = FormatError::Invalid("name");
+        let mut first = None;
+        let mut is_garbled = false;
         for _ in 0..READS_MAX {
             let bytes = self.objects.get_whole(&name, MANIFEST_BYTES_MAX, self.deadline()).await?;
             match Manifest::decode(&bytes) {

@@ -101,8 +101,8 @@ impl Supervisor {
         if let Some(running) = self.leaders.get(&(topic.id, index)).filter(|task| task.epoch == epoch) {
             return running.changed.notify_one();
         }
-        let (led, changed) =
-            (LedPartition::new(self.context.clone(), topic, index, epoch), Arc::new(Notify::new()));
+        let led = LedPartition::new(self.context.clone(), topic, index, epoch);
+        let changed = Arc::new(Notify::new());
         let notified = changed.clone();
         let handle = task::spawn(format!("tier of {}", led.name), async move {
             join(copier::run(&led), expiry::run(&led, &notified)).await;

@@ -75,7 +75,8 @@ pub(crate) struct HangingTransactions {
 impl HangingTransactions {
     pub async fn run(self) {
         let interval = (self.max_timeout / 4).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX);
-        let (mut sightings, mut pause) = (BTreeMap::new(), interval);
+        let mut sightings = BTreeMap::new();
+        let mut pause = interval;
         loop {
             select! {
                 () = self.suspected.notified() => {}
@@ -103,11 +104,16 @@ impl HangingTransactions {
     /// Updates sightings and gauges. Returns the led partitions with suspects, each with the offset below which overdue
     /// transactions begin. Followers keep sightings too, so that a change of the leader does not restart the wait.
     fn scan(&self, sightings: &mut BTreeMap<PartitionId, Sighting>) -> Vec<(Arc<Partition>, Offset)> {
-        let (table, now, earlier) =
-            (self.partitions.borrow().clone(), clock::now(), std::mem::take(sightings));
-        let (mut overdue, mut late, mut lag_max, mut aborted) = (vec![], 0, 0, 0);
+        let table = self.partitions.borrow().clone();
+        let now = clock::now();
+        let earlier = std::mem::take(sightings);
+        let mut overdue = vec![];
+        let mut late = 0;
+        let mut lag_max = 0;
+        let mut aborted = 0;
         for partition in table.iter() {
-            let (view, key) = (partition.view(), partition.id());
+            let view = partition.view();
+            let key = partition.id();
             aborted += view.aborted.len() as i64;
             let Some(first) = view.oldest_open else { continue };
             let known = earlier.get(&key).copied().filter(|known| known.first == first);
@@ -142,7 +148,8 @@ impl HangingTransactions {
 
     /// Asks the coordinators about the partition's suspects, and about the open transactions that begin below `overdue_below`.
     async fn resolve_all(&self, partition: &Partition, overdue_below: Offset) -> Result<(), ErrorCode> {
-        let (deadline, epoch) = (clock::now() + PARTITION_TIMEOUT, partition.view().epoch);
+        let deadline = clock::now() + PARTITION_TIMEOUT;
+        let epoch = partition.view().epoch;
         let question = |reply| LeaderQuestion::Suspects { overdue_below, reply };
         let mut resolved = Ok(());
         for suspect in partition.ask_leader(epoch, question, deadline).await? {
@@ -163,7 +170,8 @@ impl HangingTransactions {
         abort_epoch: Option<ProducerEpoch>,
         deadline: Instant,
     ) -> Result<Fate, ErrorCode> {
-        let (topic, index) = (partition.topic().clone(), PartitionIndex(partition.index()));
+        let topic = partition.topic().clone();
+        let index = PartitionIndex(partition.index());
         let asked =
             search::testimony(&self.controller, suspect.producer_id, topic, index, abort_epoch, deadline);
         Ok(suspect.fate(&asked.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?))
@@ -177,7 +185,8 @@ impl HangingTransactions {
         deadline: Instant,
     ) -> Result<(), ErrorCode> {
         let Suspect { producer_id, producer_epoch, open, .. } = suspect;
-        let (topic, index) = (partition.topic(), partition.index());
+        let topic = partition.topic();
+        let index = partition.index();
         let is_commit = match self.fate(partition, suspect, None, deadline).await? {
             Fate::Open if suspect.suspicion == Suspicion::Overdue => return Ok(()),
             Fate::Open => {
@@ -203,7 +212,8 @@ impl HangingTransactions {
             Err(ErrorCode::InvalidTxnState) => return Ok(()),
             Err(error) => return Err(error),
         }
-        let (producer_id, first) = (producer_id.0, open.first.0);
+        let producer_id = producer_id.0;
+        let first = open.first.0;
         if is_commit {
             warn!(
                 %topic, partition = index, producer_id, first,

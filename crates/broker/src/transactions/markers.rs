@@ -46,7 +46,8 @@ pub(crate) async fn write_markers(
 ) {
     let mut delivery =
         Delivery { controller, marker, left: partitions, last_error: ErrorCode::LeaderNotAvailable };
-    let (overdue_at, mut backoff) = (clock::now() + OVERDUE_AFTER, BACKOFF);
+    let overdue_at = clock::now() + OVERDUE_AFTER;
+    let mut backoff = BACKOFF;
     let mut overdue: Option<GaugeShare> = None;
     loop {
         let routes = routes_of(&controller.image(), &delivery.left);

@@ -98,7 +98,8 @@ async fn assign(mut ids: Range<i64>, callers: &mut mpsc::Receiver<oneshot::Sende
 
 /// Requests a block until the controller allocates one.
 async fn allocate(controller: &Controller) -> Range<i64> {
-    let (node, broker_epoch) = (controller.node(), controller.broker_epoch());
+    let node = controller.node();
+    let broker_epoch = controller.broker_epoch();
     let count = if norn_env::buggify!("a block of one producer id", 0.9) { 1 } else { BLOCK_LEN };
     loop {
         let request = Request::AllocateProducerIds { node, broker_epoch, count };

@@ -133,7 +133,8 @@ impl TxnCoordinators {
     }
 
     async fn active_from(&self, target: Target, deadline: Instant) -> Result<Offset, ErrorCode> {
-        let (partition, epoch) = (self.resolve(&target)?, LeaderEpoch(target.leader_epoch));
+        let partition = self.resolve(&target)?;
+        let epoch = LeaderEpoch(target.leader_epoch);
         partition.ask_leader(epoch, |reply| LeaderQuestion::ActiveFrom { reply }, deadline).await
     }
 

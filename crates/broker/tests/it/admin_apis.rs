@@ -84,7 +84,8 @@ fn the_pages_of_topics_are_complete() {
         }
         let named = ["b", "a", "c", "a"].map(|name| TopicRequest::default().with_name(topic_name(name)));
         for topics in [vec![], Vec::from(named)] {
-            let (mut described, mut cursor) = (vec![], None);
+            let mut described = vec![];
+            let mut cursor = None;
             for _ in 0..4 {
                 let request = DescribeTopicPartitionsRequest::default()
                     .with_topics(topics.clone())
@@ -150,7 +151,8 @@ fn the_quorums_offset_grows_with_the_metadata_and_its_epoch_with_each_start() {
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn a_partition_whose_directory_is_missing_has_no_eligible_leader() {
     run_on_real_disk(|path| async move {
-        let (kept, lost) = (path.join("kept"), path.join("lost"));
+        let kept = path.join("kept");
+        let lost = path.join("lost");
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];
         let node = Node::start(&path, &settings).await;

@@ -201,7 +201,8 @@ async fn elect_preferred(node: &Node) -> Vec<Vec<i16>> {
 #[test]
 fn a_leader_gets_a_corrupt_record_from_another_replica() {
     run(|| async {
-        let (root, voters) = (tempfile::tempdir().unwrap(), voters());
+        let root = tempfile::tempdir().unwrap();
+        let voters = voters();
         let mut nodes = start_three(root.path(), &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         for value in 0..5 {
@@ -247,7 +248,8 @@ fn a_leader_gets_a_corrupt_record_from_another_replica() {
 #[test]
 fn a_preferred_leader_is_elected_on_request() {
     run(|| async {
-        let (root, voters) = (tempfile::tempdir().unwrap(), voters());
+        let root = tempfile::tempdir().unwrap();
+        let voters = voters();
         let mut nodes = start_three(root.path(), &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         let preferred = leader(&nodes[0]).await;
@@ -271,7 +273,8 @@ fn a_preferred_leader_is_elected_on_request() {
 #[test]
 fn a_broker_without_a_replica_says_at_once_that_it_does_not_lead() {
     run(|| async {
-        let (root, voters) = (tempfile::tempdir().unwrap(), voters());
+        let root = tempfile::tempdir().unwrap();
+        let voters = voters();
         let nodes = start_three(root.path(), &voters).await;
         nodes[0].connect().await.create_topic("t", 1, &[]).await;
         let leader = leader(&nodes[0]).await;
@@ -350,7 +353,8 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
 #[test]
 fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
     run(|| async {
-        let (root, voters) = (tempfile::tempdir().unwrap(), voters());
+        let root = tempfile::tempdir().unwrap();
+        let voters = voters();
         let mut nodes = start_three(root.path(), &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         produce(&nodes, "t", 0, "before").await;
@@ -364,7 +368,8 @@ fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
         eventually(
             async || describe_quorum(&nodes[0]).await,
             |quorum| {
-                let (has_leader, voters) = (quorum.error_code == 0, &quorum.current_voters);
+                let has_leader = quorum.error_code == 0;
+                let voters = &quorum.current_voters;
                 assert!(!has_leader || ids(voters) == [1, 2, 3], "{voters:?}");
                 has_leader
                     && quorum.observers.is_empty()

@@ -247,7 +247,8 @@ fn a_waiting_fetch_reads_only_the_partition_that_has_changed() {
             let line = text.lines().find(|line| line.starts_with("norn_log_file_reopens_total")).unwrap();
             line.rsplit_once(' ').unwrap().1.parse().unwrap()
         };
-        let (mut consumer, mut producer) = (node.connect().await, node.connect().await);
+        let mut consumer = node.connect().await;
+        let mut producer = node.connect().await;
         producer.create_topic("t", PARTITIONS, &[]).await;
         for index in 0..PARTITIONS {
             producer.produce("t", index, batch(&["a", "b"])).await;

@@ -243,7 +243,8 @@ fn batches_that_no_marker_would_end_are_rejected() {
             [(VERIFIES, ErrorCode::TransactionAbortable), (ADDS, ErrorCode::InvalidProducerEpoch)]
         {
             producer.begin(version).await;
-            let (outside, late) = (producer.next(false), producer.next(true));
+            let outside = producer.next(false);
+            let late = producer.next(true);
             assert_eq!(producer.send(version, outside).await, Some(ErrorCode::InvalidTxnState));
             producer.end(version, false).await;
             assert_eq!(producer.send(version, late).await, Some(error));
@@ -307,8 +308,8 @@ fn an_operator_finds_and_aborts_a_transaction_but_cannot_commit_it() {
             .with_producer_id(*id)
             .with_producer_epoch(*epoch)
             .with_topics(vec![topic]);
-        let (invalid, unknown) =
-            (ErrorCode::InvalidRequest.code(), ErrorCode::UnknownTopicOrPartition.code());
+        let invalid = ErrorCode::InvalidRequest.code();
+        let unknown = ErrorCode::UnknownTopicOrPartition.code();
         for (is_commit, errors, state) in
             [(true, [invalid, invalid], (0, -1)), (false, [0, unknown], (-1, 0))]
         {

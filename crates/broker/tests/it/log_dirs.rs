@@ -65,7 +65,8 @@ fn each_directory_contains_its_logs_with_their_sizes() {
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn a_missing_directory_has_a_storage_error_and_the_other_still_works() {
     run_on_real_disk(|path| async move {
-        let (kept, lost) = (path.join("kept"), path.join("lost"));
+        let kept = path.join("kept");
+        let lost = path.join("lost");
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];
         let node = Node::start(&path, &settings).await;
@@ -101,7 +102,8 @@ fn a_moved_log_keeps_what_follows_a_corrupt_record_and_leaves_nothing_behind() {
         }
         node.stop().await;
         let from = dirs.iter().position(|dir| dir.join("t-0").exists()).unwrap();
-        let (former, now) = (dirs[from].join("t-0"), dirs[1 - from].join("t-0"));
+        let former = dirs[from].join("t-0");
+        let now = dirs[1 - from].join("t-0");
         std::fs::rename(&former, &now).unwrap();
         let segment = now.join("00000000000000000000.log");
         let mut bytes = std::fs::read(&segment).unwrap();

@@ -47,8 +47,8 @@ async fn overwrite(path: &std::path::Path, bytes: Bytes) {
 #[test]
 fn a_first_message_beyond_the_limit_is_truncated_before_version_3() {
     with_node(&[], |node, mut client, _| async move {
-        let (large, zstd) =
-            ("x".repeat(500), BatchOptions { compression: Compression::Zstd, ..Default::default() });
+        let large = "x".repeat(500);
+        let zstd = BatchOptions { compression: Compression::Zstd, ..Default::default() };
         for partition in 0..2 {
             client.produce("t", partition, batch_with(&["a", &large, "b"], zstd)).await;
         }
@@ -75,7 +75,8 @@ fn each_partition_gets_its_turn_in_full_responses() {
         for partition in 0..3 {
             client.produce("t", partition, batch(&["x".repeat(400).as_str(); 4])).await;
         }
-        let (mut served, deadline) = (BTreeSet::new(), clock::now() + TIMEOUT);
+        let mut served = BTreeSet::new();
+        let deadline = clock::now() + TIMEOUT;
         while served.len() < 3 {
             assert!(clock::now() < deadline, "only {served:?} are served");
             let fetched = client.old_fetch(OldFetch::of(2, "t", &[0, 0, 0])).await;
@@ -97,7 +98,8 @@ fn consumers_that_never_read_use_bounded_memory_and_delay_no_other() {
         let fetch = OldFetch { partition_max_bytes: 50 << 20, ..OldFetch::of(2, "t", &[0]) };
         let used = || node.metric("norn_budget_used_bytes{class=\"responses\",log_directory=\"\"}").unwrap();
         // A response has a quarter of the 4 MiB for responses, or one message while those are in use.
-        let (mut silent, mut short_responses) = (vec![], 0);
+        let mut silent = vec![];
+        let mut short_responses = 0;
         while short_responses < 12 {
             assert!(silent.len() < 60, "{} bytes are in use", used());
             let mut consumer = node.connect().await;

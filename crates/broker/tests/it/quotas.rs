@@ -41,7 +41,8 @@ async fn assert_silent(client: &mut Client) {
 fn valid_entries_are_kept_across_a_restart_and_invalid_ones_are_not() {
     run(|dir| async move {
         let node = Node::start(&dir, &[]).await;
-        let (bytes, invalid) = ("consumer_byte_rate", Some(ErrorCode::InvalidRequest));
+        let bytes = "consumer_byte_rate";
+        let invalid = Some(ErrorCode::InvalidRequest);
         let twice = entry("client-id", bytes, Some(1.0));
         let entries =
             vec![twice.clone(), entry("ip", bytes, Some(1.0)), entry("user", bytes, Some(5.0)), twice];
@@ -73,7 +74,8 @@ fn a_producer_is_answered_at_once_and_then_paused_until_its_quota_changes() {
         node.connect().await.create_topic("t", 1, &[]).await;
         for (acks, rate) in [(-1, 1.0), (0, 2.0)] {
             set(&node, "producer_byte_rate", Some(rate)).await;
-            let (mut client, value) = (node.connect().await, "x".repeat(100_000));
+            let mut client = node.connect().await;
+            let value = "x".repeat(100_000);
             client.send(12, &produce_request("t", 0, acks, batch(&[&value]))).await;
             client.send(3, &ApiVersionsRequest::default()).await;
             if acks != 0 {
@@ -93,7 +95,8 @@ fn a_producer_is_answered_at_once_and_then_paused_until_its_quota_changes() {
 fn a_fetch_gets_one_batch_and_neither_pipelining_nor_a_new_connection_gets_more() {
     run(|dir| async move {
         let node = Node::start(&dir, &[]).await;
-        let (mut client, records) = (node.connect().await, batch(&[&"x".repeat(1000)]));
+        let mut client = node.connect().await;
+        let records = batch(&[&"x".repeat(1000)]);
         client.create_topic("t", 1, &[]).await;
         for _ in 0..3 {
             client.produce("t", 0, records.clone()).await;
@@ -174,7 +177,8 @@ fn an_address_gets_no_more_connections_than_its_rate() {
         let node = Node::start(&dir, &[]).await;
         let entries = vec![entry("ip", "connection_creation_rate", Some(1.0))];
         assert_eq!(alter(&mut node.connect().await, entries).await, [None]);
-        let (began, mut answers) = (clock::now(), vec![]);
+        let began = clock::now();
+        let mut answers = vec![];
         for _ in 0..20 {
             answers.push(node.connect().await.ask_or_be_closed(3, ApiVersionsRequest::default()));
         }

@@ -98,7 +98,8 @@ fn an_error_contains_the_log_start_in_the_same_cases_as_in_kafka() {
         let one = stamped(&[1], Compression::None).bytes;
         let large = stamped(&[1; 100], Compression::None).bytes;
         // The error of the second is found in the request, that of the third when the partition validates it.
-        let (two, truncated) = (Bytes::from([&one[..], &one].concat()), one.slice(..one.len() - 1));
+        let two = Bytes::from([&one[..], &one].concat());
+        let truncated = one.slice(..one.len() - 1);
         for (records, code, log_start) in
             [(large, MESSAGE_TOO_LARGE, -1), (two, INVALID_RECORD, -1), (truncated, INVALID_RECORD, 0)]
         {

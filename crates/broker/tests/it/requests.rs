@@ -360,7 +360,8 @@ fn the_partitions_of_an_unmounted_directory_are_offline_and_not_empty() {
 #[allow(clippy::disallowed_methods, reason = "breaks the real disk")]
 fn partitions_are_offline_while_a_directory_is(replace: fn(&Path), clear: fn(&Path)) {
     run_on_real_disk(move |path| async move {
-        let (kept, lost) = (path.join("kept"), path.join("lost"));
+        let kept = path.join("kept");
+        let lost = path.join("lost");
         let dirs = format!("{},{}", kept.display(), lost.display());
         let settings = [("log.dirs", dirs.as_str())];
         let node = Node::start(&path, &settings).await;

@@ -179,7 +179,8 @@ fn an_unsupported_setting_can_only_be_set_to_its_default() {
         let mut client = node.connect().await;
         for broker in ["", "1"] {
             assert_eq!(set(&mut client, BROKER, broker, "num.io.threads", "8").await, (0, None));
-            let (unbounded, throttled) = (i64::MAX.to_string(), "leader.replication.throttled.rate");
+            let unbounded = i64::MAX.to_string();
+            let throttled = "leader.replication.throttled.rate";
             assert_eq!(set(&mut client, BROKER, broker, throttled, &unbounded).await, (0, None));
             let (code, message) = set(&mut client, BROKER, broker, "num.io.threads", "9").await;
             // Of a topic it would be INVALID_CONFIG (KAFKA-13609).

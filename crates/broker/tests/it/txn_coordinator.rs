@@ -88,10 +88,8 @@ impl Session {
 
     /// Waits until the id has this state. An unknown id has the empty one.
     async fn reaches(&mut self, state: &str) -> TransactionState {
-        let (request, deadline) = (
-            DescribeTransactionsRequest::default().with_transactional_ids(vec![self.id.clone()]),
-            clock::now() + TIMEOUT,
-        );
+        let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![self.id.clone()]);
+        let deadline = clock::now() + TIMEOUT;
         loop {
             let (_, mut response) = self
                 .client

@@ -111,8 +111,9 @@ impl Acl {
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Acl { resource_type, pattern, operation, permission, .. } = self;
-        let (principal, name, host) =
-            (self.principal.escape_debug(), self.name.escape_debug(), self.host.escape_debug());
+        let principal = self.principal.escape_debug();
+        let name = self.name.escape_debug();
+        let host = self.host.escape_debug();
         write!(f, "{permission} {principal} from {host} {operation} on {resource_type}:{pattern}:{name}")
     }
 }

@@ -101,7 +101,8 @@ impl Policy {
         if self.super_users.contains(caller.principal) {
             return Decision::SuperUser;
         }
-        let (mut has_acls, mut allowing) = (false, None);
+        let mut has_acls = false;
+        let mut allowing = None;
         for list in acls.covering(resource) {
             has_acls = true;
             for acl in concerning(list, caller, operation) {
@@ -151,7 +152,8 @@ fn concerning<'a>(
     caller: Caller<'_>,
     operation: Operation,
 ) -> impl Iterator<Item = &'a Acl> {
-    let (own, address) = (with_principal(list, caller.principal.as_str()), caller.address);
+    let own = with_principal(list, caller.principal.as_str());
+    let address = caller.address;
     let named = own.iter().chain(with_principal(list, ANY_USER)).map(|acl| &**acl);
     named.filter(move |acl| acl.concerns(operation, address))
 }

@@ -20,7 +20,9 @@ fn on_topic(
     pattern: PatternType,
     name: &str,
 ) -> Acl {
-    let (principal, name, host) = (format!("User:{user}"), name.to_owned(), WILDCARD.to_owned());
+    let principal = format!("User:{user}");
+    let name = name.to_owned();
+    let host = WILDCARD.to_owned();
     Acl { principal, resource_type: ResourceType::Topic, pattern, name, host, operation, permission }
 }
 
@@ -177,7 +179,9 @@ fn the_operations_of_each_type_are_kafkas() {
 
 #[test]
 fn a_check_reads_back_and_its_answer_is_one_line() {
-    let (principal, name, host) = ("User:a".to_owned(), "t".to_owned(), IpAddr::from([10, 0, 0, 1]));
+    let principal = "User:a".to_owned();
+    let name = "t".to_owned();
+    let host = IpAddr::from([10, 0, 0, 1]);
     let question = Question { principal, host, operation: Read, resource_type: ResourceType::Topic, name };
     let command = Command::CheckAcl(question);
     assert_eq!(serde_json::from_str::<Command>(&serde_json::to_string(&command).unwrap()).unwrap(), command);

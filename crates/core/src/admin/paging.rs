@@ -53,7 +53,8 @@ mod tests {
 
     /// All pages over these topics.
     fn pages(topics: &[(&str, usize)], limit: i32) -> Vec<Vec<(String, Range<usize>)>> {
-        let (mut pages, mut from) = (vec![], None::<(String, usize)>);
+        let mut pages = vec![];
+        let mut from = None::<(String, usize)>;
         loop {
             let mut pager = Pager::new(from.clone(), limit);
             let mut page = vec![];

@@ -57,7 +57,8 @@ mod tests {
     fn each_user_is_answered_once() {
         let none = Users::default();
         let users: Vec<_> = described_users(&none, ["b", "a", "b"].into_iter()).collect();
-        let (unknown, repeated) = (UserError::Unknown("a".into()), UserError::Repeated("b".into()));
+        let unknown = UserError::Unknown("a".into());
+        let repeated = UserError::Repeated("b".into());
         assert_eq!(
             [unknown.code(), repeated.code()],
             [ErrorCode::ResourceNotFound, ErrorCode::DuplicateResource]

@@ -18,7 +18,8 @@ pub(super) fn assign(members: &[Member<'_>], subscriptions: &Subscriptions) -> V
         let first_of = |class: &u32| ranks_of_class[*class as usize].iter().copied().take(count);
         let mut ranks: Vec<usize> = topic.classes.iter().flat_map(first_of).collect();
         ranks.sort_unstable();
-        let (share, extra) = (count / topic.subscribers, count % topic.subscribers);
+        let share = count / topic.subscribers;
+        let extra = count % topic.subscribers;
         let mut indexes = (0..count as i32).map(PartitionIndex);
         for (place, rank) in ranks.into_iter().take(count).enumerate() {
             let range = indexes.by_ref().take(share + usize::from(place < extra));

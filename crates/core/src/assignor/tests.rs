@@ -35,7 +35,8 @@ impl Group {
     }
 
     fn join(&mut self) {
-        let (id, topics) = (format!("m{:04}", self.members.len()), self.partitions.keys().copied().collect());
+        let id = format!("m{:04}", self.members.len());
+        let topics = self.partitions.keys().copied().collect();
         self.members.push(Consumer { id, topics, ..Consumer::default() });
     }
 
@@ -49,7 +50,8 @@ impl Group {
         });
         let targets = assignor.assign(&members.collect::<Vec<_>>(), &self.partitions);
         assert_eq!(targets.len(), self.members.len());
-        let (mut assigned, mut moved) = (vec![], 0);
+        let mut assigned = vec![];
+        let mut moved = 0;
         for (member, target) in self.members.iter_mut().zip(targets) {
             assert!(target.iter().all(|(id, indexes)| member.topics.contains(id) && !indexes.is_empty()));
             moved += flat(&member.target).difference(&flat(&target)).count();

@@ -111,7 +111,8 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let cleanable = rest.iter().take_while(|it| it.next <= log.stable && is_old(it)).count();
     let (dirty, uncleanable) = rest.split_at(cleanable);
     let bytes = |segments: &[SegmentFacts]| segments.iter().map(|it| it.bytes).sum::<u64>();
-    let (dirty_bytes, total) = (bytes(dirty), bytes(clean) + bytes(dirty));
+    let dirty_bytes = bytes(dirty);
+    let total = bytes(clean) + bytes(dirty);
 
     // The largest timestamps bound the lag too, in case that of the first record lies in the future.
     let timestamps = rest.iter().map(|it| it.max_timestamp).filter(|at| at.0 >= 0);
@@ -170,7 +171,8 @@ mod tests {
 
     /// Ten offsets, 100 bytes and 100 ms each.
     const fn segment(number: i64) -> SegmentFacts {
-        let (base, next) = (Offset(number * 10), Offset(number * 10 + 10));
+        let base = Offset(number * 10);
+        let next = Offset(number * 10 + 10);
         SegmentFacts { base, next, bytes: 100, max_timestamp: Millis(number * 100 + 100) }
     }
 
@@ -236,7 +238,9 @@ mod tests {
         let times = [(Offset(30), 1000)];
         assert_eq!(work(passed, 1000), Some(Work::Note(times.to_vec())));
         let noted = LogFacts { passed: &times, ..passed };
-        let (first_dirty, dirty_end, horizon) = (Offset(30), Offset(30), Offset(30));
+        let first_dirty = Offset(30);
+        let dirty_end = Offset(30);
+        let horizon = Offset(30);
         assert_eq!(work(noted, 1099), None);
         assert_eq!(work(noted, 1100), Some(Work::Clean { first_dirty, dirty_end, horizon }));
     }
@@ -244,7 +248,8 @@ mod tests {
     #[test]
     fn the_last_stable_record_stays_until_another_follows_it() {
         let horizon = |first_removable, stable| {
-            let (first_removable, passed) = (Some(Offset(first_removable)), &[(Offset(40), 0)]);
+            let first_removable = Some(Offset(first_removable));
+            let passed = &[(Offset(40), 0)];
             let log = LogFacts { first_removable, passed, stable: Offset(stable), ..log(40) };
             survey(&log, &RULES, NOW).plan.map(|plan| match plan.work {
                 Work::Clean { horizon, .. } => horizon.0,

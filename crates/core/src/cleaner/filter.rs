@@ -58,7 +58,9 @@ impl Filter {
             let records_kept = kept.as_ref().map_or(0, |kept| kept.header.record_count);
             self.filtered.records_read += header.record_count as u64;
             self.filtered.records_removed += (header.record_count - records_kept) as u64;
-            let (first, next, epoch) = (header.base_offset, header.next_offset(), header.leader_epoch);
+            let first = header.base_offset;
+            let next = header.next_offset();
+            let epoch = header.leader_epoch;
             match (kept, &mut self.gap) {
                 (None, Some(gap)) if gap.epoch == epoch => gap.next = next,
                 (None, _) => {

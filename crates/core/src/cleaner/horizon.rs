@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn few_times_keep_the_horizon_moving_and_never_early() {
-        let (retention_ms, mut passed) = (1000, Vec::new());
+        let retention_ms = 1000;
+        let mut passed = Vec::new();
         for now in 1..5000 {
             passed = with_passed(&passed, Offset(now), Millis(now), retention_ms);
             assert!(passed.len() <= PASSED_MAX);

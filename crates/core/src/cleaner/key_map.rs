@@ -68,7 +68,8 @@ impl KeyMap {
     #[inline]
     fn find(&self, key: u128) -> Result<usize, usize> {
         let wanted = words(key);
-        let (mut at, mut distance) = (self.home(wanted[3]), 0);
+        let mut at = self.home(wanted[3]);
+        let mut distance = 0;
         loop {
             let [a, b, c, d, stored] = self.slots[at];
             if stored != 0 && [a, b, c, d] == wanted {

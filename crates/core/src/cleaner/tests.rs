@@ -49,7 +49,9 @@ struct Log {
 impl Log {
     /// A log whose transactions have all ended.
     fn of(writes: Vec<Write>) -> Log {
-        let (mut log, mut epoch, mut open) = (Log::default(), LeaderEpoch(0), BTreeMap::new());
+        let mut log = Log::default();
+        let mut epoch = LeaderEpoch(0);
+        let mut open = BTreeMap::new();
         let ends = (0..TRANSACTIONAL).map(|producer| Write::End { producer, is_commit: producer == 0 });
         for write in writes.into_iter().chain(ends) {
             let at = log.end();
@@ -59,7 +61,8 @@ impl Log {
                     data(at, producer, &records, Compression::ALL[codec])
                 }
                 Write::End { producer, is_commit } => {
-                    let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(0));
+                    let producer_id = ProducerId(producer);
+                    let producer_epoch = ProducerEpoch(0);
                     if let Some(first) = open.remove(&producer).filter(|_| !is_commit) {
                         log.aborted.add(AbortedTransaction {
                             producer_id,
@@ -115,7 +118,8 @@ impl Log {
         let map = KeyMap::new(dirty.clone(), map_bytes, 0.9);
         let mut mapper = Mapper::new(dirty, map, count as u64, live.iter().copied(), self.aborted.clone());
         mapper.visit(&self.batches).unwrap();
-        let (end, mut filter) = (mapper.end(), Filter::new(mapper, self.cleaned));
+        let end = mapper.end();
+        let mut filter = Filter::new(mapper, self.cleaned);
         assert!(end > self.cleaned || end == self.end(), "each pass makes progress");
         let rest = self.batches.split_off(count.min(self.batches.len()));
         self.batches = filter.clean(std::mem::take(&mut self.batches)).unwrap();
@@ -164,7 +168,8 @@ proptest! {
         live in prop::collection::btree_set((0..3_i64).prop_map(ProducerId), 0..3),
     ) {
         let written = Log::of(writes);
-        let (mut log, records) = (written.clone(), written.records());
+        let mut log = written.clone();
+        let records = written.records();
         for (map_bytes, count) in passes.into_iter().chain([(1000, usize::MAX); 2]) {
             log.pass(map_bytes, &live, count);
             prop_assert_eq!(log.table(), written.table());

@@ -53,7 +53,8 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
     let mut records =
         Vec::from_iter(copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })));
     let new: BTreeSet<Acl> = acls.into_iter().filter(|acl| !image.acls().contains(acl)).collect();
-    let (present, added) = (image.acls().len(), new.len());
+    let present = image.acls().len();
+    let added = new.len();
     if present + added > ACLS_MAX {
         return Err(AclError::TooMany { present, added }.into());
     }

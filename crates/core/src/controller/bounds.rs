@@ -87,7 +87,8 @@ pub(super) fn check_configs(
     changes: &[ConfigChange],
 ) -> Result<(), ControllerError> {
     changes.iter().filter_map(|change| change.value.as_ref()).try_for_each(|value| check_value(value))?;
-    let (mut more, mut less) = (0, 0_usize);
+    let mut more = 0;
+    let mut less = 0_usize;
     for ConfigChange { name, value } in changes {
         less += present.get(name).map_or(0, |value| size_of_setting(name, value));
         more += value.as_ref().map_or(0, |value| size_of_setting(name, value));

@@ -45,7 +45,8 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         return Ok(Response::BrokerRegistered { epoch: same.epoch });
     }
 
-    let (current, former) = (present.map(|present| present.epoch), present.cloned());
+    let current = present.map(|present| present.epoch);
+    let former = present.cloned();
     if current != asked.previous_epoch {
         return Err(ControllerError::StaleRegistration { node: asked.node });
     }
@@ -95,7 +96,9 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
 /// Removes an incarnation that has ended from leaderships and ISRs. `successor` is the next registration. Replicas in
 /// directories that it lacks are lost, as are those that may lack records since the power was off.
 fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registration) {
-    let (node, directories, lost_unsynced) = (former.node, &successor.directories, successor.lost_unsynced);
+    let node = former.node;
+    let directories = &successor.directories;
+    let lost_unsynced = successor.lost_unsynced;
     // A nil id says that the replica's directory is unknown: the replica is lost if all directories are.
     let is_any_left = former.directories.iter().any(|id| directories.contains(id));
     change_partitions(draft, |image, topic, partition| {

@@ -277,7 +277,9 @@ fn replace_acls(
 
 /// One batch makes the topics ordinary and raises their leader epochs, which fences the fetches in flight.
 fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Result<(), ControllerError> {
-    let (image, mut records, mut seen) = (draft.image(), vec![], BTreeSet::new());
+    let image = draft.image();
+    let mut records = vec![];
+    let mut seen = BTreeSet::new();
     for Promotion { topic: id, ends, leader_epochs: measured_in } in topics {
         // A leader that was elected since may have fewer records.
         if !is_forced && copying(image, id).is_none_or(|(topic, _)| leader_epochs(topic) != measured_in) {

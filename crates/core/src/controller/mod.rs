@@ -184,7 +184,8 @@ impl Controller {
     /// Begins a term. Completes elections that an earlier controller had only partly committed.
     fn elected(&mut self, term: u64, state: State, actions: &mut Vec<Action>) {
         let sessions = Sessions::new(state.image(), &self.config);
-        let (unclean, mutations) = (Default::default(), Mutations::new(&self.config.static_configs));
+        let unclean = Default::default();
+        let mutations = Mutations::new(&self.config.static_configs);
         let mut leadership = Leadership {
             term,
             state,
@@ -294,7 +295,8 @@ impl Leadership {
                 Some(Response::Failed(ControllerError::OutcomeDropped { counter: id.counter }.into()))
             }
             Known::New if known.kept_from(header.lowest_unanswered) >= OUTCOMES_MAX => {
-                let (node, count) = (id.node, OUTCOMES_MAX);
+                let node = id.node;
+                let count = OUTCOMES_MAX;
                 Some(Response::Failed(ControllerError::TooManyUnanswered { node, count }.into()))
             }
             Known::New => None,
@@ -409,7 +411,8 @@ fn decide(
         }
         Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
-            let (replica, leader) = ((topic, partition), (node, broker_epoch));
+            let replica = (topic, partition);
+            let leader = (node, broker_epoch);
             let offline = |other| other == node && is_offline || sessions.is_offline(other, replica);
             let resigned = replication::resign(draft, topic, partition, leader, leader_epoch, offline)?;
             if is_offline {

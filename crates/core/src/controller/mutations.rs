@@ -63,7 +63,8 @@ impl Meter<'_> {
         decide: impl FnOnce(&mut Draft<'_>) -> Result<T, ControllerError>,
     ) -> Result<T, ControllerError> {
         let Some(Charged { limit, user, is_strict }) = &self.charged else { return decide(draft) };
-        let (buckets, now) = (&mut self.mutations.buckets, self.mutations.now);
+        let buckets = &mut self.mutations.buckets;
+        let now = self.mutations.now;
         let debt = buckets.balance(limit, user, now).delay();
         if *is_strict && !debt.is_zero() {
             // The retry must not come before the tick that pays the debt.

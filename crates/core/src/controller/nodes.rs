@@ -118,7 +118,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
     let image = draft.image().clone();
     image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
 
-    let (mut changes, mut response) = (image.node_changes().clone(), Response::Done);
+    let mut changes = image.node_changes().clone();
+    let mut response = Response::Done;
     match request {
         NodeRequest::Remove { node } => remove(&image, &mut changes, node)?,
         NodeRequest::RemoveEmpty { node } => remove_empty(&image, &mut changes, node)?,

@@ -281,7 +281,9 @@ impl Leadership {
         let Some(present) = present.filter(|present| Some(present.epoch) == *previous_epoch) else {
             return false;
         };
-        let (node, broker_epoch, incarnation) = (*node, present.epoch, present.incarnation);
+        let node = *node;
+        let broker_epoch = present.epoch;
+        let incarnation = present.incarnation;
         let Some(session) = self.sessions.of(node, broker_epoch) else { return false };
         // The newest one counts; the sender of an earlier one may retry.
         match session.successor.replace(asked.clone()) {

@@ -81,7 +81,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
 }
 
 fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
-    let (image, index) = (draft.image(), asked.partition);
+    let image = draft.image();
+    let index = asked.partition;
     let topic = image.topic(asked.topic).ok_or(ErrorCode::UnknownTopicId)?;
     let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let leader = partition.leader.filter(|_| partition.leader_epoch == asked.leader_epoch);

@@ -145,7 +145,9 @@ fn alter(draft: &mut Draft<'_>, change: UserChange) -> Result<(), Failure> {
 
 fn records(image: &Image, UserChange { user, credentials }: UserChange) -> Result<Vec<Record>, Failure> {
     let users = image.users();
-    let (mut records, mut added, mut added_bytes) = (vec![], 0, 0);
+    let mut records = vec![];
+    let mut added = 0;
+    let mut added_bytes = 0;
     for (mechanism, credential) in credentials {
         records.push(match (users.id(&user, mechanism), credential) {
             (None, None) => return Err(CredentialError::Unknown.into()),

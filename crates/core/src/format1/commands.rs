@@ -35,7 +35,8 @@ pub(super) fn apply(metadata: &mut Metadata, index: u64, command: &[u8]) -> Resu
     }
     match kind {
         FORM_CLUSTER => {
-            let (cluster_id, _feature_level) = (reader.string()?, reader.u16()?);
+            let cluster_id = reader.string()?;
+            let _feature_level = reader.u16()?;
             metadata.cluster_id.get_or_insert(cluster_id);
         }
         REGISTER_BROKER => register(reader, metadata, index)?,
@@ -45,7 +46,9 @@ pub(super) fn apply(metadata: &mut Metadata, index: u64, command: &[u8]) -> Resu
         SET_CONFIGS => set_configs(reader, metadata)?,
         ALLOCATE_PRODUCER_IDS => {
             // It does no harm to skip the ids of a block that was rejected.
-            let (_node, _epoch, count) = (reader.i32()?, reader.i64()?, reader.i32()?);
+            let _node = reader.i32()?;
+            let _epoch = reader.i64()?;
+            let count = reader.i32()?;
             metadata.next_producer_id = metadata.next_producer_id.saturating_add(count.max(0).into());
         }
         // The migration ends the incarnation that these describe, so only their leader epochs matter.
@@ -61,7 +64,9 @@ pub(super) fn apply(metadata: &mut Metadata, index: u64, command: &[u8]) -> Resu
 
 /// Reads the id of a request, and notes it. Returns false for a repeated request, or one of an incarnation that has ended.
 fn is_new_request(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<bool, Corrupt> {
-    let (node, epoch, counter) = (NodeId(reader.i32()?), reader.i64()?, reader.u64()?);
+    let node = NodeId(reader.i32()?);
+    let epoch = reader.i64()?;
+    let counter = reader.u64()?;
     let Some(broker) = metadata.brokers.get_mut(&node).filter(|broker| broker.epoch == epoch) else {
         return Ok(false);
     };
@@ -93,7 +98,8 @@ fn assignment(reader: &mut Reader<'_>, metadata: &Metadata) -> Result<Option<usi
 }
 
 fn create_topic(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), Corrupt> {
-    let (name, id) = (reader.string()?, TopicId(reader.uuid()?));
+    let name = reader.string()?;
+    let id = TopicId(reader.uuid()?);
     if let (Some(partitions), configs) = (assignment(reader, metadata)?, configs(reader)?) {
         metadata.add_topic(id, Topic { name, leader_epochs: vec![0; partitions] }, configs);
     }
@@ -101,7 +107,8 @@ fn create_topic(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), 
 }
 
 fn create_partitions(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), Corrupt> {
-    let (id, first) = (TopicId(reader.uuid()?), reader.i32()?);
+    let id = TopicId(reader.uuid()?);
+    let first = reader.i32()?;
     let added = assignment(reader, metadata)?.unwrap_or(0);
     let topic = metadata.topics.get_mut(&id);
     if let Some(topic) = topic.filter(|topic| usize::try_from(first) == Ok(topic.leader_epochs.len())) {

@@ -84,7 +84,8 @@ impl Metadata {
         node: &Node<'_>,
         directory_of: impl Fn(&str, TopicId, PartitionIndex) -> Option<Uuid>,
     ) -> Vec<Record> {
-        let (level, epoch) = (FeatureLevel::FIRST, BrokerEpoch(1));
+        let level = FeatureLevel::FIRST;
+        let epoch = BrokerEpoch(1);
         let mut records = vec![
             Record::Cluster { cluster_id: node.cluster_id.to_owned() },
             Record::FeatureLevel { level: level.0 },

@@ -40,36 +40,47 @@ pub(super) fn configs(reader: &mut Reader<'_>) -> Result<ConfigMap, Corrupt> {
 
 /// The fields of a registration from its incarnation to its rack.
 pub(super) fn registration(reader: &mut Reader<'_>, epoch: i64) -> Result<Registration, Corrupt> {
-    let (incarnation, directories) = (reader.uuid()?, reader.list(Reader::uuid)?);
-    let (_host, _port, _rack) = (reader.string()?, reader.u16()?, reader.option(Reader::string)?);
+    let incarnation = reader.uuid()?;
+    let directories = reader.list(Reader::uuid)?;
+    let _host = reader.string()?;
+    let _port = reader.u16()?;
+    let _rack = reader.option(Reader::string)?;
     Ok(Registration { epoch, incarnation, directories, ..Registration::default() })
 }
 
 fn broker(reader: &mut Reader<'_>) -> Result<(NodeId, Registration), Corrupt> {
-    let (_key, node, epoch) = (reader.i32()?, reader.i32()?, reader.i64()?);
+    let _key = reader.i32()?;
+    let node = reader.i32()?;
+    let epoch = reader.i64()?;
     let registration = registration(reader, epoch)?;
     let _fenced = reader.bool()?;
     Ok((NodeId(node), registration))
 }
 
 fn topic(reader: &mut Reader<'_>) -> Result<(TopicId, Topic, ConfigMap), Corrupt> {
-    let (_key, name, id) = (reader.uuid()?, reader.string()?, reader.uuid()?);
+    let _key = reader.uuid()?;
+    let name = reader.string()?;
+    let id = reader.uuid()?;
     let leader_epochs = reader.list(leader_epoch)?;
     Ok((TopicId(id), Topic { name, leader_epochs }, configs(reader)?))
 }
 
 /// Reads a partition. Its only replica is the node itself.
 fn leader_epoch(reader: &mut Reader<'_>) -> Result<i32, Corrupt> {
-    let (_replicas, _isr) = (reader.list(Reader::i32)?, reader.list(Reader::i32)?);
-    let (_leader, leader_epoch, _partition_epoch) =
-        (reader.option(Reader::i32)?, reader.i32()?, reader.i32()?);
+    let _replicas = reader.list(Reader::i32)?;
+    let _isr = reader.list(Reader::i32)?;
+    let _leader = reader.option(Reader::i32)?;
+    let leader_epoch = reader.i32()?;
+    let _partition_epoch = reader.i32()?;
     Ok(leader_epoch)
 }
 
 /// Reads the requests of one broker into its registration.
 fn requests(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), Corrupt> {
-    let (node, _epoch) = (NodeId(reader.i32()?), reader.i64()?);
-    let (counters, from) = (reader.list(answered_request)?, reader.u64()?);
+    let node = NodeId(reader.i32()?);
+    let _epoch = reader.i64()?;
+    let counters = reader.list(answered_request)?;
+    let from = reader.u64()?;
     let broker = metadata.brokers.get_mut(&node).ok_or(Corrupt("a request has no sender"))?;
     (broker.requests, broker.requests_from) = (counters.into_iter().collect(), from);
     Ok(())

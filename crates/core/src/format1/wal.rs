@@ -70,7 +70,8 @@ fn restore(payload: &[u8]) -> Result<(u64, Metadata), Corrupt> {
 
 /// The entries after index `base`, without a gap. An entry replaces earlier ones with its index or a higher one.
 fn entries_after(base: u64, wal: &[Bytes]) -> Result<Vec<Entry>, Corrupt> {
-    let (mut entries, mut commit) = (Vec::<Entry>::new(), 0_u64);
+    let mut entries = Vec::<Entry>::new();
+    let mut commit = 0_u64;
     for record in wal {
         match &record[..] {
             [VERSION, ENTRY, body @ ..] => {

@@ -106,7 +106,8 @@ impl StepContext<'_> {
         let partitions = self.offsets.written_after(&group_id, after.as_ref(), keys);
         let mut is_whole = partitions.len() < keys;
         let mut batch = TombstoneBatch::new(self.cleanup.limits.batch_bytes);
-        let (mut examined, mut last) = (0, after);
+        let mut examined = 0;
+        let mut last = after;
         let mut topic: Option<(Arc<str>, Option<TopicId>)> = None;
         for partition in partitions {
             if batch.is_full() {

@@ -33,7 +33,8 @@ impl Coordinator {
         now: &dyn Topics,
     ) -> (Vec<Committed>, Option<CommittedKey>) {
         let partition = after.map(|key| (key.topic.clone(), key.partition));
-        let (mut found, mut examined) = (vec![], 0);
+        let mut found = vec![];
+        let mut examined = 0;
         for group in self.offsets.groups_from(after.map_or("", |key| &*key.group)) {
             let begun = partition.as_ref().filter(|_| after.is_some_and(|key| key.group == *group));
             for ((topic, partition), value) in self.offsets.of_group(group, begun) {

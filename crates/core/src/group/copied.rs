@@ -19,7 +19,8 @@ const RENEWALS_PER_RETENTION: u32 = 8;
 impl StepContext<'_> {
     /// The response omits the offsets that need no write.
     pub(super) fn copy_offsets(&mut self, groups: &Groups, slot: Slot, request: &CopyRequest) {
-        let (mut records, mut topics) = (vec![], vec![]);
+        let mut records = vec![];
+        let mut topics = vec![];
         for topic in &request.topics {
             let mut outcomes = vec![];
             for commit in &topic.partitions {
@@ -54,7 +55,8 @@ impl StepContext<'_> {
         topic: &TopicCommits,
         commit: &PartitionCommit,
     ) -> Result<bool, ErrorCode> {
-        let (id, key) = (&request.group_id, (topic.topic.clone(), commit.partition));
+        let id = &request.group_id;
+        let key = (topic.topic.clone(), commit.partition);
         if id.len() > NAME_LEN_MAX || matches!(group, Some(Group::Share(_))) {
             return Err(ErrorCode::InvalidGroupId);
         }

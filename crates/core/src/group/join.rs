@@ -177,7 +177,8 @@ impl ClassicGroup {
     fn rename_static(&mut self, old_id: &Arc<str>, new_id: &Arc<str>, ctx: &mut StepContext) {
         let Some(member) = self.members.rename(old_id, new_id.clone()) else { return };
         member.is_new = false;
-        let (join, sync) = (member.awaiting_join.take(), member.awaiting_sync.take());
+        let join = member.awaiting_join.take();
+        let sync = member.awaiting_sync.take();
         if let Some(instance_id) = &member.instance_id {
             self.static_members.insert(instance_id.clone(), new_id.clone());
         }

@@ -45,8 +45,8 @@ impl Offsets {
         for group in committed.keys().chain(loaded.committed.keys()) {
             let partitions = self.of_group(group, None).chain(loaded.of_group(group, None));
             for (key @ (topic, index), _) in partitions {
-                let (live, mut stored) =
-                    (self.get(group, topic, *index), loaded.get(group, topic, *index).cloned());
+                let live = self.get(group, topic, *index);
+                let mut stored = loaded.get(group, topic, *index).cloned();
                 // A record without a topic id gets that of the existing topic, in memory only.
                 if let (Some(live), Some(stored)) =
                     (live, stored.as_mut().filter(|it| it.topic_id == TopicId::NONE))
@@ -264,7 +264,8 @@ mod tests {
 
     #[test]
     fn an_append_with_several_records_of_a_key_counts_once() {
-        let (group, partition): (Arc<str>, Partition) = ("g".into(), ("t".into(), PartitionIndex(0)));
+        let group: Arc<str> = "g".into();
+        let partition: Partition = ("t".into(), PartitionIndex(0));
         let record = |id: u128| {
             let value = OffsetValue {
                 offset: Offset(7),
@@ -278,7 +279,8 @@ mod tests {
             Record::Offset { group: group.clone(), topic, partition, value: Some(value) }
         };
         let mut offsets = Offsets::default();
-        let (first, second) = ([record(1), record(2), record(3)], [record(4), record(4)]);
+        let first = [record(1), record(2), record(3)];
+        let second = [record(4), record(4)];
         offsets.begin(AppendToken(1), &first, false);
         offsets.begin(AppendToken(2), &second, false);
         let under_way = |offsets: &Offsets| -> Vec<Option<TopicId>> {

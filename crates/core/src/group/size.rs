@@ -21,7 +21,8 @@ pub(super) fn batch_bytes(records: &[Record]) -> usize {
 
 /// Refuses the records of `whom` with Kafka's error for a batch that is too large.
 pub(super) fn check_fits(records: &[Record], whom: &str, config: &GroupConfig) -> Result<(), Refusal> {
-    let (bytes, limit) = (batch_bytes(records), config.batch_bytes_max);
+    let bytes = batch_bytes(records);
+    let limit = config.batch_bytes_max;
     if bytes <= limit {
         return Ok(());
     }

@@ -148,7 +148,10 @@ impl<S: Replay> Staged<S> {
         if self.in_flight.is_some() || self.queue.is_empty() {
             return;
         }
-        let (mut records, mut changes, mut bytes, mut replies) = (Vec::new(), 0, 0, 0);
+        let mut records = Vec::new();
+        let mut changes = 0;
+        let mut bytes = 0;
+        let mut replies = 0;
         for change in self.queue.iter().take(BATCH_CHANGES_MAX) {
             if replies >= BATCH_REPLIES_MAX || (changes > 0 && bytes + change.bytes > self.batch_bytes_max) {
                 break;

@@ -102,8 +102,10 @@ mod tests {
 
     #[test]
     fn a_group_follows_a_topic_until_its_last_subscriber_is_gone() {
-        let (group, topic): (Arc<str>, Arc<str>) = ("g".into(), "t".into());
-        let (mut index, mut topics) = (Subscribers::default(), Subscribed::default());
+        let group: Arc<str> = "g".into();
+        let topic: Arc<str> = "t".into();
+        let mut index = Subscribers::default();
+        let mut topics = Subscribed::default();
         topics.add([&topic, &topic]);
         for expected in [1, 1, 0] {
             index.follow(&group, &topics);

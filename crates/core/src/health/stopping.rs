@@ -32,14 +32,16 @@ pub fn obstacles(
     peers: &Peers,
     min_insync_replicas: impl Fn(&Topic) -> usize,
 ) -> Vec<Obstacle> {
-    let (mut behind, mut too_few) = (Partitions::default(), Partitions::default());
+    let mut behind = Partitions::default();
+    let mut too_few = Partitions::default();
     for topic in image.topics_by_name() {
         let min_isr = min_insync_replicas(topic);
         for (index, partition) in topic.partitions().filter(|(_, known)| known.isr.contains(&node)) {
             let remains = |other: &&NodeId| {
                 **other != node && peers.answered.contains(other) && image.is_eligible(partition, **other)
             };
-            let (all, name) = (partition.replicas.len(), format_args!("{}-{}", topic.name, index.0));
+            let all = partition.replicas.len();
+            let name = format_args!("{}-{}", topic.name, index.0);
             let needed = min_isr.clamp(1, partition.replication_factor());
             match is_permanent(partition.isr.iter().filter(remains).count(), needed, all) {
                 Some(true) => too_few.add(name),
@@ -63,7 +65,8 @@ fn of_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
     let is_active = |voter| image.broker(voter).is_some_and(|broker| broker.is_active());
     let others =
         peers.voters.iter().filter(|(voter, answers)| *voter != node && *answers && is_active(*voter));
-    let (left, all) = (others.count(), peers.voters.len());
+    let left = others.count();
+    let all = peers.voters.len();
     let is_permanent = is_permanent(left, all / 2 + 1, all)?;
     let text = format!("the metadata quorum would lose its majority: {left} of {all} voters would be left");
     Some(Obstacle { text, is_permanent })

@@ -19,7 +19,9 @@ fn nodes<T: FromIterator<NodeId>>(ids: &[i32]) -> T {
 /// Brokers 1 to 4, and the partition `t-0`.
 fn image(fenced: &[i32], replicas: &[i32], isr: &[i32]) -> Image {
     let broker = |id: i32| {
-        let (node, epoch, fenced) = (NodeId(id), BrokerEpoch(id.into()), fenced.contains(&id));
+        let node = NodeId(id);
+        let epoch = BrokerEpoch(id.into());
+        let fenced = fenced.contains(&id);
         Record::RegisterBroker(Broker { node, epoch, fenced, ..Broker::default() })
     };
     let mut records: Vec<Record> = (1..=4).map(broker).collect();
@@ -46,7 +48,8 @@ fn subjects(troubles: &Troubles) -> Vec<Subject> {
 
 #[test]
 fn a_lost_quorum_is_logged_once_and_so_is_its_return() {
-    let (image, start) = (image(&[], &[1], &[1]), start());
+    let image = image(&[], &[1], &[1]);
+    let start = start();
     let at = |seconds| start + Duration::from_secs(seconds);
     let mut troubles = Troubles::default();
     assert_eq!(troubles.step(&facts(&image, start), at(4)), []);
@@ -60,21 +63,26 @@ fn a_lost_quorum_is_logged_once_and_so_is_its_return() {
 #[test]
 fn a_broker_that_has_left_without_vote_and_replicas_is_no_trouble() {
     let reported = |replicas: &[i32]| {
-        let (image, start, mut troubles) = (image(&[3, 4], replicas, &[1]), start(), Troubles::default());
+        let image = image(&[3, 4], replicas, &[1]);
+        let start = start();
+        let mut troubles = Troubles::default();
         for now in [start, start + Duration::from_secs(5)] {
             let unreachable = BTreeMap::from([((NodeId(4), Link::Raft), "refused".to_owned())]);
             troubles.step(&Facts { unreachable, ..facts(&image, now) }, now);
         }
         subjects(&troubles)
     };
-    let (third, fourth) = (Subject::Fenced(NodeId(3)), Subject::Fenced(NodeId(4)));
+    let third = Subject::Fenced(NodeId(3));
+    let fourth = Subject::Fenced(NodeId(4));
     assert_eq!(reported(&[1]), [third]);
     assert_eq!(reported(&[1, 4]), [third, fourth, Subject::Unreachable(NodeId(4), Link::Raft)]);
 }
 
 #[test]
 fn frozen_topics_are_one_trouble_of_one_short_line() {
-    let (image, now, mut troubles) = (image(&[], &[1], &[1]), start(), Troubles::default());
+    let image = image(&[], &[1], &[1]);
+    let now = start();
+    let mut troubles = Troubles::default();
     let frozen = ["a", "b"].map(|name| (name.to_owned(), "two\nlines".repeat(1_000))).into();
     troubles.step(&Facts { frozen, ..facts(&image, now) }, now);
     let [Trouble { subject: Subject::Frozen, count: 2, text }] = troubles.reported() else {
@@ -93,7 +101,8 @@ fn permanence(image: &Image, voters: &[i32], answered: &[i32], min_isr: usize) -
 
 #[test]
 fn a_node_can_be_stopped_if_quorum_and_partitions_go_on_without_it() {
-    let (all, others) = (&[1, 2, 3], &[2, 3, 4]);
+    let all = &[1, 2, 3];
+    let others = &[2, 3, 4];
     assert_eq!(permanence(&image(&[], all, all), all, others, 2), [false; 0]);
     assert_eq!(permanence(&image(&[], all, &[1, 2]), all, others, 2), [false], "node 3 is catching up");
     assert_eq!(permanence(&image(&[], all, &[1, 2]), all, others, 1), [false; 0]);
@@ -127,7 +136,9 @@ proptest! {
     fn a_peer_is_reported_exactly_while_it_has_been_unreachable_for_five_seconds(
         is_down in prop::collection::vec(prop::bool::weighted(0.8), 0..40),
     ) {
-        let (image, start, mut troubles) = (image(&[], &[1], &[1]), start(), Troubles::default());
+        let image = image(&[], &[1], &[1]);
+        let start = start();
+        let mut troubles = Troubles::default();
         let mut logged = 0;
         for second in 0..is_down.len() {
             let now = start + Duration::from_secs(second as u64);

@@ -173,7 +173,8 @@ impl ConfigDef {
 
     fn invalid_value(&self, value: &str) -> ConfigError {
         let is_hidden = self.is_sensitive() || mentions_secret(value);
-        let (name, value) = (self.name, if is_hidden { "[hidden]" } else { value }.to_owned());
+        let name = self.name;
+        let value = if is_hidden { "[hidden]" } else { value }.to_owned();
         let allowed = match (self.kind, self.allowed) {
             (ConfigType::Boolean, Allowed::Any) => "true or false".to_owned(),
             (ConfigType::Int, Allowed::Any) => "a whole number of 32 bits".to_owned(),

@@ -117,12 +117,10 @@ mod tests {
 
     #[test]
     fn the_nearest_layer_wins_and_all_are_listed() {
-        let (topic, broker, cluster, file) = (
-            map(&[("retention.ms", "1")]),
-            map(&[]),
-            map(&[("log.retention.ms", "2")]),
-            map(&[("log.retention.hours", "3"), ("log.retention.ms", "4"), ("retention.ms", "5")]),
-        );
+        let topic = map(&[("retention.ms", "1")]);
+        let broker = map(&[]);
+        let cluster = map(&[("log.retention.ms", "2")]);
+        let file = map(&[("log.retention.hours", "3"), ("log.retention.ms", "4"), ("retention.ms", "5")]);
         let layers = ConfigLayers { topic: &topic, broker: &broker, cluster: &cluster, file: &file };
         let values: Vec<_> = layers.set_at(&RETENTION).map(|set| (set.value, set.source.code())).collect();
         let expected = [("1", 1), ("2", 3), ("4", 4), ("10800000", 4), ("604800000", 5)];

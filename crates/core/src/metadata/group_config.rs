@@ -111,9 +111,11 @@ impl GroupDefaults {
             let allowed = "earliest, latest, or by_duration:PnDTnHnMn.nS".to_owned();
             return invalid(&OFFSET_RESET, value.clone(), allowed);
         }
-        let (bounds, numbers) = (self.bounds(), self.numbers(Some(after)));
+        let bounds = self.bounds();
+        let numbers = self.numbers(Some(after));
         for (session, heartbeat) in [(0, 1), (2, 3)] {
-            let (of_session, of_heartbeat) = (bounds[session].0, bounds[heartbeat].0);
+            let of_session = bounds[session].0;
+            let of_heartbeat = bounds[heartbeat].0;
             if (is_changed(of_session) || is_changed(of_heartbeat)) && numbers[heartbeat] >= numbers[session]
             {
                 let allowed = format!("less than {} ({})", of_session.name, numbers[session]);
@@ -269,7 +271,8 @@ mod tests {
 
     #[test]
     fn only_a_changed_value_must_be_within_the_bounds() {
-        let (defaults, own) = (GroupDefaults::default(), map(&[("consumer.session.timeout.ms", "1")]));
+        let defaults = GroupDefaults::default();
+        let own = map(&[("consumer.session.timeout.ms", "1")]);
         let error = defaults.check(&map(&[]), &own).unwrap_err().to_string();
         assert!(error.contains("45000 to 60000 (group.consumer.min.session.timeout.ms and"), "{error}");
         assert_eq!(defaults.check(&own, &own), Ok(()));

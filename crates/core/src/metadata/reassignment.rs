@@ -127,7 +127,8 @@ impl Partition {
         let kept = |nodes: &BTreeSet<NodeId>| -> BTreeSet<NodeId> {
             nodes.iter().copied().filter(|node| replicas.contains(node)).collect()
         };
-        let (isr, elr) = (kept(&self.isr), kept(&self.elr));
+        let isr = kept(&self.isr);
+        let elr = kept(&self.elr);
         Partition {
             directories: replicas.iter().map(directory).collect(),
             isr,

@@ -128,7 +128,8 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
 }
 
 fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
-    let (id, shared) = (topic.id, topic.clone());
+    let id = topic.id;
+    let shared = topic.clone();
     let origin =
         topic.origin().map(|it| Record::Mirror(MirrorRecord::Topic { id, origin: Some(it.clone()) }));
     let head = Record::Topic { id, name: topic.name.clone() };
@@ -184,7 +185,8 @@ impl Restore {
         }
         let (body, found) =
             chunk.split_last_chunk().ok_or(RestoreError::Inconsistent("a chunk has no checksum"))?;
-        let (found, computed) = (u32::from_be_bytes(*found), crc32c::crc32c(body));
+        let found = u32::from_be_bytes(*found);
+        let computed = crc32c::crc32c(body);
         if found != computed {
             return Err(RestoreError::Checksum { found, computed });
         }

@@ -46,7 +46,8 @@ impl State {
                 Ok(())
             }
             Record::RequestOutcome { request, lowest_unanswered, response } => {
-                let (kind, index) = (record.name(), self.image.applied);
+                let kind = record.name();
+                let index = self.image.applied;
                 let contradicts = |reason| ApplyError { record: kind, index, reason };
                 let live = self.image.broker(request.node).map(|broker| broker.epoch);
                 if live != Some(request.broker_epoch) {

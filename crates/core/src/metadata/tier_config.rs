@@ -59,7 +59,8 @@ pub(crate) fn check_change(was_tiered: bool, layers: &ConfigLayers<'_>) -> Resul
         return Ok(());
     }
     for (name, total_name) in LIMITS {
-        let (local, total) = (get.long(name)?, get.long(total_name)?);
+        let local = get.long(name)?;
+        let total = get.long(total_name)?;
         let allowed = match local {
             _ if local == AS_TOTAL || local == total => continue,
             _ if get.flag("remote.log.copy.disable")? => {

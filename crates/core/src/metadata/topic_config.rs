@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn a_topic_overrides_its_broker() {
-        let (none, file) =
-            (ConfigMap::new(), overrides(&[("flush.mode", "async"), ("log.retention.hours", "2")]));
+        let none = ConfigMap::new();
+        let file = overrides(&[("flush.mode", "async"), ("log.retention.hours", "2")]);
         let topic = overrides(&[("flush.mode", "sync"), ("cleanup.policy", "compact,delete")]);
         let layers = ConfigLayers { topic: &topic, broker: &none, cluster: &none, file: &file };
         let config = TopicConfig::resolve(&layers).unwrap();
@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn a_topic_that_asks_for_syncs_is_synced_whatever_its_broker_was_started_with() {
-        let (none, file) = (ConfigMap::new(), overrides(&[("flush.mode", "async")]));
+        let none = ConfigMap::new();
+        let file = overrides(&[("flush.mode", "async")]);
         let mode = |topic: &[(&str, &str)]| {
             let topic = overrides(topic);
             let layers = ConfigLayers { topic: &topic, broker: &none, cluster: &none, file: &file };

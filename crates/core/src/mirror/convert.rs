@@ -88,7 +88,8 @@ pub enum ConvertError {
 /// Converts the beginning of what was fetched `at` a position. After some batches, one that cannot be copied only ends the conversion.
 /// The next fetch begins with it.
 pub fn convert(at: Position, fetched: &Fetched) -> Result<Converted, ConvertError> {
-    let (mut out, mut aborted) = (Output::new(at, fetched.records.len()), AbortedProducers::new(fetched));
+    let mut out = Output::new(at, fetched.records.len());
+    let mut aborted = AbortedProducers::new(fetched);
     for item in BatchIter::new(&fetched.records) {
         let added = match item {
             _ if out.is_full() => break,
@@ -141,8 +142,10 @@ fn add(
     fetched: &Fetched,
     aborted: &mut AbortedProducers,
 ) -> Result<(), ConvertError> {
-    let (header, at) = (batch.header, out.next);
-    let (base, next) = (header.base_offset, header.next_offset());
+    let header = batch.header;
+    let at = out.next;
+    let base = header.base_offset;
+    let next = header.next_offset();
     validate(&batch)?;
     // Norn may repeat the last offset of a compacted log as a marker of no producer.
     if next == at.end && header.is_control() && !header.producer_id.is_some() {
@@ -193,7 +196,8 @@ fn validate(Batch { header, bytes }: &Batch) -> Result<(), ConvertError> {
 
 /// A marker that ends no transaction. It keeps the source's epoch as that of its coordinator, since it may have no sequence.
 fn marker(original: &BatchHeader, coordinator_epoch: LeaderEpoch) -> Batch {
-    let (producer_id, producer_epoch) = (MARKER_PRODUCER, ProducerEpoch(0));
+    let producer_id = MARKER_PRODUCER;
+    let producer_epoch = ProducerEpoch(0);
     let batch = EndMarker { producer_id, producer_epoch, is_commit: true, coordinator_epoch }
         .batch(original.max_timestamp);
     let bytes = batch.patched(original.base_offset, LeaderEpoch::NONE, None).concat().into();

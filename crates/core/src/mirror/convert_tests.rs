@@ -49,12 +49,14 @@ impl Source {
     }
 
     fn end_transaction(&mut self, producer: usize, is_commit: bool) {
-        let (producer_id, records) = (ProducerId(producer as i64), std::mem::take(&mut self.open[producer]));
+        let producer_id = ProducerId(producer as i64);
+        let records = std::mem::take(&mut self.open[producer]);
         match is_commit {
             true => self.committed.extend(records),
             false => self.aborted.extend(records.first().map(|first| (producer_id, first.offset, self.end))),
         }
-        let (producer_epoch, coordinator_epoch) = (ProducerEpoch(0), LeaderEpoch(77));
+        let producer_epoch = ProducerEpoch(0);
+        let coordinator_epoch = LeaderEpoch(77);
         self.append(EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch }.batch(5));
     }
 
@@ -71,7 +73,8 @@ impl Source {
 
     /// The records of a mirror that begins at `start`.
     fn copy(&self, start: Offset, bytes: usize) -> Vec<Record> {
-        let (mut at, mut records) = (START, vec![]);
+        let mut at = START;
+        let mut records = vec![];
         while at.end < self.end {
             let converted =
                 if at.end < start { skip_to(at, start) } else { convert(at, &self.fetch(at.end, bytes)) };

@@ -105,10 +105,12 @@ impl Tracker {
     /// What the metadata should say, for the next supervisor. They usually learn the time once in each `interval`.
     /// Copied offsets expire by that time, so it advances only after a round that has renewed them.
     pub fn note(&self, topic: &Topic, interval: Duration, has_renewed: bool) -> Option<TopicChange> {
-        let (origin, may_lack_tombstones) = (topic.origin()?, self.may_lack_tombstones);
+        let origin = topic.origin()?;
+        let may_lack_tombstones = self.may_lack_tombstones;
         let at = if has_renewed { self.caught_up_at } else { origin.caught_up_at };
         // The next supervisor counts the note's age as lag, so a topic with short-lived tombstones gets more notes.
-        let (age_ms, interval_ms) = (at.since(origin.caught_up_at), interval.as_millis() as i64);
+        let age_ms = at.since(origin.caught_up_at);
+        let interval_ms = interval.as_millis() as i64;
         let is_due = age_ms >= interval_ms
             || age_ms >= interval_ms / NOTES_MAX && outlasts_tombstones(topic, age_ms.saturating_mul(2));
         (is_due || may_lack_tombstones && !origin.may_lack_tombstones).then_some(TopicChange::CaughtUp {

@@ -39,9 +39,12 @@ pub fn shortened(lines: impl IntoIterator<Item = String>) -> Vec<String> {
 }
 
 pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies) -> MirrorStatus {
-    let (mut topics, mut errors, mut warnings) = (vec![], vec![], vec![]);
+    let mut topics = vec![];
+    let mut errors = vec![];
+    let mut warnings = vec![];
     for (topic, origin) in image.topics_of_mirror(&mirror.name) {
-        let (name, copied) = (&topic.name, copies.get(&topic.id).map_or(&[][..], Vec::as_slice));
+        let name = &topic.name;
+        let copied = copies.get(&topic.id).map_or(&[][..], Vec::as_slice);
         let source_ends = report.source_ends.get(&topic.id).map_or(&[][..], Vec::as_slice);
         topics.push(describe_topic(topic, origin, source_ends, copied));
         let failing =
@@ -90,7 +93,8 @@ fn describe_topic(
             ends.iter().map(|end| (*end != Offset::NONE).then_some(*end)).collect(),
         ),
     };
-    let (mut lag, mut behind) = (Some(0_u64), vec![]);
+    let mut lag = Some(0_u64);
+    let mut behind = vec![];
     for partition in 0..ends.len().max(source_ends.len()) {
         let fetched = copied.get(partition).and_then(|it| it.as_ref()?.source_end);
         let source_end = source_ends.get(partition).copied().flatten().max(fetched);
@@ -104,14 +108,16 @@ fn describe_topic(
             None => lag = None,
         }
     }
-    let (name, halt) = (topic.name.to_string(), origin.halt().map(str::to_owned));
+    let name = topic.name.to_string();
+    let halt = origin.halt().map(str::to_owned);
     TopicStatus { name, state, partitions: topic.partitions().len(), lag, behind, halt }
 }
 
 /// A line for health on each mirror with halted topics.
 pub fn halts(image: &Image) -> Vec<String> {
     let line = |mirror: &str| {
-        let (mut names, mut first) = (Partitions::default(), None);
+        let mut names = Partitions::default();
+        let mut first = None;
         for (topic, origin) in image.topics_of_mirror(mirror) {
             let Some(reason) = origin.halt() else { continue };
             names.add(&topic.name);

@@ -86,7 +86,8 @@ pub fn found<'a>(listing: &'a Listing, name: &str) -> Option<&'a SourceTopic> {
 
 /// The source's topic of which this one is a copy. Without ids, only fewer partitions reveal another topic.
 pub fn original<'a>(listing: &'a Listing, topic: &Topic) -> Option<&'a SourceTopic> {
-    let (source, known) = (found(listing, &topic.name)?, topic.origin()?.source_id);
+    let source = found(listing, &topic.name)?;
+    let known = topic.origin()?.source_id;
     let is_same = match (known, source.id) {
         (TopicId::NONE, _) | (_, TopicId::NONE) => source.leaders.len() >= topic.partitions().len(),
         _ => known == source.id,
@@ -127,8 +128,8 @@ pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
 
 /// The value that a setting of the source gets here, if it is copied.
 pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
-    let (def, value) =
-        (TOPIC_CONFIGS.get(name).ok()?, String::from_iter(value.chars().take(VALUE_CHARS_MAX)));
+    let def = TOPIC_CONFIGS.get(name).ok()?;
+    let value = String::from_iter(value.chars().take(VALUE_CHARS_MAX));
     let is_optional = OPTIONAL_SETTINGS.contains(&name) && is_own && def.check(&value).is_ok();
     (COPIED_SETTINGS.contains(&name) || is_optional).then(|| def.canonical(&value))
 }
@@ -145,7 +146,8 @@ pub fn changes(
     let Some(topic) = image.topic_by_name(name) else {
         // Under this cluster's defaults, the topic could lose records that the source keeps (KAFKA-12254).
         let Some(configs) = configs.cloned() else { return vec![] };
-        let (name, source_id) = (name.to_owned(), source.id);
+        let name = name.to_owned();
+        let source_id = source.id;
         return vec![TopicChange::Create {
             name,
             id: new_id(),

@@ -57,7 +57,8 @@ pub fn check_removal(
         return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan).join("; ") });
     }
     let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
-    let (before, after) = (tolerated(staying.len() + 1), tolerated(staying.len()));
+    let before = tolerated(staying.len() + 1);
+    let after = tolerated(staying.len());
     let warning = (roster.voters.contains(&node) && after < before).then(|| {
         format!(
             "with the voters {} the metadata quorum survives the failure of {after} of them instead of {before}: `norn node add` \

@@ -151,7 +151,9 @@ fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
 
 /// Takes the moves from the front of the queue whose brokers have capacity, and drops those that are void.
 fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMove> {
-    let (mut counts, mut ready, mut waiting) = (copying(image), vec![], vec![]);
+    let mut counts = copying(image);
+    let mut ready = vec![];
+    let mut waiting = vec![];
     let considered = queue.len().min(MOVES_MAX.saturating_sub(image.planned_moves().count()));
     for planned in queue.drain(..considered) {
         let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));

@@ -142,7 +142,9 @@ fn largest_first(layout: &Layout) -> Vec<&Placed> {
 
 /// Replaces the partition's replicas on leaving brokers. Returns those that have to stay.
 fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
-    let (topic, index, first) = (partition.topic, partition.index, partition.replicas.first().copied());
+    let topic = partition.topic;
+    let index = partition.index;
+    let first = partition.replicas.first().copied();
     let mut stranded = vec![];
     for place in 0..partition.replicas.len() {
         let node = partition.replicas[place];

@@ -58,7 +58,8 @@ pub fn describe_plan_for(
 ) -> Answer {
     let status = |planned: PlannedMove| {
         let topic = image.topic(planned.topic)?;
-        let (id, partition) = ((planned.topic, planned.index), topic.partition(planned.index)?);
+        let id = (planned.topic, planned.index);
+        let partition = topic.partition(planned.index)?;
         let bytes_left = planned.added().map(|node| usage.lacking(id, partition, node)).sum();
         let PlannedMove { index, from, to, .. } = planned;
         Some(MoveStatus { topic: topic.name.to_string(), partition: index, from, to, bytes_left })

@@ -33,7 +33,8 @@ fn founded(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
 
 /// The layout once the moves are complete. Panics if one would overfill a broker, whatever their order.
 fn after(layout: &Layout, plan: &Plan) -> Layout {
-    let (mut next, mut freed) = (layout.clone(), vec![]);
+    let mut next = layout.clone();
+    let mut freed = vec![];
     for planned in &plan.moves {
         let partition =
             next.partitions.iter_mut().find(|it| (it.topic, it.index) == (planned.topic, planned.index));
@@ -77,7 +78,8 @@ fn spread(counts: &[usize]) -> usize {
 /// The order that a balance improves, computed from scratch: replicas on leaving brokers, pairs in a rack, bytes above 85 %, and
 /// the squared counts of replicas and of preferred leaders.
 fn cost(layout: &Layout) -> [usize; 5] {
-    let (mut leaving, mut pairs) = (0, 0);
+    let mut leaving = 0;
+    let mut pairs = 0;
     for partition in &layout.partitions {
         let mut racks: BTreeMap<&String, usize> = BTreeMap::new();
         for host in partition.replicas.iter().map(|node| &layout.hosts[node]) {

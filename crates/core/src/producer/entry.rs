@@ -81,7 +81,8 @@ impl ProducerEntry {
             (self.epoch, self.may_have_gap) = (marker.producer_epoch, false);
             self.batches.clear();
         }
-        let (offset, timestamp) = (batch.base_offset, Millis(batch.max_timestamp));
+        let offset = batch.base_offset;
+        let timestamp = Millis(batch.max_timestamp);
         self.last_marker =
             Some(LastMarker { offset, coordinator_epoch: marker.coordinator_epoch, timestamp });
         self.appended_at = self.appended_at.max(now);

@@ -139,7 +139,8 @@ impl ProducerFields {
         }
         let epoch = i16::try_from(self.epoch).map(ProducerEpoch);
         let epoch = epoch.map_err(|_| SnapshotError::Inconsistent("a producer epoch is out of bounds"))?;
-        let (appended_at, may_have_gap) = (Millis(self.appended_at), self.may_have_gap);
+        let appended_at = Millis(self.appended_at);
+        let may_have_gap = self.may_have_gap;
         let entry = ProducerEntry { epoch, batches, appended_at, may_have_gap, last_marker };
         if entry.last_offset() >= end {
             return Err(SnapshotError::Inconsistent("a batch lies beyond the snapshot's end"));
@@ -203,7 +204,8 @@ fn seal(version: u16, body: &[u8]) -> Bytes {
 fn unseal(bytes: &[u8]) -> Result<&[u8], SnapshotError> {
     let (checked, found) =
         bytes.split_last_chunk().ok_or(SnapshotError::Inconsistent("it has no checksum"))?;
-    let (found, computed) = (u32::from_be_bytes(*found), crc32c::crc32c(checked));
+    let found = u32::from_be_bytes(*found);
+    let computed = crc32c::crc32c(checked);
     if found != computed {
         return Err(SnapshotError::Checksum { found, computed });
     }
@@ -232,7 +234,8 @@ mod tests {
             last_offset: Offset(6),
             timestamp: Millis(50),
         };
-        let (epoch, appended_at) = (ProducerEpoch(2), Millis(60));
+        let epoch = ProducerEpoch(2);
+        let appended_at = Millis(60);
         let entry = ProducerEntry {
             epoch,
             batches: [span].into(),
@@ -251,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_with_positional_fields_is_rejected() {
-        let (end, producers) = (9_i64.to_be_bytes(), 0_u32.to_be_bytes());
+        let end = 9_i64.to_be_bytes();
+        let producers = 0_u32.to_be_bytes();
         let former = seal(2, &[&end[..], &producers[..]].concat());
         assert_eq!(ProducerTable::decode(&former), Err(SnapshotError::UnknownVersion { found: 2 }));
     }

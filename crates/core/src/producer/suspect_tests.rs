@@ -18,7 +18,8 @@ fn with_open() -> ProducerTable {
 fn an_inherited_transaction_holds_batches_and_commits_back_until_it_is_cleared() {
     let table = with_open();
     let mut suspects = Suspects::new(table.end());
-    let (commit, abort) = (prepared(marker(1, 3, true), 9), prepared(marker(1, 3, false), 9));
+    let commit = prepared(marker(1, 3, true), 9);
+    let abort = prepared(marker(1, 3, false), 9);
     assert!(suspects.is_any(&table) && suspects.holds_batch(&table, &batch(1, 3, 1)));
     assert!(suspects.holds_marker(&table, &commit) && !suspects.holds_marker(&table, &abort));
     assert!(!suspects.holds_batch(&table, &batch(2, 0, 0)));
@@ -32,7 +33,8 @@ fn an_inherited_transaction_holds_batches_and_commits_back_until_it_is_cleared()
 
 #[test]
 fn a_later_epoch_never_joins_an_open_transaction() {
-    let (mut table, mut suspects) = (with_open(), Suspects::default());
+    let mut table = with_open();
+    let mut suspects = Suspects::default();
     assert!(
         !suspects.holds_marker(&table, &prepared(marker(1, 4, true), 9)),
         "its own marker raises the epoch"
@@ -67,7 +69,8 @@ fn a_suspect_stays_open_or_commits_only_if_no_abort_can_have_been_its_own() {
         (Overdue, Some(4), false, Some(3), Aborted),
     ];
     for (suspicion, epoch, has_own_epoch, aborted_until, fate) in cases {
-        let (epoch, aborted_until) = (epoch.map(ProducerEpoch), aborted_until.map(ProducerEpoch));
+        let epoch = epoch.map(ProducerEpoch);
+        let aborted_until = aborted_until.map(ProducerEpoch);
         let begun_until = epoch.or(Some(listed.producer_epoch));
         let testimony =
             Testimony { is_open: epoch.is_some(), epoch, has_own_epoch, aborted_until, begun_until };

@@ -93,7 +93,8 @@ impl Suspects {
     pub fn list(&self, table: &ProducerTable, overdue_below: Offset) -> Vec<Suspect> {
         let suspects = table.transactions().open.iter().filter_map(|(id, open)| {
             let overdue = (open.first < overdue_below).then_some(Suspicion::Overdue);
-            let (suspicion, entry) = (self.suspicion(*id, *open).or(overdue)?, table.producers.get(id)?);
+            let suspicion = self.suspicion(*id, *open).or(overdue)?;
+            let entry = table.producers.get(id)?;
             Some(Suspect { producer_id: *id, producer_epoch: entry.epoch, open: *open, suspicion })
         });
         suspects.collect()

@@ -261,7 +261,8 @@ impl ProducerTable {
     pub fn states(&self, after: Option<ProducerId>, most: usize) -> Vec<ProducerState> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let states = self.producers.range((from, Bound::Unbounded)).map(|(id, entry)| {
-            let (newest, marker) = (entry.batches.back(), entry.last_marker);
+            let newest = entry.batches.back();
+            let marker = entry.last_marker;
             ProducerState {
                 id: *id,
                 epoch: entry.epoch,

@@ -57,9 +57,11 @@ fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and
 
 #[test]
 fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
-    let (mut table, mut rejections, error) =
-        (ProducerTable::new(), Rejections::default(), ErrorCode::NotEnoughReplicas);
-    let (first, second) = (batch(1, 0, 0, 2), batch(1, 0, 2, 2));
+    let mut table = ProducerTable::new();
+    let mut rejections = Rejections::default();
+    let error = ErrorCode::NotEnoughReplicas;
+    let first = batch(1, 0, 0, 2);
+    let second = batch(1, 0, 2, 2);
     let mut twice_after = |table: &ProducerTable, error, next| {
         rejections.add(table, &first, error);
         [(); 2].map(|()| rejections.overtaken_by(table, &next))

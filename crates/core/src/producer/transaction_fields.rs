@@ -34,7 +34,8 @@ impl TransactionFields {
         let open = transactions.open.iter();
         let mut previous = -1;
         let aborted = transactions.aborted.iter().flat_map(|aborted| {
-            let (marker, next) = (aborted.marker.0, aborted.marker.0 + 1);
+            let marker = aborted.marker.0;
+            let next = aborted.marker.0 + 1;
             let distance = marker - std::mem::replace(&mut previous, marker);
             [aborted.producer_id.0, distance, next - aborted.first.0, next - aborted.last_stable.0]
         });
@@ -65,7 +66,9 @@ impl TransactionFields {
             let marker = offset(previous.checked_add(distance).filter(|_| distance > 0)?)?;
             let below =
                 |distance: i64| (0..=marker.0 + 1).contains(&distance).then(|| marker.plus(1 - distance));
-            let (producer_id, first, last_stable) = (ProducerId(id), below(first)?, below(last_stable)?);
+            let producer_id = ProducerId(id);
+            let first = below(first)?;
+            let last_stable = below(last_stable)?;
             transactions.aborted.add(AbortedTransaction { producer_id, first, marker, last_stable });
             previous = marker.0;
         }

@@ -15,7 +15,8 @@ const LEADER: LeaderEpoch = LeaderEpoch(4);
 const TRANSACTIONAL: i16 = 0x10;
 
 pub(super) fn marker(producer: i64, epoch: i16, is_commit: bool) -> EndMarker {
-    let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(epoch));
+    let producer_id = ProducerId(producer);
+    let producer_epoch = ProducerEpoch(epoch);
     EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch(2) }
 }
 
@@ -139,8 +140,10 @@ fn the_batches_of_a_producer_wait_in_order_and_within_a_bound() {
 
 #[test]
 fn a_delayed_marker_does_not_end_the_next_transaction() {
-    let (mut table, mut markers) = (ProducerTable::new(), Markers::default());
-    let (abort, commit) = (prepared(marker(1, 3, false), 10), prepared(marker(1, 3, true), 12));
+    let mut table = ProducerTable::new();
+    let mut markers = Markers::default();
+    let abort = prepared(marker(1, 3, false), 10);
+    let commit = prepared(marker(1, 3, true), 12);
     write(&mut table, batch(1, 3, 0));
     assert_eq!(markers.check(&table, &abort, LEADER), MarkerVerdict::New(abort.marker));
     markers.record(&abort, end(&mut table, abort.marker).base_offset, NOW);
@@ -161,7 +164,8 @@ fn a_delayed_marker_does_not_end_the_next_transaction() {
 
 #[test]
 fn a_new_leader_accepts_a_marker_that_has_raised_the_epoch_already() {
-    let (mut table, commit) = (ProducerTable::new(), prepared(marker(1, 4, true), 10));
+    let mut table = ProducerTable::new();
+    let commit = prepared(marker(1, 4, true), 10);
     write(&mut table, batch(1, 3, 0));
     end(&mut table, commit.marker);
     assert_eq!(Markers::default().check(&table, &commit, LEADER), MarkerVerdict::New(commit.marker));
@@ -169,7 +173,9 @@ fn a_new_leader_accepts_a_marker_that_has_raised_the_epoch_already() {
 
 #[test]
 fn aborts_without_the_coordinator_keep_its_epoch_and_spare_an_active_producer() {
-    let (mut table, markers, abort) = (ProducerTable::new(), Markers::default(), marker(1, 3, false));
+    let mut table = ProducerTable::new();
+    let markers = Markers::default();
+    let abort = marker(1, 3, false);
     end(&mut table, abort);
     let last = write(&mut table, batch(1, 3, 0)).base_offset;
     let marker = EndMarker { coordinator_epoch: LeaderEpoch(i32::MAX), ..abort };
@@ -230,7 +236,8 @@ fn outcome(log: &[Logged], at: usize) -> Option<(usize, bool)> {
 /// What a consumer gets of `from..to`, if it filters as Kafka's clients do.
 fn consume(log: &[Logged], table: &ProducerTable, from: usize, to: usize) -> Vec<usize> {
     let listed = table.transactions().aborted().overlapping(Offset(from as i64), Offset(to as i64));
-    let (mut listed, mut skipped) = (Vec::from_iter(listed), std::collections::BTreeSet::new());
+    let mut listed = Vec::from_iter(listed);
+    let mut skipped = std::collections::BTreeSet::new();
     let is_delivered = |at: &usize| {
         let (header, marker) = log[*at];
         let begun = listed.extract_if(.., |aborted| aborted.first <= header.base_offset);
@@ -261,7 +268,9 @@ proptest! {
     fn consumers_get_exactly_the_committed_records(
         steps in prop::collection::vec((0..12_u8, 0..4_i64, 0..64_usize), 0..100),
     ) {
-        let (mut table, mut log, mut snapshots) = (ProducerTable::new(), Vec::<Logged>::new(), vec![]);
+        let mut table = ProducerTable::new();
+        let mut log = Vec::<Logged>::new();
+        let mut snapshots = vec![];
         let mut high_watermark = 0;
         for (kind, producer, some) in steps {
             match kind {

@@ -54,7 +54,8 @@ impl Windows {
     fn terms(&self, kind: QuotaKind) -> Terms {
         let window = if kind == QuotaKind::Mutation { self.controller } else { self.client };
         let size = window.size.as_secs_f64();
-        let (savings_max, debt_max) = (size * f64::from(window.count), DEBT_MAX.as_secs_f64());
+        let savings_max = size * f64::from(window.count);
+        let debt_max = DEBT_MAX.as_secs_f64();
         match kind {
             // A small start, since a client that only sends is mostly measured from its first byte.
             QuotaKind::Produce | QuotaKind::Fetch => Terms { size, start: size / 2.0, savings_max, debt_max },
@@ -171,7 +172,8 @@ impl Buckets {
 
     /// Takes tokens, and returns what is left. `user` decides with whom the client shares a bucket if there are too many.
     pub fn charge(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Balance {
-        let (terms, per_second) = (self.windows.terms(limit.kind), limit.per_second().max(f64::MIN_POSITIVE));
+        let terms = self.windows.terms(limit.kind);
+        let per_second = limit.per_second().max(f64::MIN_POSITIVE);
         let take = |bucket: &mut Bucket| {
             bucket.take(tokens / per_second, &terms, now);
             Balance { seconds: bucket.seconds, window_seconds: terms.size, per_second }

@@ -92,7 +92,9 @@ impl QuotaChange {
 fn parse_entity<'a>(
     parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
 ) -> Result<Entity, QuotaError> {
-    let (mut user, mut client, mut ip) = (None, None, None);
+    let mut user = None;
+    let mut client = None;
+    let mut ip = None;
     for (kind, name) in parts {
         let place = match kind {
             USER => &mut user,

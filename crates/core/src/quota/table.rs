@@ -51,7 +51,8 @@ impl Quotas {
     /// The quota of the most specific entity that has one of this kind, in Kafka's order. Clients share it if they are equal in
     /// the types that this entity names, so a default gives each user or client id the whole rate.
     pub fn limit(&self, kind: QuotaKind, payer: &Payer) -> Option<Limit> {
-        let (user, client) = (|| Name::Exact(payer.user.clone()), || Name::Exact(payer.client_id.clone()));
+        let user = || Name::Exact(payer.user.clone());
+        let client = || Name::Exact(payer.client_id.clone());
         let by_precedence = [
             Entity::UserClient(user(), client()),
             Entity::UserClient(user(), Name::Default),
@@ -65,14 +66,16 @@ impl Quotas {
         by_precedence.iter().find_map(|entity| {
             let rate = self.get(entity).get(kind)?;
             let [of_user, of_client, _] = entity.names();
-            let (user, client_id) = (payer.user.as_str(), payer.client_id.as_str());
+            let user = payer.user.as_str();
+            let client_id = payer.client_id.as_str();
             Some(Limit::new(kind, rate, of_user.and(Some(user)), of_client.and(Some(client_id))))
         })
     }
 
     /// The quota on new connections from an address.
     pub fn connection_limit(&self, address: IpAddr) -> Option<Limit> {
-        let (kind, name) = (QuotaKind::Connection, address_name(address));
+        let kind = QuotaKind::Connection;
+        let name = address_name(address);
         let rate = |name| self.get(&Entity::Ip(name)).get(kind);
         let rate = rate(Name::Exact(name.clone())).or_else(|| rate(Name::Default))?;
         Some(Limit::new(kind, rate, Some(&name), None))

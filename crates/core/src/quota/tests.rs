@@ -107,7 +107,9 @@ fn invalid_entries_get_kafkas_errors() {
     let error = |entity: &[(&str, Option<&str>)], ops: &[(&str, Option<f64>)]| {
         QuotaChange::parse(entity.iter().copied(), ops.iter().copied()).unwrap_err().to_string()
     };
-    let (user, ip, bytes) = (("user", Some("u")), ("ip", None), "producer_byte_rate");
+    let user = ("user", Some("u"));
+    let ip = ("ip", None);
+    let bytes = "producer_byte_rate";
     assert_eq!(error(&[], &[]), "Invalid empty client quota entity");
     assert_eq!(error(&[("group", None)], &[]), "Unhandled client quota entity type: group");
     assert_eq!(error(&[("client-id", Some(""))], &[]), "Empty client-id not supported");
@@ -135,7 +137,8 @@ fn invalid_entries_get_kafkas_errors() {
 
 #[test]
 fn an_idle_client_saves_the_tokens_of_all_windows_and_no_more() {
-    let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+    let mut buckets = Buckets::new(windows());
+    let limit = limit(QuotaKind::Produce, 1000.0, "c");
     assert_eq!(buckets.charge(&limit, "u", 1500.0, Duration::ZERO).delay(), SECOND);
     assert_eq!(buckets.charge(&limit, "u", 11_000.0, 100 * SECOND).delay(), Duration::ZERO);
     assert_eq!(buckets.charge(&limit, "u", 2000.0, 100 * SECOND).delay(), 2 * SECOND);
@@ -143,7 +146,8 @@ fn an_idle_client_saves_the_tokens_of_all_windows_and_no_more() {
 
 #[test]
 fn producers_that_leave_bequeath_the_debt_of_the_windows_and_no_more() {
-    let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+    let mut buckets = Buckets::new(windows());
+    let limit = limit(QuotaKind::Produce, 1000.0, "c");
     for _ in 0..100 {
         let job = buckets.take_turn(&limit, "u", 45_500.0, Duration::ZERO);
         assert!(job.pause >= 45 * SECOND);
@@ -155,7 +159,8 @@ fn producers_that_leave_bequeath_the_debt_of_the_windows_and_no_more() {
 
 #[test]
 fn a_request_behind_large_ones_waits_for_its_own_share() {
-    let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
+    let mut buckets = Buckets::new(windows());
+    let limit = limit(QuotaKind::Produce, 1000.0, "c");
     let mut pause = |tokens| buckets.take_turn(&limit, "u", tokens, Duration::ZERO).pause.as_secs();
     assert_eq!([45_500.0, 45_000.0, 45_000.0].map(&mut pause), [45, 90, 135]);
     assert_eq!([2000.0, 2.0].map(&mut pause), [8, 1]);
@@ -185,12 +190,17 @@ proptest! {
         rate in 1_000..10_000_000_u32,
         shares in prop::collection::vec((0.02..1.0_f64, 1..20_u64), 1..8),
     ) {
-        let (rate, end) = (f64::from(rate), 60 * SECOND);
-        let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, rate, "c"));
-        let (mut next, mut requests) = (vec![Duration::ZERO; shares.len()], vec![0; shares.len()]);
-        let (in_flight, mut sent) = (shares.iter().map(|(share, _)| share).sum::<f64>(), 0.0);
+        let rate = f64::from(rate);
+        let end = 60 * SECOND;
+        let mut buckets = Buckets::new(windows());
+        let limit = limit(QuotaKind::Produce, rate, "c");
+        let mut next = vec![Duration::ZERO; shares.len()];
+        let mut requests = vec![0; shares.len()];
+        let in_flight = shares.iter().map(|(share, _)| share).sum::<f64>();
+        let mut sent = 0.0;
         while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
-            let (now, (share, latency_ms)) = (next[at], shares[at]);
+            let now = next[at];
+            let (share, latency_ms) = shares[at];
             next[at] += buckets.charge(&limit, "u", share * rate, now).delay() + Duration::from_millis(latency_ms);
             sent += share;
             requests[at] += 1;
@@ -205,9 +215,12 @@ proptest! {
     fn producers_that_stay_get_the_rate_together_whatever_their_requests(
         sizes in prop::collection::vec(prop_oneof![0.01..1.0_f64, 1.0..60.0_f64], 1..8),
     ) {
-        let (mut buckets, limit) = (Buckets::new(windows()), limit(QuotaKind::Produce, 1000.0, "c"));
-        let (mut next, end) = (vec![Duration::ZERO; sizes.len()], 3000 * SECOND);
-        let (mut turns, mut sent) = (Vec::from_iter(sizes.iter().map(|_| None)), 0.0);
+        let mut buckets = Buckets::new(windows());
+        let limit = limit(QuotaKind::Produce, 1000.0, "c");
+        let mut next = vec![Duration::ZERO; sizes.len()];
+        let end = 3000 * SECOND;
+        let mut turns = Vec::from_iter(sizes.iter().map(|_| None));
+        let mut sent = 0.0;
         while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
             let now = next[at];
             turns[at].iter().for_each(|turn| buckets.end_turn(turn, now));
@@ -226,7 +239,8 @@ proptest! {
         bits in prop_oneof![1..100_u64, 1..=f64::MAX.to_bits()],
         charges in prop::collection::vec((0..u32::MAX, 0..100_000_u64), 1..20),
     ) {
-        let (mut buckets, limit) = (Buckets::new(windows()), limit(kind, f64::from_bits(bits), "c"));
+        let mut buckets = Buckets::new(windows());
+        let limit = limit(kind, f64::from_bits(bits), "c");
         for (tokens, now_ms) in charges {
             let balance = buckets.charge(&limit, "u", f64::from(tokens), Duration::from_millis(now_ms));
             prop_assert!(balance.delay() <= 3600 * SECOND && balance.share() > 0);

@@ -49,7 +49,8 @@ pub(super) fn recovered(
     recoveries: u32,
     survivors: &BTreeMap<NodeId, &Report>,
 ) -> Result<(State, Vec<PartitionPlan>), ApplyError> {
-    let (image, recoveries) = (copy.state.image(), i64::from(recoveries));
+    let image = copy.state.image();
+    let recoveries = i64::from(recoveries);
     let mut ends: BTreeMap<(TopicId, PartitionIndex), Vec<(NodeId, LogEnd)>> = BTreeMap::new();
     for report in survivors.values() {
         for log in &report.logs {
@@ -58,7 +59,8 @@ pub(super) fn recovered(
                 .extend(log.end.map(|end| (report.node, end)));
         }
     }
-    let (mut records, mut plans) = (cluster_records(image, recoveries), vec![]);
+    let mut records = cluster_records(image, recoveries);
+    let mut plans = vec![];
     // The cluster needs each survivor now, and one that is about to leave could not start.
     let mut changes = image.node_changes().clone();
     changes.departures.retain(|node, stage| *stage == Departure::Removed || !survivors.contains_key(node));

@@ -84,7 +84,8 @@ impl Plan {
         let known =
             state.image().registrations().map(|broker| broker.node).chain(copy.voters.keys().copied());
         let lost = known.filter(|node| !survivors.contains_key(node)).collect();
-        let (last_term, last_index) = (copy.last_term, copy.last_index);
+        let last_term = copy.last_term;
+        let last_index = copy.last_index;
         let former_level = copy.state.image().feature_level();
         plan.refounding =
             Some(Refounding { node, last_term, last_index, state, former_level, lost, partitions });
@@ -126,7 +127,8 @@ impl Plan {
 fn by_node(reports: &[Report]) -> Result<BTreeMap<NodeId, &Report>, PlanError> {
     let mut survivors = BTreeMap::new();
     for report in reports {
-        let (node, first) = (report.node, &reports[0]);
+        let node = report.node;
+        let first = &reports[0];
         if report.cluster_id != first.cluster_id {
             let [one, other] = [first, report].map(|report| (report.node, report.cluster_id.clone()));
             return Err(PlanError::TwoClusters { one, other });

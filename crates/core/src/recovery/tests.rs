@@ -116,7 +116,8 @@ proptest! {
     fn only_the_best_surviving_replicas_may_lead_and_other_logs_are_strays(reports in minority()) {
         let plan = Plan::new(&reports, false).unwrap();
         let founding = plan.refounding.as_ref().unwrap();
-        let (before, after) = (state(), founding.state.image());
+        let before = state();
+        let after = founding.state.image();
         for (index, partition) in after.topic(TOPIC).unwrap().partitions() {
             let former = before.image().topic(TOPIC).unwrap().partition(index).unwrap();
             let replicas = reports.iter().filter(|report| former.replicas.contains(&report.node));
@@ -158,7 +159,8 @@ proptest! {
     fn new_reports_of_a_half_done_recovery_lead_to_its_end(reports in minority(), done in any::<[bool; 4]>()) {
         let plan = Plan::new(&reports, false).unwrap();
         let founder = plan.refounding.as_ref().unwrap().node;
-        let (mut now, mut left) = (vec![], BTreeSet::new());
+        let mut now = vec![];
+        let mut left = BTreeSet::new();
         for (report, is_done) in reports.iter().zip(done) {
             now.push(if is_done { carried_out(&plan, report) } else { report.clone() });
             prop_assert_eq!(plan.is_done(&now[now.len() - 1]), is_done);

@@ -35,7 +35,8 @@ fn logged(producer: Option<i64>, (key, value): (Bytes, Option<Bytes>)) -> Logged
 }
 
 fn marker(producer: i64, is_commit: bool) -> Logged {
-    let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let producer_id = ProducerId(producer);
+    let producer_epoch = ProducerEpoch(0);
     first_record(
         EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch(0) }
             .batch(0)
@@ -79,8 +80,11 @@ fn compaction_resolves_the_transactions_before_the_first_open_one() {
 fn a_group_coordinator_differs_from_a_log_with_other_groups_or_offsets() {
     let group = || Arc::from("g");
     let offset = |offset| {
-        let (offset, leader_epoch, metadata) = (Offset(offset), LeaderEpoch::NONE, "".into());
-        let (committed_at, topic_id) = (Millis(0), TopicId::NONE);
+        let offset = Offset(offset);
+        let leader_epoch = LeaderEpoch::NONE;
+        let metadata = "".into();
+        let committed_at = Millis(0);
+        let topic_id = TopicId::NONE;
         let value =
             Some(OffsetValue { offset, leader_epoch, metadata, committed_at, expires_at: None, topic_id });
         group::Record::Offset { group: group(), topic: "t".into(), partition: PartitionIndex(0), value }
@@ -96,7 +100,9 @@ fn a_group_coordinator_differs_from_a_log_with_other_groups_or_offsets() {
             subscription: Bytes::new(),
             assignment: assignment.into(),
         };
-        let (protocol_type, protocol, leader) = ("p".into(), Some("p".into()), Some("m".into()));
+        let protocol_type = "p".into();
+        let protocol = Some("p".into());
+        let leader = Some("m".into());
         let value = GroupValue {
             protocol_type,
             generation,

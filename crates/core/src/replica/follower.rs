@@ -68,7 +68,8 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
     let Some(partition) = partition.filter(|known| known.partition_epoch >= open.partition_epoch) else {
         return Some(Body::NotYet);
     };
-    let (leader_epoch, partition_epoch) = (partition.leader_epoch, partition.partition_epoch);
+    let leader_epoch = partition.leader_epoch;
+    let partition_epoch = partition.partition_epoch;
     if leader_epoch != open.id.leader_epoch {
         Some(Body::Stale { leader_epoch })
     } else if !partition.replicas.contains(&node) {
@@ -111,7 +112,8 @@ impl Follower {
                 exchange.send(Body::Ready { last: shared.log.last() }, actions);
             }
             Stage::Replicating { appending: None, acknowledged } => {
-                let (flushed, log_start) = (acknowledged_offset(shared), shared.log.start);
+                let flushed = acknowledged_offset(shared);
+                let log_start = shared.log.start;
                 let cleaned = shared.log.cleaned.offset;
                 if *acknowledged != Some((flushed, log_start, cleaned)) {
                     *acknowledged = Some((flushed, log_start, cleaned));
@@ -299,7 +301,8 @@ fn truncate(
     actions: &mut Vec<Action>,
 ) -> Result<(), OfflineReason> {
     // An older copy of its files may lack the epochs of the missing records too, which then seem to differ from the leader's.
-    let (is_copied_again, is_electable) = (may_copy_again(shared), is_electable(shared));
+    let is_copied_again = may_copy_again(shared);
+    let is_electable = is_electable(shared);
     let log = &mut shared.log;
     let own = log.epochs.end_of(common.epoch, log.end);
     let (is_anew, end) = match own {

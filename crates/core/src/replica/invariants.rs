@@ -32,7 +32,8 @@ impl Replica {
     }
 
     fn assert_leader(&self, epoch: LeaderEpoch, led_in: Option<LeaderEpoch>) {
-        let (node, log) = (self.shared.node, &self.shared.log);
+        let node = self.shared.node;
+        let log = &self.shared.log;
         let partition = self.partition().expect("a leader has an assignment");
         assert_eq!(partition.leader_epoch, epoch, "a replica leads only in the newest epoch that it knows");
         assert!(self.epoch_start() <= Some(log.end), "a leader keeps the records before its epoch: {log:?}");

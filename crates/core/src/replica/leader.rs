@@ -55,7 +55,8 @@ impl Leader {
         now: Instant,
         actions: &mut Vec<Action>,
     ) -> Leader {
-        let (epoch, start) = (partition.leader_epoch, shared.log.end);
+        let epoch = partition.leader_epoch;
+        let start = shared.log.end;
         shared.log.epochs.assign(EpochStart { epoch, start });
         shared.log.cleaned.lead(start, partition.last_unclean_epoch);
         actions.push(Action::StartEpoch { epoch, start });
@@ -402,7 +403,8 @@ impl Leader {
     /// watermark has, and DeleteRecords once each replica in sync has raised its log start. While the ISR is smaller than
     /// `min.insync.replicas`, requests with `acks=all` that are still pending fail.
     fn answer(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
-        let (durable, waiting) = (self.successors(shared).acknowledgeable(), self.until_durable.len());
+        let durable = self.successors(shared).acknowledgeable();
+        let waiting = self.until_durable.len();
         let mut answer = |pending: &mut PendingAcks, end| {
             while let Some((slot, first)) = pending.pop_below(end) {
                 actions.push(Action::Answer { slot, result: Ok(first) });
@@ -471,7 +473,8 @@ impl Leader {
         }
         if is_changed || departs || self.isr_requests.is_unknown() {
             shared.last_request += 1;
-            let (request, Lead { epoch: leader_epoch, partition_epoch }) = (shared.last_request, self.lead);
+            let request = shared.last_request;
+            let Lead { epoch: leader_epoch, partition_epoch } = self.lead;
             self.isr_requests.sent(request, added);
             actions.push(Action::AlterPartition { request, leader_epoch, partition_epoch, isr });
         }

@@ -57,7 +57,8 @@ pub struct Settings {
 impl Settings {
     /// With Kafka's default of `replica.lag.time.max.ms`.
     pub fn new(flush_mode: FlushMode, min_insync_replicas: usize) -> Settings {
-        let (lag_time_max, write_time_max) = (Duration::from_secs(30), Duration::from_secs(10));
+        let lag_time_max = Duration::from_secs(30);
+        let write_time_max = Duration::from_secs(10);
         Settings { flush_mode, min_insync_replicas, lag_time_max, write_time_max, slow_disk_factor: 10 }
     }
 }

@@ -172,7 +172,8 @@ impl Replica {
 
     /// How the partition is replicated, if this replica leads.
     pub fn replication(&self) -> Option<Replication> {
-        let (leader, partition) = (self.leader()?, self.shared.partition.as_ref()?);
+        let leader = self.leader()?;
+        let partition = self.shared.partition.as_ref()?;
         let lag = |is_new| leader.lag(&self.shared.log, |node| partition.is_new_replica(node) == is_new);
         Some(Replication {
             epoch: leader.epoch(),
@@ -296,7 +297,9 @@ impl Replica {
 
     /// Handles an event; appends the resulting orders to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
-        let (bounds_before, led_in, earlier_actions) = (self.bounds(), self.leads_in(), actions.len());
+        let bounds_before = self.bounds();
+        let led_in = self.leads_in();
+        let earlier_actions = actions.len();
 
         match event {
             Event::Assigned(partition) => self.assigned(partition, now, actions),

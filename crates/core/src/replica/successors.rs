@@ -101,7 +101,8 @@ impl Successors<'_> {
 
     /// The offset up to which `acks=1` may be answered.
     pub fn acknowledgeable(&self) -> Offset {
-        let (handovers, flushed) = (&self.shared.handovers, self.shared.flushed_offset());
+        let handovers = &self.shared.handovers;
+        let flushed = self.shared.flushed_offset();
         match self.is_handing_over() {
             true => self.common_end(handovers.is_shutting_down).map_or(flushed, |end| end.min(flushed)),
             false => flushed,

@@ -144,7 +144,8 @@ impl SharePartition {
         let locked = self.locked.iter().map(|(offsets, lock)| (offsets, lock.deliveries - 1));
         let mut in_flight: Vec<_> = self.available.iter().chain(locked).collect();
         in_flight.sort_by_key(|(offsets, _)| offsets.start);
-        let (mut batches, mut at) = (vec![], self.start);
+        let mut batches = vec![];
+        let mut at = self.start;
         let mut add = |offsets: Offsets, state, delivery_count| {
             if !offsets.is_empty() {
                 batches.push(StateBatch {
@@ -199,7 +200,8 @@ impl SharePartition {
 
     /// The next offsets below `readable_end` for a member that wants `records_max` records. Released ones come first.
     pub fn plan(&self, readable_end: Offset, records_max: usize, settings: &GroupSettings) -> Option<Plan> {
-        let (mut ranges, mut records) = (vec![], 0);
+        let mut ranges = vec![];
+        let mut records = 0;
         let mut available = self.available.within(self.start..readable_end).peekable();
         let limit = settings.share_delivery_count_limit;
         let most = available.peek().and_then(|(_, earlier)| together_max(*earlier, limit));

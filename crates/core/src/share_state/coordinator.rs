@@ -181,7 +181,8 @@ impl Coordinator {
         wall: Millis,
         actions: &mut Vec<Action>,
     ) {
-        let (mut records, mut outcomes) = (vec![], Vec::with_capacity(requests.len()));
+        let mut records = vec![];
+        let mut outcomes = Vec::with_capacity(requests.len());
         let mut bytes = 0;
         for (key, request) in requests {
             let only_reads = matches!(request, Request::Read | Request::Summarize);

@@ -74,7 +74,8 @@ impl Record {
         if key.i16()? != SNAPSHOT_KEY {
             return Ok(None);
         }
-        let (group, topic_id) = (key.string(false)?, TopicId(key.uuid()?));
+        let group = key.string(false)?;
+        let topic_id = TopicId(key.uuid()?);
         let key = ShareKey { group, topic_id, partition: PartitionIndex(key.i32()?) };
         Ok(Some(Record { key, value: value.map(decode_value).transpose()?.map(Arc::new) }))
     }
@@ -113,10 +114,12 @@ fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
     let version = Version { snapshot_epoch: reader.i32()?, state_epoch: reader.i32()? };
     let leader_epoch = LeaderEpoch(reader.i32()?);
     let start_offset = Some(Offset(reader.i64()?)).filter(|offset| offset.0 >= 0);
-    let (_created_at, written_at) = (reader.i64()?, Millis(reader.i64()?));
+    let _created_at = reader.i64()?;
+    let written_at = Millis(reader.i64()?);
     let mut progress = Progress { start_offset, batches: vec![] };
     for _ in 0..reader.array_len(true)? {
-        let (first, last) = (Offset(reader.i64()?), Offset(reader.i64()?));
+        let first = Offset(reader.i64()?);
+        let last = Offset(reader.i64()?);
         let state = DeliveryState::from_code(reader.i8()?).ok_or(RecordError::InvalidShareState)?;
         progress.batches.push(StateBatch { first, last, state, delivery_count: reader.i16()? });
         reader.skip_tags(true)?;

@@ -23,7 +23,8 @@ fn fence(offset: i64) -> Fence {
 }
 
 fn progress(start: i64) -> Progress {
-    let (first, last) = (Offset(start + 1), Offset(start + 2));
+    let first = Offset(start + 1);
+    let last = Offset(start + 2);
     let batch = StateBatch { first, last, state: DeliveryState::Acknowledged, delivery_count: 1 };
     Progress { start_offset: Some(Offset(start)), batches: vec![batch] }
 }
@@ -52,12 +53,15 @@ impl Rig {
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
     fn new() -> Rig {
         let now = Instant::now();
-        let (core, log, appends) = (Loader::default().finish_loading(now), BTreeMap::new(), VecDeque::new());
+        let core = Loader::default().finish_loading(now);
+        let log = BTreeMap::new();
+        let appends = VecDeque::new();
         Rig { core, now, log, appends, replies: BTreeMap::new(), checks: vec![], knows_topic: true, slots: 0 }
     }
 
     fn step(&mut self, event: Event) {
-        let (mut actions, exists) = (vec![], self.knows_topic);
+        let mut actions = vec![];
+        let exists = self.knows_topic;
         self.core.step(event, (self.now, Millis(5)), &|_| exists, &mut actions);
         self.perform(actions);
     }
@@ -108,7 +112,8 @@ impl Rig {
         for (_, records) in std::mem::take(&mut self.appends).into_iter().filter(|_| keeps) {
             self.store(&records);
         }
-        let (mut loader, mut actions) = (Loader::default(), vec![]);
+        let mut loader = Loader::default();
+        let mut actions = vec![];
         for (key, value) in &self.log {
             loader.apply(Record::decode(key, value.as_deref()).unwrap().unwrap());
         }
@@ -163,7 +168,8 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
         let (key, value) = rig.log.first_key_value().unwrap();
         Record::decode(key, value.as_deref()).unwrap()
     };
-    let (undecided, version) = (newest(&rig), rig.read().unwrap().version);
+    let undecided = newest(&rig);
+    let version = rig.read().unwrap().version;
     rig.ask(write(version, 3, 100)).unwrap();
     let decided = newest(&rig);
     for (before, after, start) in [
@@ -188,7 +194,8 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
 
 #[test]
 fn a_new_state_is_no_lost_one() {
-    let (mut rig, mut loader) = (Rig::new(), Loader::default());
+    let mut rig = Rig::new();
+    let mut loader = Loader::default();
     loader.skip_lost_records();
     rig.core = loader.finish_loading(rig.now);
     let substitute = rig.read().unwrap();
@@ -233,8 +240,10 @@ proptest! {
     fn no_late_call_undoes_a_confirmed_one(steps in proptest::collection::vec((0..12_u8, 0..1000_usize), 0..200)) {
         let mut rig = Rig::new();
         rig.ask(Request::Initialize { fence: fence(0), start_offset: Some(Offset(0)) }).unwrap();
-        let (mut sent, mut asked) = (Vec::<(i64, Request)>::new(), BTreeMap::new());
-        let (mut floor, mut replaced) = (0, BTreeSet::new());
+        let mut sent = Vec::<(i64, Request)>::new();
+        let mut asked = BTreeMap::new();
+        let mut floor = 0;
+        let mut replaced = BTreeSet::new();
         for (number, (kind, choice)) in (1_i64..).zip(steps) {
             let seen = rig.read().unwrap();
             let start = seen.progress.start_offset.unwrap().0;

@@ -102,6 +102,7 @@ pub(super) fn put_id(out: &mut Vec<u8>, id: ObjectId) {
 }
 
 pub(super) fn get_id(fields: &mut &[u8]) -> Result<ObjectId, FormatError> {
-    let (sequence, epoch) = (fields.try_get_u64()?, LeaderEpoch(fields.try_get_i32()?));
+    let sequence = fields.try_get_u64()?;
+    let epoch = LeaderEpoch(fields.try_get_i32()?);
     Ok(ObjectId { sequence, epoch, nonce: fields.try_get_u64()? })
 }

@@ -99,7 +99,8 @@ impl Footer {
     pub fn decode(bytes: &[u8], entry: &ObjectEntry) -> Result<Footer, FormatError> {
         let fields = &mut open(MAGIC, bytes)?;
         require(get_id(fields)? == entry.id, "id")?;
-        let (mut position, mut next) = (0, entry.first);
+        let mut position = 0;
+        let mut next = entry.first;
         let chunks = get_list(fields, |fields| {
             let chunk = Chunk {
                 first: get_offset(fields)?,
@@ -114,7 +115,8 @@ impl Footer {
             Ok(chunk)
         })?;
         require(position == entry.bytes && next <= entry.next, "last chunk")?;
-        let (mut aborted, mut marker) = (Aborted::default(), Offset::NONE);
+        let mut aborted = Aborted::default();
+        let mut marker = Offset::NONE;
         for _ in 0..fields.try_get_u32()? {
             let transaction = AbortedTransaction {
                 producer_id: ProducerId(fields.try_get_i64()?),

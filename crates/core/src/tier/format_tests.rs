@@ -47,7 +47,8 @@ fn prefix(cluster: &str) -> Prefix {
 }
 
 fn aborted() -> Aborted {
-    let (mut all, producer_id) = (Aborted::default(), ProducerId(5));
+    let mut all = Aborted::default();
+    let producer_id = ProducerId(5);
     all.add(AbortedTransaction {
         producer_id,
         first: Offset(11),
@@ -87,7 +88,8 @@ fn a_footer_has_its_stored_bytes_and_belongs_to_one_object() {
         max_timestamp: 99,
         crc: 0x00c0_ffee,
     };
-    let (footer, stored) = (Footer { chunks: vec![chunk], aborted: aborted() }, from_hex(FOOTER));
+    let footer = Footer { chunks: vec![chunk], aborted: aborted() };
+    let stored = from_hex(FOOTER);
     assert_eq!(footer.encode(ID), stored);
     assert_eq!(Footer::decode(&stored, &ENTRY), Ok(footer));
     assert!(Footer::decode(&stored, &ObjectEntry { id: ObjectId::default(), ..ENTRY }).is_err());
@@ -136,7 +138,8 @@ proptest! {
         chunk_bytes in 1..400_u64,
         flipped in any::<Index>(),
     ) {
-        let (mut builder, mut lost) = (ObjectBuilder::new(Offset::ZERO, chunk_bytes), vec![]);
+        let mut builder = ObjectBuilder::new(Offset::ZERO, chunk_bytes);
+        let mut lost = vec![];
         for (count, is_lost) in steps {
             let first = builder.next().0;
             if is_lost {

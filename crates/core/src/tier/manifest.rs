@@ -238,7 +238,8 @@ fn put_prefix(out: &mut Vec<u8>, prefix: &Prefix) {
 }
 
 fn get_prefix(fields: &mut &[u8]) -> Result<Prefix, FormatError> {
-    let (cluster, topic_id) = (get_text(fields)?, TopicId(Uuid::from_u128(fields.try_get_u128()?)));
+    let cluster = get_text(fields)?;
+    let topic_id = TopicId(Uuid::from_u128(fields.try_get_u128()?));
     require(!cluster.is_empty(), "cluster id")?;
     Ok(Prefix { cluster: cluster.into(), topic_id, partition: fields.try_get_i32()? })
 }

@@ -74,7 +74,8 @@ impl ObjectBuilder {
     }
 
     fn add_batch(&mut self, header: &BatchHeader, batch: &[u8]) {
-        let (first, position) = (self.next, self.bytes());
+        let first = self.next;
+        let position = self.bytes();
         let continues = |chunk: &Chunk| {
             chunk.next == first && u64::from(chunk.len) + batch.len() as u64 <= self.chunk_bytes
         };

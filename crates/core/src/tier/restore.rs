@@ -59,7 +59,8 @@ impl StoredTopic {
             let config = TierConfig::resolve(&ConfigLayers { topic: configs, ..*defaults });
             config.ok().filter(|config| config.copies).unwrap_or_default().local
         };
-        let (before, mut changed) = (local_limits(&self.configs), vec!["retention.ms", "retention.bytes"]);
+        let before = local_limits(&self.configs);
+        let mut changed = vec!["retention.ms", "retention.bytes"];
         changed.retain(|name| !self.configs.contains_key(*name));
         self.configs.extend(changed.iter().map(|name| ((*name).to_owned(), "-1".to_owned())));
         // Local limits follow the total ones by default, but the disks still need them.
@@ -139,9 +140,11 @@ mod tests {
 
     /// Lets the next leader add an object, and returns its name.
     fn copy(manifest: &mut Manifest) -> String {
-        let (first, epoch) = (manifest.end, LeaderEpoch(manifest.id.epoch.0 + 1));
+        let first = manifest.end;
+        let epoch = LeaderEpoch(manifest.id.epoch.0 + 1);
         let mut uploads = Uploads::new(epoch);
-        let (id, next) = (uploads.next_id(0), first.plus(10));
+        let id = uploads.next_id(0);
+        let next = first.plus(10);
         assert!(id > manifest.id && Some(epoch) > manifest.last_epoch());
         let entry = ObjectEntry {
             id,
@@ -162,7 +165,8 @@ mod tests {
     fn each_chain_of_restores_keeps_all_objects_and_may_delete_only_those_since_its_last_drill() {
         for choices in 0..16 {
             let mut manifest = Manifest::new(prefix(0), Offset::ZERO);
-            let (mut names, mut owned_from) = (vec![copy(&mut manifest)], 0);
+            let mut names = vec![copy(&mut manifest)];
+            let mut owned_from = 0;
             for cluster in 1..=4 {
                 let takes_over = (choices >> (cluster - 1)) & 1 == 1;
                 owned_from = if takes_over { owned_from } else { cluster };

@@ -175,7 +175,9 @@ proptest! {
 #[test]
 fn objects_of_a_restores_origin_are_garbage_only_if_it_was_taken_over() {
     let mut uploads = Uploads::new(LeaderEpoch(3));
-    let (kept, expired, origin) = (uploads.next_id(0), uploads.next_id(0), prefix("old"));
+    let kept = uploads.next_id(0);
+    let expired = uploads.next_id(0);
+    let origin = prefix("old");
     let mut manifest = Manifest::new(origin.clone(), Offset(5));
     manifest.add(entry(kept, Offset(5), Offset(9)), &[]);
     let foreign = format!("{}/notes.txt", origin.folder());
@@ -212,7 +214,8 @@ fn retention_keeps_at_least_its_size_and_stops_at_the_first_young_span() {
 
 #[test]
 fn a_copy_takes_the_store_over_only_from_an_original_that_has_been_silent_all_along() {
-    let (own, other) = (Claim(0).next(9), Claim(0).next(9).next(1));
+    let own = Claim(0).next(9);
+    let other = Claim(0).next(9).next(1);
     let store = TierStore { id: Uuid::nil(), claim: own, is_superseded: false, is_inherited: false };
     assert_eq!(ClaimWatch::default().step(&store, &[own.name("f", 1)]), ClaimStep::Renew);
     assert_eq!(ClaimWatch::default().step(&store, &[other.name("f", 1)]), ClaimStep::Yield(other));
@@ -230,7 +233,8 @@ fn a_copy_takes_the_store_over_only_from_an_original_that_has_been_silent_all_al
 
 #[test]
 fn a_broker_stands_in_as_long_as_no_other_renews_the_claim() {
-    let (claim, mut watch) = (Claim(0).next(9), ClaimWatch::default());
+    let claim = Claim(0).next(9);
+    let mut watch = ClaimWatch::default();
     let store = TierStore { id: Uuid::nil(), claim, is_superseded: false, is_inherited: false };
     let stands_in = |watch: &mut ClaimWatch, nonce, trial| {
         watch.step(&store, &[Claim::TRIAL.name("f", trial), claim.name("f", nonce)]);

@@ -74,7 +74,8 @@ mod tests {
     proptest! {
         #[test]
         fn no_abort_is_forgotten(steps in vec((btree_set(0..100_i32, 0..40), 0..2_i16), 0..6)) {
-            let (mut aborts, mut epoch) = (Aborts::NONE, ProducerEpoch(0));
+            let mut aborts = Aborts::NONE;
+            let mut epoch = ProducerEpoch(0);
             let mut exact = BTreeMap::new();
             for (indexes, rise) in steps {
                 epoch.0 += rise;

@@ -204,7 +204,9 @@ impl Ids {
     /// Changes the entry of an id, and keeps the indexes right.
     fn change(&mut self, id: Arc<str>, now: Instant, change: impl FnOnce(&mut Entry)) {
         let entry = self.entries.entry(id.clone()).or_insert_with(|| Entry::new(id.clone(), now));
-        let (deadline, open, producer) = (entry.deadline(), entry.open_producer(), entry.producer());
+        let deadline = entry.deadline();
+        let open = entry.open_producer();
+        let producer = entry.producer();
         change(entry);
         reindex(&mut self.deadlines, &id, deadline, entry.deadline());
         reindex(&mut self.open, &id, open, entry.open_producer());

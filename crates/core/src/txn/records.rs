@@ -90,12 +90,17 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     }
     let flexible = version >= 1;
     let producer = Producer { id: ProducerId(reader.i64()?), epoch: ProducerEpoch(reader.i16()?) };
-    let (timeout_ms, status) = (reader.i32()?, reader.i8()?);
+    let timeout_ms = reader.i32()?;
+    let status = reader.i8()?;
     let state = State::ALL.into_iter().find(|state| *state as i8 == status);
     let state = state.ok_or(RecordError::UnknownState(status))?;
     let partitions = Arc::new(decode_partitions(&mut reader, flexible)?);
-    let (updated_at, started_at) = (Millis(reader.i64()?), Millis(reader.i64()?));
-    let (mut previous_id, mut previous_epoch, mut next_id, mut is_version_2) = (None, None, None, false);
+    let updated_at = Millis(reader.i64()?);
+    let started_at = Millis(reader.i64()?);
+    let mut previous_id = None;
+    let mut previous_epoch = None;
+    let mut next_id = None;
+    let mut is_version_2 = false;
     let mut aborts = Aborts::unknown_until(producer.epoch);
     reader.tags(flexible, |tag, field| {
         match tag {

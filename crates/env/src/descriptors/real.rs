@@ -32,7 +32,8 @@ impl Drop for CountedFile {
 }
 
 pub(super) fn shortage() -> Option<Shortage> {
-    let (files, limit) = (FILES.load(Relaxed), limit().ok()?);
+    let files = FILES.load(Relaxed);
+    let limit = limit().ok()?;
     let shortage = (files >= limit / 8 * 6).then_some(Shortage { files, limit });
     match shortage {
         Some(shortage) if !IS_SHORTAGE_LOGGED.swap(true, Relaxed) => tracing::warn!("{shortage}"),
@@ -101,7 +102,8 @@ pub(crate) fn check_socket(socket: &impl AsRawFd, share: Share) -> io::Result<()
 
 /// Whether a new socket has got one of the last descriptors for clients, or one beyond them.
 pub(crate) fn scarcity(socket: &impl AsRawFd) -> Option<Scarcity> {
-    let (taken, limit) = (u64::try_from(socket.as_raw_fd()).unwrap_or(0) + 1, limit().ok()?);
+    let taken = u64::try_from(socket.as_raw_fd()).unwrap_or(0) + 1;
+    let limit = limit().ok()?;
     let plenty = Share::Connections.of(limit, FILES.load(Relaxed)) - limit / 16;
     (taken > plenty).then_some(Scarcity { taken, limit })
 }

@@ -229,7 +229,8 @@ impl Disk {
     /// Renames a file or directory, and atomically replaces a file at `to`. Until the directories of both names are
     /// synced, a power loss may undo the whole rename.
     pub async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (relative(from)?, relative(to)?);
+        let from = relative(from)?;
+        let to = relative(to)?;
         self.unname(from).await;
         self.unname(to).await;
         self.wait("rename", from, self.back.rename(from, to)).await

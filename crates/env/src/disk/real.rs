@@ -141,7 +141,8 @@ impl Disk {
     }
 
     pub(super) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
-        let (full, readers) = (self.0.root.join(path), self.1);
+        let full = self.0.root.join(path);
+        let readers = self.1;
         let file = self
             .run_opening(Lane::Meta, move || {
                 let file = readers.open(&full, how)?;
@@ -190,12 +191,14 @@ impl Disk {
     }
 
     pub(super) async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (self.0.root.join(from), self.0.root.join(to));
+        let from = self.0.root.join(from);
+        let to = self.0.root.join(to);
         self.run(Lane::Meta, move || fs::rename(from, to)).await
     }
 
     pub(super) async fn replace_file(&self, path: &str, temporary: &str, bufs: Vec<Bytes>) -> io::Result<()> {
-        let (path, temporary) = (self.0.root.join(path), self.0.root.join(temporary));
+        let path = self.0.root.join(path);
+        let temporary = self.0.root.join(temporary);
         let dir = path.parent().unwrap_or(&self.0.root).to_owned();
         self.run_opening(Lane::Sync, move || {
             let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary)?;
@@ -353,7 +356,8 @@ impl File {
         if bufs.iter().map(Bytes::len).sum::<usize>() > ROUND_WRITE_MAX {
             return self.write_at(pos, bufs).await;
         }
-        let (opened, Shared { pool, rounds, .. }) = (self.0.clone(), &*self.0.disk.0);
+        let opened = self.0.clone();
+        let Shared { pool, rounds, .. } = &*self.0.disk.0;
         rounds.write(pool, Box::new(move || write_all(&opened.file, pos, bufs))).await
     }
 
@@ -363,7 +367,8 @@ impl File {
         pos: u64,
         bufs: Vec<Bytes>,
     ) -> io::Result<impl Future<Output = io::Result<()>>> {
-        let (written, sync) = (self.0.clone(), self.0.clone());
+        let written = self.0.clone();
+        let sync = self.0.clone();
         let write = move || write_all(&written.file, pos, bufs);
         self.0.disk.0.pool.run_then(Lane::Write, write, move || sync.sync_data()).await
     }
@@ -397,7 +402,8 @@ impl File {
 
     /// Closes the file on a thread that also opens files, so that both keep pace.
     pub(super) async fn close(self) {
-        let (disk, opened) = (self.0.disk.clone(), self.0);
+        let disk = self.0.disk.clone();
+        let opened = self.0;
         let close = move || {
             if let Some(opened) = Arc::into_inner(opened) {
                 opened.file.close();

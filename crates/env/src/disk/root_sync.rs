@@ -39,7 +39,8 @@ impl RootSync {
             return next;
         }
         let before = state.running.as_ref().and_then(WeakShared::upgrade);
-        let (shared, disk) = (self.0.clone(), disk.clone());
+        let shared = self.0.clone();
+        let disk = disk.clone();
         let sync = async move {
             if let Some(before) = before {
                 // Only its own callers get the outcome of the previous sync.

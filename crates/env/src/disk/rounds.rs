@@ -126,7 +126,9 @@ mod tests {
 
     #[tokio::test]
     async fn each_write_of_a_round_runs_once_and_gets_its_own_outcome() {
-        let (rounds, pool, ran) = (Rounds::default(), Arc::new(Pool::new()), Arc::new(Mutex::new(vec![])));
+        let rounds = Rounds::default();
+        let pool = Arc::new(Pool::new());
+        let ran = Arc::new(Mutex::new(vec![]));
         let write = |number: i32| {
             let ran = ran.clone();
             let write = move || {
@@ -144,11 +146,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_that_hangs_is_not_answered_and_holds_no_other() {
-        let (rounds, pool, (release, released)) =
-            (Rounds::default(), Arc::new(Pool::new()), mpsc::sync_channel(1));
+        let rounds = Rounds::default();
+        let pool = Arc::new(Pool::new());
+        let (release, released) = mpsc::sync_channel(1);
         let quick = || rounds.write(&pool, Box::new(|| Ok(())));
         let hanging = rounds.write(&pool, Box::new(move || released.recv().map_err(io::Error::other)));
-        let (mut before, mut hanging) = (pin!(quick()), pin!(hanging));
+        let mut before = pin!(quick());
+        let mut hanging = pin!(hanging);
         assert!(poll!(&mut before).is_pending() && poll!(&mut hanging).is_pending());
         let others =
             clock::timeout_at(clock::now() + Duration::from_secs(30), async { join!(before, quick()) });
@@ -160,7 +164,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_round_goes_on_without_the_caller_that_began_it() {
-        let (rounds, pool, (tell, told)) = (Rounds::default(), Arc::new(Pool::new()), oneshot::channel());
+        let rounds = Rounds::default();
+        let pool = Arc::new(Pool::new());
+        let (tell, told) = oneshot::channel();
         let first = Box::new(move || tell.send(()).map_err(|()| io::ErrorKind::Other.into()));
         assert!(poll!(Box::pin(rounds.write(&pool, first))).is_pending());
         rounds.write(&pool, Box::new(|| Ok(()))).await.unwrap();

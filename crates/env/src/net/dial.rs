@@ -17,7 +17,8 @@ pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: In
     let head_start =
         HEAD_START.min(deadline.saturating_duration_since(clock::now()) / (2 * all.len() as u32));
     let mut untried = all.into_iter().enumerate();
-    let (mut attempts, mut errors) = (FuturesUnordered::new(), vec![]);
+    let mut attempts = FuturesUnordered::new();
+    let mut errors = vec![];
     loop {
         if let Some((index, mut addr)) = untried.next() {
             addr.set_port(port);

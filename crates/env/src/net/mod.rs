@@ -226,7 +226,8 @@ fn secure<'a>(
     writer: &'a mut WriteHalf,
 ) -> BoxFuture<'a, io::Result<()>> {
     assert!(reader.tls.is_none(), "a connection has one handshake");
-    let (session, peer) = (Session::new(connection), reader.peer);
+    let session = Session::new(connection);
+    let peer = reader.peer;
     Box::pin(async move {
         let handshake = records::handshake(session, first, &mut reader.half, &mut writer.half);
         let (decrypter, encrypter) = wait(|| format!("the TLS handshake with {peer}"), handshake).await?;
@@ -382,7 +383,8 @@ impl WriteHalf {
         return self.write_all(&mut VecDeque::from([range.bytes.clone()])).await;
         #[cfg(not(madsim))]
         {
-            let ((file, pos), len) = (&range.at, range.len());
+            let (file, pos) = &range.at;
+            let len = range.len();
             if self.is_tls() {
                 return self.send_file(file, *pos, len as u64).await;
             }

@@ -238,7 +238,8 @@ impl WriteHalf {
         is_cached: bool,
     ) -> io::Result<()> {
         let socket: &TcpStream = self.0.as_ref();
-        let (mut at, end) = (pos, pos + len);
+        let mut at = pos;
+        let end = pos + len;
         // The open file, and the position up to which the page cache has its bytes, or had them a moment ago.
         let open = if is_cached { file.if_open()? } else { None };
         let mut at_hand = open.map(|open| (open, end.min(at + SEND_FILE_MAX)));

@@ -153,7 +153,8 @@ impl Decrypter {
 
     /// Fills `out` from what was received. `None` if that has no complete record.
     fn decrypt(&mut self, out: &mut impl BufMut) -> io::Result<Option<usize>> {
-        let (mut session, mut copied) = (self.session.lock(), 0);
+        let mut session = self.session.lock();
+        let mut copied = 0;
         while out.has_remaining_mut() {
             match session.reader().into_first_chunk() {
                 Ok([]) => break,
@@ -280,7 +281,8 @@ impl Encrypter {
         pos: u64,
         len: u64,
     ) -> io::Result<()> {
-        let (mut at, end) = (pos, pos + len);
+        let mut at = pos;
+        let end = pos + len;
         while at < end {
             let len = (end - at).min(TLS_BUFFER_BYTES as u64) as usize;
             let chunk = match file.read_cached(at, len) {

@@ -31,8 +31,8 @@ async fn handshake(
     server: &TlsOptions,
     auth: ClientAuth,
 ) -> (io::Result<Stream>, io::Result<Stream>) {
-    let (client_tls, server_tls) =
-        (ClientTls::new(client, true).unwrap(), ServerTls::new(server, auth).unwrap());
+    let client_tls = ClientTls::new(client, true).unwrap();
+    let server_tls = ServerTls::new(server, auth).unwrap();
     let (client, server) = tcp().await;
     join(client.connect_tls(&client_tls, "localhost"), server.accept_tls(&server_tls)).await
 }
@@ -90,8 +90,8 @@ fn data_that_arrives_with_the_handshake_is_read() {
     run(|| async {
         let options = Authority::new("ours").options();
         let (client, server) = tcp().await;
-        let (client_tls, server_tls) =
-            (ClientTls::new(&options, true).unwrap(), ServerTls::new(&options, ClientAuth::None).unwrap());
+        let client_tls = ClientTls::new(&options, true).unwrap();
+        let server_tls = ServerTls::new(&options, ClientAuth::None).unwrap();
         // One task makes both sides, so the server reads only when the client has written its last flight and the data.
         let send = async {
             let (reader, mut writer) = client.connect_tls(&client_tls, "localhost").await.unwrap().split();
@@ -115,8 +115,11 @@ fn data_that_arrives_with_the_handshake_is_read() {
 fn a_write_that_is_dropped_loses_nothing() {
     run(|| async {
         let (client, server) = pair().await;
-        let ((_reader, mut writer), (reader, _writer)) = (client.split(), server.split());
-        let (block, mut bufs, mut blocks) = (pattern(100_000), VecDeque::new(), 0);
+        let (_reader, mut writer) = client.split();
+        let (reader, _writer) = server.split();
+        let block = pattern(100_000);
+        let mut bufs = VecDeque::new();
+        let mut blocks = 0;
         // Until the socket is full.
         while bufs.is_empty() {
             bufs.push_back(block.clone());
@@ -145,7 +148,8 @@ fn a_range_of_a_file_is_sent() {
         let data = pattern(400_000);
         file.write_at(0, vec![data.clone()]).await.unwrap();
         let (client, server) = pair().await;
-        let ((reader, _writer), (_reader, mut writer)) = (client.split(), server.split());
+        let (reader, _writer) = client.split();
+        let (_reader, mut writer) = server.split();
         let send = async move {
             writer.send_file(&file, 7, 300_000).await.unwrap();
             let beyond = writer.send_file(&file, 400_000, 1).await;
@@ -160,7 +164,8 @@ fn an_end_without_close_notify_is_an_end_and_a_forged_record_is_not() {
     run(|| async {
         for forged in [&[][..], &[23u8, 3, 3, 0, 1, 0][..]] {
             let (client, server) = pair().await;
-            let ((_reader, mut writer), (mut reader, _writer)) = (client.split(), server.split());
+            let (_reader, mut writer) = client.split();
+            let (mut reader, _writer) = server.split();
             writer.write_all(&mut VecDeque::from([pattern(10)])).await.unwrap();
             writer.tls = None;
             writer.write_all(&mut VecDeque::from([Bytes::copy_from_slice(forged)])).await.unwrap();
@@ -195,7 +200,8 @@ fn a_client_that_ignores_the_host_still_checks_the_authority() {
         let server = Authority::new("ours").options();
         let server_tls = ServerTls::new(&server, ClientAuth::None).unwrap();
         for (options, is_trusted) in [(server, true), (Authority::new("theirs").options(), false)] {
-            let (client_tls, (client, server)) = (ClientTls::new(&options, false).unwrap(), tcp().await);
+            let client_tls = ClientTls::new(&options, false).unwrap();
+            let (client, server) = tcp().await;
             let (client, _server) =
                 join(client.connect_tls(&client_tls, "other"), server.accept_tls(&server_tls)).await;
             assert_eq!(client.is_ok(), is_trusted);
@@ -218,7 +224,8 @@ fn a_plaintext_peer_is_named() {
 
         let (client, server) = tcp().await;
         let close = async move {
-            let ((mut reader, _writer), mut first) = (server.split(), BytesMut::new());
+            let (mut reader, _writer) = server.split();
+            let mut first = BytesMut::new();
             while first.len() < 2 {
                 reader.read_buf(&mut first).await.unwrap();
             }

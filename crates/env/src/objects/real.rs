@@ -112,12 +112,14 @@ impl Backend {
     }
 
     pub async fn put(self: &Arc<Self>, name: &str, parts: Vec<Bytes>, _: Instant) -> Result<(), StoreError> {
-        let (this, name) = (self.clone(), name.to_owned());
+        let this = self.clone();
+        let name = name.to_owned();
         let put = async move {
             if let Some(root) = this.directory().filter(|_| !this.client.initialized()) {
                 task::blocking("create the store", move || create_durably(&root)).await?;
             }
-            let (path, payload) = (Path::parse(name)?, PutPayload::from_iter(parts));
+            let path = Path::parse(name)?;
+            let payload = PutPayload::from_iter(parts);
             this.client().await?.put_opts(&path, payload, PutOptions::default()).await?;
             Ok(())
         };
@@ -125,7 +127,8 @@ impl Backend {
     }
 
     pub async fn get(self: &Arc<Self>, name: &str, wanted: Wanted) -> Result<Vec<Bytes>, StoreError> {
-        let (this, name) = (self.clone(), name.to_owned());
+        let this = self.clone();
+        let name = name.to_owned();
         let get = async move {
             let range = match &wanted {
                 Wanted::Whole { .. } => None,
@@ -160,7 +163,9 @@ impl Backend {
         after: &str,
         limit: usize,
     ) -> Result<Vec<Listed>, StoreError> {
-        let (this, folder, after) = (self.clone(), folder.to_owned(), after.to_owned());
+        let this = self.clone();
+        let folder = folder.to_owned();
+        let after = after.to_owned();
         let list = async move {
             if let Some(root) = this.directory() {
                 return Ok(task::blocking("list objects", move || {
@@ -168,7 +173,8 @@ impl Backend {
                 })
                 .await?);
             }
-            let (client, folder) = (this.client().await?, Path::parse(folder)?);
+            let client = this.client().await?;
+            let folder = Path::parse(folder)?;
             let objects = match after.as_str() {
                 "" => client.list(Some(&folder)),
                 after => client.list_with_offset(Some(&folder), &Path::parse(after)?),
@@ -180,7 +186,8 @@ impl Backend {
     }
 
     pub async fn folders(self: &Arc<Self>, folder: &str) -> Result<Vec<String>, StoreError> {
-        let (this, folder) = (self.clone(), folder.to_owned());
+        let this = self.clone();
+        let folder = folder.to_owned();
         let list = async move {
             if let Some(root) = this.directory() {
                 return Ok(task::blocking("list folders", move || directory::folders(&root, &folder)).await?);
@@ -193,7 +200,8 @@ impl Backend {
     }
 
     pub async fn delete(self: &Arc<Self>, names: &[String]) -> Result<(), StoreError> {
-        let (this, names) = (self.clone(), names.to_vec());
+        let this = self.clone();
+        let names = names.to_vec();
         let delete = async move {
             if let Some(root) = this.directory() {
                 return Ok(task::blocking("delete objects", move || directory::delete(&root, &names)).await?);
@@ -316,7 +324,8 @@ async fn receive(
     mut body: BoxStream<'static, Result<Bytes, Error>>,
     parts: Vec<Range<u64>>,
 ) -> Result<Vec<Bytes>, Failure> {
-    let (mut all, mut received) = (vec![], Bytes::new());
+    let mut all = vec![];
+    let mut received = Bytes::new();
     for Range { start, end } in parts {
         let len = (end - start) as usize;
         let mut part = Vec::with_capacity(len);

@@ -57,8 +57,10 @@ fn an_invalid_address_is_refused_and_not_repeated() {
 #[cfg(not(madsim))]
 #[test]
 fn a_bucket_needs_stated_credentials_and_known_options() {
-    let (id, key) = (("access.key.id", "a"), ("aws_secret_access_key", "b"));
-    let (endpoint, base) = (("endpoint", "https://127.0.0.1:1"), ("base.url", "https://127.0.0.1:1"));
+    let id = ("access.key.id", "a");
+    let key = ("aws_secret_access_key", "b");
+    let endpoint = ("endpoint", "https://127.0.0.1:1");
+    let base = ("base.url", "https://127.0.0.1:1");
     let managed = vec![endpoint, ("account.key", "a"), ("credential.type", "managed_identity")];
     for (url, options) in [("s3://a", vec![endpoint, id]), ("gs://a", vec![base]), ("az://a", managed)] {
         assert!(refusal(url, &options).contains("rsm.config.credentials=instance"), "{url}");
@@ -86,7 +88,8 @@ fn the_file_of_an_interrupted_put_is_listed_and_can_be_deleted() {
 fn a_late_put_takes_effect_after_its_caller_has_given_up() {
     use crate::sim::{objects::ObjectFaults, ObjectsCtl};
     run(|| async {
-        let (store, control) = (ObjectStore::new("s3://a", []), ObjectsCtl::of("s3://a"));
+        let store = ObjectStore::new("s3://a", []);
+        let control = ObjectsCtl::of("s3://a");
         let late_by = Duration::from_secs(1000);
         control.set_faults(None, ObjectFaults { late_puts: 1.0, late_by, ..ObjectFaults::default() });
         assert_eq!(store.put("a", vec![], soon()).await.unwrap_err().kind(), StoreErrorKind::TimedOut);

@@ -203,7 +203,8 @@ struct Request {
 
 impl Request {
     async fn begin(url: &str) -> Result<Request, StoreError> {
-        let (store, random) = (ObjectsCtl::of(url), world().streams().stream("objects"));
+        let store = ObjectsCtl::of(url);
+        let random = world().streams().stream("objects");
         while store.faults().hangs {
             clock::sleep(HANG_STEP).await;
         }
@@ -214,7 +215,8 @@ impl Request {
             clock::sleep(takes).await;
             return Err(StoreError::new(StoreErrorKind::Unavailable, "the store has failed"));
         }
-        let (due, answered) = (clock::now() + takes.mul_f64(random.unit()), clock::now() + takes);
+        let due = clock::now() + takes.mul_f64(random.unit());
+        let answered = clock::now() + takes;
         Ok(Request { store, random, faults, due, answered })
     }
 

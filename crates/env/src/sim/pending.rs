@@ -32,7 +32,8 @@ impl Tables {
     /// Adds a component of the current node. `None` outside of a world.
     pub(crate) fn register(owner: &dyn Display) -> Option<Arc<Self>> {
         let world = try_world()?;
-        let (node, owner) = (node::current(), owner.to_string().into());
+        let node = node::current();
+        let owner = owner.to_string().into();
         let tables = Arc::new(Self { node, owner, lengths: Mutex::default() });
         world.probes.pending.0.lock().push(Arc::downgrade(&tables));
         Some(tables)

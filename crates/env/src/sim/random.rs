@@ -54,7 +54,8 @@ mod tests {
     fn a_reseeded_stream_leaves_its_old_path() {
         let streams = RandomStreams::new(1, Arc::new(Trace::detached()));
         let other = RandomStreams::new(1, Arc::new(Trace::detached()));
-        let (a, b) = (streams.stream("disk"), other.stream("disk"));
+        let a = streams.stream("disk");
+        let b = other.stream("disk");
         assert_eq!(a.u64(), b.u64());
         streams.reseed(9);
         assert_ne!(a.u64(), b.u64());

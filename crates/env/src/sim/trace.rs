@@ -231,7 +231,8 @@ pub fn fold_chunk(src: u64, dst: u64, conn: u64, bytes: &[u8]) {
 
 /// Folds a change of a node's disk. `what` names the operation and the path.
 pub fn fold_disk(node: u64, what: &str, pos: u64, bytes: &[u8]) {
-    let (what, len) = (digest(what.as_bytes()), bytes.len() as u64);
+    let what = digest(what.as_bytes());
+    let len = bytes.len() as u64;
     world().trace().fold(Event::Disk { node, what, pos, len, digest: digest(bytes) });
 }
 

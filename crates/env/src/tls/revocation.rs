@@ -120,7 +120,8 @@ fn key_id(extensions: Option<&Extensions>) -> Option<Vec<u8>> {
 pub(super) fn is_signed_by(der: &[u8], key: &PublicKey) -> bool {
     let verify = || {
         let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };
-        let (content, signature) = (content.to_der().ok()?, signature.decode_as::<BitStringRef<'_>>().ok()?);
+        let content = content.to_der().ok()?;
+        let signature = signature.decode_as::<BitStringRef<'_>>().ok()?;
         let key = RawPublicKeyEntity::try_from(key).ok()?;
         let all = crypto::provider().signature_verification_algorithms.all;
         let mut named = all.iter().filter(|known| known.signature_alg_id().as_ref() == algorithm.value());

@@ -24,7 +24,8 @@ impl Authority {
     }
 
     fn issue(&self, change: impl FnOnce(&mut CertificateParams)) -> TlsOptions {
-        let (mut params, key) = (for_localhost(), KeyPair::generate().unwrap());
+        let mut params = for_localhost();
+        let key = KeyPair::generate().unwrap();
         change(&mut params);
         let pem = params.signed_by(&key, &self.0).unwrap().pem();
         let identity = Identity::from_pem(pem.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
@@ -70,7 +71,8 @@ fn a_rejected_certificate_is_explained() {
 fn a_certificate_in_the_trust_store_is_trusted_until_it_expires() {
     run(|| async {
         let self_signed = |year| {
-            let (mut params, key) = (for_localhost(), KeyPair::generate().unwrap());
+            let mut params = for_localhost();
+            let key = KeyPair::generate().unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.not_after = date_time_ymd(year, 1, 1);
             let pem = params.self_signed(&key).unwrap().pem();
@@ -121,7 +123,8 @@ fn only_a_listed_certificate_is_revoked() {
 fn the_key_of_another_certificate_is_refused() {
     run(|| async {
         let authority = Authority::new("ours");
-        let (one, other) = (authority.options().identity.unwrap(), authority.options().identity.unwrap());
+        let one = authority.options().identity.unwrap();
+        let other = authority.options().identity.unwrap();
         let error = Identity { chain: one.chain, key: other.key }.check().unwrap_err();
         assert!(error.to_string().contains("does not match"), "{error}");
     });

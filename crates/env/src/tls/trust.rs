@@ -60,7 +60,8 @@ impl Trust {
         if is_among(&self.revoked) {
             return Err(Error::CertRevoked);
         }
-        let (certificate, algorithms) = (EndEntityCert::try_from(own)?, self.algorithms.all);
+        let certificate = EndEntityCert::try_from(own)?;
+        let algorithms = self.algorithms.all;
         let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
         let chained = certificate
             .verify_for_usage(algorithms, &self.authorities, issuers, now, usage, None, Some(&check))

@@ -128,7 +128,8 @@ fn each_list_of_an_authority_counts() {
 #[test]
 fn authorities_with_one_name_have_their_own_lists() {
     run(|| async {
-        let (old, new) = (Holder::root(), Holder::root());
+        let old = Holder::root();
+        let new = Holder::root();
         let lists = [old.list(&[2]), new.list(&[3])];
         for store in [&[&old, &new][..], &[&new]] {
             new.leaf(2).assert(store, &lists, None);

@@ -123,7 +123,9 @@ pub(crate) struct Registered {
 
 impl Registered {
     pub(crate) fn new(node: String, name: Cow<'static, str>, spawned_at: &'static Location<'static>) -> Self {
-        let (began, polled_ns, waits) = (clock::now(), AtomicU64::new(0), Mutex::default());
+        let began = clock::now();
+        let polled_ns = AtomicU64::new(0);
+        let waits = Mutex::default();
         let is_explained = AtomicBool::new(false);
         let task = Arc::new(Task { node, name, spawned_at, began, polled_ns, is_explained, waits });
         let registry = Registry::current();

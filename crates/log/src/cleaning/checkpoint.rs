@@ -84,8 +84,8 @@ impl CleanerCheckpoint {
                     (found.cleaned, found.reach) = (offset(cleaned)?, offset(reach)?)
                 }
                 ["replicas", sparse_end, everywhere, epoch] => {
-                    let (sparse_end, everywhere) =
-                        (Offset(sparse_end.parse().ok()?), Offset(everywhere.parse().ok()?));
+                    let sparse_end = Offset(sparse_end.parse().ok()?);
+                    let everywhere = Offset(everywhere.parse().ok()?);
                     found.notes =
                         ReplicaNotes { sparse_end, everywhere, copied_in: LeaderEpoch(epoch.parse().ok()?) };
                 }

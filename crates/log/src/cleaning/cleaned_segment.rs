@@ -33,7 +33,8 @@ impl CleanedSegment {
         min_free: u64,
     ) -> Result<CleanedSegment, RewriteError> {
         let temporary = TemporaryFile::create(input, PREFIX, min_free).await?;
-        let (disk, file) = (input.disk().clone(), temporary.file().clone());
+        let disk = input.disk().clone();
+        let file = temporary.file().clone();
         let written = Segment::created(disk, file, input.base(), config.index_interval_bytes);
         Ok(CleanedSegment { temporary, written, inputs: vec![input.clone()], first_ts: None })
     }

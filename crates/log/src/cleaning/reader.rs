@@ -41,7 +41,8 @@ impl<'a> SegmentReader<'a> {
 
     /// The next batches; `None` at the end of the segment.
     pub async fn next_batches(&mut self) -> Result<Option<Vec<Batch>>, RewriteError> {
-        let (file, left) = (self.segment.file(), self.segment.size().saturating_sub(self.position));
+        let file = self.segment.file();
+        let left = self.segment.size().saturating_sub(self.position);
         if self.remaining().is_empty() {
             return Ok(None);
         }
@@ -49,7 +50,8 @@ impl<'a> SegmentReader<'a> {
         loop {
             let bytes = file.read_at(self.position, len).await.map_err(RewriteError::io(file.path()))?;
             let is_short = bytes.len() < len;
-            let (offsets, epochs) = (self.remaining(), self.log.epochs.clone());
+            let offsets = self.remaining();
+            let epochs = self.log.epochs.clone();
             let (batches, end) =
                 task::blocking("verify batches", move || split(bytes, left, offsets, epochs)).await;
             match (batches.last(), end) {
@@ -68,7 +70,9 @@ impl<'a> SegmentReader<'a> {
     /// Skips corrupt bytes whose records lie before the log start offset, since no repair replaces those. Returns an empty batch for
     /// their offsets.
     async fn skip_deleted(&mut self) -> Result<Batch, RewriteError> {
-        let (file, first, start) = (self.segment.file(), self.expected, self.log.start);
+        let file = self.segment.file();
+        let first = self.expected;
+        let start = self.log.start;
         let mut scanner = BatchScanner::new(file, self.position, first, self.segment.size(), CHUNK_LONG);
         let io = || RewriteError::io(file.path());
         // The file may just end early.

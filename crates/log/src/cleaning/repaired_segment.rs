@@ -55,7 +55,8 @@ impl LogView {
         let input = self.closed_segment_of(range).ok_or(RewriteError::Cancelled)?.clone();
         TemporaryFile::remove_all(&input, PREFIX).await?;
         let temporary = TemporaryFile::create(&input, PREFIX, 0).await?;
-        let (missing, rest) = (range.first..range.next, range.end..input.size());
+        let missing = range.first..range.next;
+        let rest = range.end..input.size();
         let mut repaired = RepairedSegment { log: self.clone(), input, temporary, missing, rest };
         repaired.copy(0..range.position).await?;
         Ok(repaired)
@@ -89,9 +90,12 @@ impl RepairedSegment {
     /// The batches for the next missing offsets, and the offset after them. Each replica merges empty batches in its own way, so
     /// those are shortened to the range.
     fn select(&self, batches: &[u8]) -> (Bytes, Offset) {
-        let (mut taken, mut next, end) = (BytesMut::new(), self.missing.start, self.missing.end);
+        let mut taken = BytesMut::new();
+        let mut next = self.missing.start;
+        let end = self.missing.end;
         for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
-            let (epoch, until) = (header.leader_epoch, header.next_offset().min(end));
+            let epoch = header.leader_epoch;
+            let until = header.next_offset().min(end);
             let has_epoch = || self.log.epoch_at(until.plus(-1)).is_none_or(|recorded| recorded == epoch);
             if until <= next || verify_crc(batch).is_err() || !has_epoch() {
                 break;
@@ -124,7 +128,8 @@ impl RepairedSegment {
         self.temporary.sync().await?;
         let RepairedSegment { log, input, temporary, .. } = self;
         // The copied bytes may have further corrupt ranges, so the index comes from a scan, and readers verify them.
-        let (file, end) = (temporary.file(), input.next_offset());
+        let file = temporary.file();
+        let end = input.next_offset();
         let known = KnownState { entries: Vec::new(), flushed: end, bound: end, epochs: &log.epochs };
         let scanned =
             recovery_scan(file, input.base(), temporary.size(), known, input.index_interval()).await;
@@ -132,7 +137,8 @@ impl RepairedSegment {
             temporary.remove_after(scanned.map_err(RewriteError::io(file.path()))).await?;
         let opened =
             Opened { size, next: end, max_ts, has_empty, verified_from: u64::MAX, entries: Some(entries) };
-        let (temporary, is_complete) = (file.path().to_owned(), corrupt.is_empty());
+        let temporary = file.path().to_owned();
+        let is_complete = corrupt.is_empty();
         let untimed = Arrivals::of_all(std::slice::from_ref(&input)).filter(|_| input.has_untimed_batches());
         Ok(CleaningStep::new(
             &log,

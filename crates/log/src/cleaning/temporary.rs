@@ -27,7 +27,8 @@ impl TemporaryFile {
         prefix: &str,
         min_free: u64,
     ) -> Result<TemporaryFile, RewriteError> {
-        let (disk, dir) = (beside.disk().clone(), beside.dir());
+        let disk = beside.disk().clone();
+        let dir = beside.dir();
         let path = format!("{dir}/{prefix}{:020}{TEMPORARY_SUFFIX}", norn_env::rand::u64());
         let file = disk.open_file(&path, Open::CreateNew).await.map_err(RewriteError::io(&path))?;
         Ok(TemporaryFile { disk, file, len: 0, synced_len: 0, min_free })
@@ -35,7 +36,8 @@ impl TemporaryFile {
 
     /// Removes the files of one kind beside a segment.
     pub async fn remove_all(beside: &Segment, prefix: &str) -> Result<(), RewriteError> {
-        let (disk, dir) = (beside.disk(), beside.dir());
+        let disk = beside.disk();
+        let dir = beside.dir();
         for entry in disk.list(dir).await.map_err(RewriteError::io(dir))? {
             if entry.name.starts_with(prefix) && entry.name.ends_with(TEMPORARY_SUFFIX) {
                 let removed = none_if_missing(disk.remove(&format!("{dir}/{}", entry.name)).await);
@@ -60,7 +62,8 @@ impl TemporaryFile {
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<(), RewriteError> {
-        let (path, len) = (self.file.path(), bytes.len() as u64);
+        let path = self.file.path();
+        let len = bytes.len() as u64;
         if self.len + len > SEGMENT_BYTES_MAX {
             return Err(RewriteError::io(path)(std::io::ErrorKind::FileTooLarge.into()));
         }

@@ -134,7 +134,8 @@ mod tests {
         run(|| async {
             let root = tempfile::tempdir().unwrap();
             let id = |topic_id| LogId { topic: "t".into(), partition: 0, topic_id };
-            let (ours, other) = (TopicId(Uuid::from_u128(1)), TopicId(Uuid::from_u128(2)));
+            let ours = TopicId(Uuid::from_u128(1));
+            let other = TopicId(Uuid::from_u128(2));
             let (dir, task) = open(root.path()).await;
             let (log, _) = dir.open_log(id(ours), LogConfig::default(), &mut |_| {}).await.unwrap();
             dir.close_log(log).await.unwrap();

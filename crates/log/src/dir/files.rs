@@ -17,7 +17,8 @@ impl Files {
     }
 
     pub fn error(&self, operation: &'static str, file: &str) -> impl FnOnce(std::io::Error) -> DirError {
-        let (file, dir) = (file.to_owned(), self.dir());
+        let file = file.to_owned();
+        let dir = self.dir();
         move |source| DirError::Disk { operation, file, dir, source }
     }
 

@@ -53,7 +53,8 @@ pub struct JournalFrames {
 impl JournalFrames {
     /// Decodes bytes that begin with a frame. Corrupt frames are skipped.
     pub fn decode(bytes: &Bytes) -> JournalFrames {
-        let (mut found, mut decoded) = (Vec::new(), JournalFrames::default());
+        let mut found = Vec::new();
+        let mut decoded = JournalFrames::default();
         read_ring_file(bytes, &mut found);
         for (sequence, frame) in found {
             decoded.sequence = sequence;

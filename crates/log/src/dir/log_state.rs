@@ -136,7 +136,8 @@ pub(super) fn changed_epochs_bytes(name: &str, started: usize) -> usize {
 /// Encodes the states. `bytes_max` is the bound of a frame, which about a million logs with the longest names reach. Beyond it, logs
 /// without epochs are left out: recovery scans more of them, and truncates what it cannot read instead of reporting corruption.
 pub(super) fn encode(states: &LogStates, bytes_max: usize) -> Bytes {
-    let (mut out, mut left_out) = (BytesMut::new(), 0);
+    let mut out = BytesMut::new();
+    let mut left_out = 0;
     let (with_epochs, others): (Vec<_>, Vec<_>) =
         states.iter().partition(|(_, state)| !state.epochs.is_empty());
     for (name, state) in with_epochs {

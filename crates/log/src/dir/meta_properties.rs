@@ -71,8 +71,12 @@ impl Meta {
     /// Parses the file's text. An error has the line number and what is wrong. Unknown keys, of a newer Kafka or
     /// Norn, are ignored: the format version says whether they matter.
     pub(super) fn parse(text: &str) -> Result<Meta, (usize, String)> {
-        let (mut cluster_id, mut had_metadata_log, mut metadata_log_id) = (None, false, None);
-        let (mut node_id, mut directory_id, mut format_version) = (None, None, None);
+        let mut cluster_id = None;
+        let mut had_metadata_log = false;
+        let mut metadata_log_id = None;
+        let mut node_id = None;
+        let mut directory_id = None;
+        let mut format_version = None;
         let mut last = 0;
         for (number, line) in text.lines().enumerate() {
             last = number + 1;
@@ -82,7 +86,8 @@ impl Meta {
             }
             let (key, value) =
                 line.split_once('=').ok_or((last, format!("expected key=value, found {line:?}")))?;
-            let (key, value) = (key.trim(), value.trim());
+            let key = key.trim();
+            let value = value.trim();
             let invalid = |expected: &str| (last, format!("{key} must be {expected}, found {value:?}"));
             let id = || parse_uuid(value).ok_or_else(|| invalid("16 bytes in URL-safe base64"));
             match key {

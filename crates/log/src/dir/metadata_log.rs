@@ -16,7 +16,8 @@ impl LogDir {
     /// Quarantines what is left of the metadata log, and gives the directory a new id in the quorum, both durably. Returns the name of
     /// the quarantined directory, if there was one. After a crash between the two steps the log is missing, which leads here again.
     pub async fn renew_metadata_log(&mut self) -> Result<Option<String>, DirError> {
-        let (id, files) = (Uuid::from_bytes(norn_env::rand::uuid_bytes()), &self.files);
+        let id = Uuid::from_bytes(norn_env::rand::uuid_bytes());
+        let files = &self.files;
         let exists =
             files.disk.exists(METADATA_DIR).await.map_err(files.error("looking for", METADATA_DIR))?;
         let quarantine = exists.then(|| name_of(id, "-corrupt"));

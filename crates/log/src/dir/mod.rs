@@ -348,7 +348,8 @@ async fn lock(files: &Files) -> Result<DirLock, DirError> {
 
 /// Whether the lock file contains the present boot.
 async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
-    let (noted, now) = (files.read(LOCK).await?, files.disk.boot_id());
+    let noted = files.read(LOCK).await?;
+    let now = files.disk.boot_id();
     Ok(noted.is_some_and(|noted| now.is_some_and(|now| noted == now)))
 }
 

@@ -56,7 +56,8 @@ impl Writer {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> SyncRequest {
-        let (bytes, position) = (Bytes::copy_from_slice(bytes), self.position);
+        let bytes = Bytes::copy_from_slice(bytes);
+        let position = self.position;
         self.file.write_at(position, vec![bytes.clone()]).await.unwrap();
         self.position += bytes.len() as u64;
         let range = DirtyRange {
@@ -71,7 +72,8 @@ impl Writer {
     }
 
     async fn truncate(&mut self, len: u64) {
-        let (segment, end) = (SEGMENT, Offset(len as i64));
+        let segment = SEGMENT;
+        let end = Offset(len as i64);
         self.dir
             .group_commit()
             .change_file(self.key, FileChange::Truncating { segment, len, end })

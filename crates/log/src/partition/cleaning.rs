@@ -104,7 +104,8 @@ impl PartitionLog {
     /// Puts a rewritten segment in place of its inputs, unless one of them is gone.
     async fn swap(&mut self, swap: Swap) -> Result<Applied, LogError> {
         let Swap { temporary, inputs, opened, untimed, is_complete } = swap;
-        let (base, end) = (inputs[0].base(), opened.next);
+        let base = inputs[0].base();
+        let end = opened.next;
         let first = self.segments.partition_point(|segment| segment.base() < base);
         let present =
             self.segments[first..].iter().zip(&inputs).filter(|(one, other)| Arc::ptr_eq(one, other));
@@ -133,7 +134,8 @@ impl PartitionLog {
             Writer::resume(segment.clone(), &self.files.disk, None, 0, 0).seal().await;
         }
 
-        let (before, after) = (&self.segments[..first], &self.segments[first + inputs.len()..]);
+        let before = &self.segments[..first];
+        let after = &self.segments[first + inputs.len()..];
         self.segments = [before, std::slice::from_ref(&segment), after].concat().into();
         self.recent.remove_segments_before(end);
 

@@ -79,7 +79,8 @@ impl EpochRecovery<'_> {
 
     /// Whether a cache has the epoch of these records, as far as they are in the log.
     fn has_run(&self, cache: &EpochCache, run: &EpochRun) -> bool {
-        let (first, last) = (run.first.max(self.start), run.first.plus(run.offsets - 1));
+        let first = run.first.max(self.start);
+        let last = run.first.plus(run.offsets - 1);
         first > last || [first, last].iter().all(|offset| cache.epoch_at(*offset) == Some(run.epoch))
     }
 
@@ -140,7 +141,8 @@ pub(super) async fn last_batch_before(segment: &Segment, end: Offset) -> io::Res
     let entries = segment.entries_from(0);
     let first_of = |entry: &Entry| segment.base().plus(i64::from(entry.delta));
     let Some(entry) = entries.iter().rfind(|entry| first_of(entry) < end) else { return Ok(None) };
-    let (position, first) = (u64::from(entry.position), first_of(entry));
+    let position = u64::from(entry.position);
+    let first = first_of(entry);
     let mut scanner = BatchScanner::new(segment.file(), position, first, segment.size(), CHUNK_SHORT);
     let mut last = None;
     while scanner.expected_offset() < end {

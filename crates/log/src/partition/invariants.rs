@@ -13,7 +13,9 @@ impl PartitionLog {
             return;
         }
         let PartitionLog { start, end, flushed_offset, segments, .. } = self;
-        let (id, snapshots, cleaning) = (self.id(), self.snapshots.offsets(), self.cleaning());
+        let id = self.id();
+        let snapshots = self.snapshots.offsets();
+        let cleaning = self.cleaning();
         assert!(start <= end, "{id} starts at {start}, behind its end {end}");
         assert!(flushed_offset <= end, "{id} is flushed up to {flushed_offset}, beyond its end {end}");
         assert!(segments.is_sorted_by(|one, next| one.base() < next.base()), "the segments of {id} rise");

@@ -279,7 +279,8 @@ impl PartitionLog {
         self.end = end;
         self.snapshots.count_appended(at.byte - position);
         norn_env::observe!({
-            let (bytes, flush) = (bytes.concat(), self.config.flush);
+            let bytes = bytes.concat();
+            let flush = self.config.flush;
             LogObservation::Wrote { segment: at.segment, position, bytes, end, flush }.of(self.id())
         });
         self.dirty.add(segment.base(), segment.file(), position, bytes, keep_bytes);
@@ -295,7 +296,8 @@ impl PartitionLog {
         let ranges = self.dirty.take();
         let ticket =
             self.files.group_commit.submit(SyncRequest { log: self.files.key, ranges, end: self.end });
-        let (fault, limit) = (self.files.fault.clone(), self.truncations.ticket_limit());
+        let fault = self.files.fault.clone();
+        let limit = self.truncations.ticket_limit();
         let LogId { topic_id, partition, .. } = self.files.id;
         SyncTicket::new(async move {
             let flushed = ticket.await.map(limit);

@@ -92,7 +92,8 @@ pub struct Recovered {
 /// See [`PartitionLog::open`].
 pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
     let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
-    let (disk, dir) = (open.disk.clone(), open.dir.clone());
+    let disk = open.disk.clone();
+    let dir = open.dir.clone();
     let opened = LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
     let (mut log, mut report) = match is_quick {
         true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,

@@ -144,7 +144,8 @@ impl ProducerSnapshots {
             let found = checkpoint_file::read(&files.disk, &files.dir, &name).await;
             let found = found.map_err(LogError::io("read a producer snapshot in", &*files.dir))?;
             if let Found::Body(bytes) = found {
-                let (has_gap, mut is_rejected) = (at < first_stored, false);
+                let has_gap = at < first_stored;
+                let mut is_rejected = false;
                 visit(Visit::Snapshot { at, bytes: &bytes, has_gap, is_rejected: &mut is_rejected });
                 if !is_rejected {
                     return Ok(Some(at));

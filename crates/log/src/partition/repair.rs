@@ -87,7 +87,9 @@ impl LogView {
             });
         }
 
-        let (mut len, mut next, mut max_ts) = (0, range.first, -1);
+        let mut len = 0;
+        let mut next = range.first;
+        let mut max_ts = -1;
         while next < range.next {
             let rest = &batches[len..];
             match validate(rest, rest.len() as u64, next, Check::CrcAndEpoch(&self.epochs)) {
@@ -100,7 +102,9 @@ impl LogView {
             }
         }
 
-        let (size, end, is_whole) = (segment.size(), range.position + len as u64, next == range.next);
+        let size = segment.size();
+        let end = range.position + len as u64;
+        let is_whole = next == range.next;
         // A closed segment that has lost its end may have less or more space than the batches need.
         let is_closed = self.segments.last().is_some_and(|last| last.base() != segment.base());
         let resized = match is_closed && range.end == size {

@@ -19,7 +19,9 @@ pub struct Deleted {
 pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Offset) -> (usize, u64) {
     let deletes = config.cleanup.deletes();
     let mut size: u64 = log.segments.iter().map(|s| s.size()).sum();
-    let (total, mut count, mut bytes) = (size, 0, 0);
+    let total = size;
+    let mut count = 0;
+    let mut bytes = 0;
     for (at, segment) in log.segments.iter().enumerate() {
         let next = log.segments.get(at + 1);
         let segment_end = next.map_or(log.end, |next| next.base());

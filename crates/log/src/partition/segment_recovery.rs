@@ -204,7 +204,8 @@ impl SegmentRecovery<'_> {
 
     fn report_corrupt(&mut self, ranges: Vec<CorruptRange>) {
         for range in &ranges {
-            let (first, next) = (range.first.0, range.next.0);
+            let first = range.first.0;
+            let next = range.next.0;
             norn_env::sometimes!("corrupt records found at a start");
             tracing::error!(
                 file = range.file,

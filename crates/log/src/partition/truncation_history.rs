@@ -37,7 +37,8 @@ impl TruncationHistory {
 
     /// A function for a ticket that is issued now. It lowers the ticket's flushed offset to the ends of all later truncations.
     pub fn ticket_limit(&self) -> impl FnOnce(Offset) -> Offset {
-        let (ends, known) = (self.ends.clone(), self.ends.lock().len());
+        let ends = self.ends.clone();
+        let known = self.ends.lock().len();
         move |flushed| ends.lock().iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))
     }
 }

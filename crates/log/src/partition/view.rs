@@ -107,7 +107,8 @@ impl LogView {
 
     /// The valid batches at the beginning of the range. Fails if the first is corrupt.
     async fn verify(&self, range: &FileRange) -> Result<Bytes, ReadError> {
-        let (path, offset) = (range.file.path(), range.offset);
+        let path = range.file.path();
+        let offset = range.offset;
         let bytes = range.file.read_at(range.pos, range.len as usize).await.map_err(ReadError::io(path))?;
         let claimed = BatchHeader::parse(&bytes).ok().filter(|first| first.last_offset() >= offset);
         let base = match claimed.map(|first| first.base_offset) {
@@ -118,7 +119,8 @@ impl LogView {
         let check = || valid_prefix(&bytes, base, Check::CrcAndEpoch(&self.epochs));
         match task::compute(bytes.len() > LONG_BYTES, check) {
             (0, _) => {
-                let (file, position) = (path.to_owned(), range.pos);
+                let file = path.to_owned();
+                let position = range.pos;
                 Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
             }
             (len, _) => Ok(bytes.slice(..len)),

@@ -106,7 +106,8 @@ impl<'a> BatchScanner<'a> {
     /// Moves from corrupt bytes to the next valid batch whose offsets lie above the expected one and below `bound`.
     /// Returns false, with the scanner at its end, if there is none.
     pub async fn resync(&mut self, bound: Offset) -> io::Result<bool> {
-        let (start, after) = (self.position, self.expected);
+        let start = self.position;
+        let after = self.expected;
         if self.resync_by_length(after, bound).await? {
             return Ok(true);
         }

@@ -129,7 +129,8 @@ impl Segment {
     pub(crate) fn opened(disk: Disk, file: File, base: Offset, interval: u32, opened: Opened) -> Segment {
         let Opened { size, next, max_ts, has_empty, verified_from, entries } = opened;
         let index = entries.map(|entries| Index { entries, verified: Vec::new() });
-        let (untimed, opened) = (None, Arrivals::now());
+        let untimed = None;
+        let opened = Arrivals::now();
         let state =
             State { size, next, max_ts, has_empty, verified_from, index, untimed, opened, used: false };
         Segment { base, file, disk, interval, state: Mutex::new(state) }

@@ -44,7 +44,9 @@ impl SegmentName {
         let stem = file_name.strip_suffix(suffix)?;
         let Some((base, rest)) = stem.split_once('-') else { return offset(stem).map(SegmentName::appended) };
         let (end, digits) = rest.split_once('.')?;
-        let (base, end, generation) = (offset(base)?, offset(end)?, digits.parse::<u64>().ok()?);
+        let base = offset(base)?;
+        let end = offset(end)?;
+        let generation = digits.parse::<u64>().ok()?;
         // Only one spelling of a name counts, since files are opened by the name that is formatted again.
         let is_valid = base < end && (1..u64::MAX).contains(&generation) && generation.to_string() == digits;
         is_valid.then_some(SegmentName { base, rewritten: Some(Rewritten { end, generation }) })

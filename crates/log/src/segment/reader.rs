@@ -122,7 +122,8 @@ impl Segment {
     /// Verifies intervals from `from` on, until one ends at or after byte `to`. Returns the position up to which all
     /// are valid.
     async fn verify(&self, from: Interval, to: u64, epochs: &Arc<EpochCache>) -> Result<u64, ReadError> {
-        let (mut slot, mut checked_to) = (from.slot, 0);
+        let mut slot = from.slot;
+        let mut checked_to = 0;
         loop {
             let (verified_to, unverified) = self.verified_run(slot, to);
             let verified_to = verified_to.max(checked_to);
@@ -163,7 +164,8 @@ impl Segment {
         let start = first.start;
         let len = (last.end - start) as usize;
         let bytes = self.file.read_at(start, len).await.map_err(ReadError::io(self.file.path()))?;
-        let (run, epochs) = (run.to_vec(), epochs.clone());
+        let run = run.to_vec();
+        let epochs = epochs.clone();
         let count = move || {
             let is_valid = |interval: &&Interval| {
                 let range = (interval.start - start) as usize..(interval.end - start) as usize;
@@ -306,7 +308,8 @@ impl Segment {
         let io = || ReadError::io(self.file.path());
         let home = self.loaded_interval(|entries| floor_by_timestamp(entries, ts)).await?;
         let Some(home) = home else { return Ok(None) };
-        let (size, next) = (self.size(), self.next_offset());
+        let size = self.size();
+        let next = self.next_offset();
         let mut scanner = BatchScanner::new(&self.file, home.start, home.first, size, CHUNK_SHORT);
         loop {
             match scanner.next(Check::CrcAndEpoch(epochs)).await.map_err(io())? {
@@ -338,7 +341,8 @@ impl Segment {
         decoding: &Decoding,
     ) -> Result<Option<i64>, ReadError> {
         let io = || ReadError::io(self.file.path());
-        let (size, next) = (self.size(), self.next_offset());
+        let size = self.size();
+        let next = self.next_offset();
         let mut scanner = BatchScanner::new(&self.file, 0, self.base, size, CHUNK_SHORT);
         let mut max = None;
         loop {
@@ -387,7 +391,8 @@ pub async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Deco
     if batch.header.timestamp_type() == TimestampType::LogAppend {
         return Some(batch.header.max_timestamp);
     }
-    let (header, bytes) = (batch.header, batch.bytes.clone());
+    let header = batch.header;
+    let bytes = batch.bytes.clone();
     let search = move |limit| {
         let mut max = None;
         let scanned = scan_records(&header, &bytes, limit, |record| {
@@ -409,7 +414,8 @@ pub async fn first_record_since(
     from: Offset,
     decoding: &Decoding,
 ) -> Option<TimestampedOffset> {
-    let (header, bytes) = (batch.header, batch.bytes.clone());
+    let header = batch.header;
+    let bytes = batch.bytes.clone();
     let search = move |limit| {
         let mut hit = None;
         let scanned = scan_records(&header, &bytes, limit, |record| {

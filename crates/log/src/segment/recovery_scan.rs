@@ -115,7 +115,9 @@ pub(crate) async fn recovery_scan(
         scanned: 0,
     };
     let scanner = BatchScanner::new(file, from, first, len, CHUNK_LONG);
-    let (needs_entry, unverified, verify_to) = (true, None, 0);
+    let needs_entry = true;
+    let unverified = None;
+    let verify_to = 0;
     let mut scan = RecoveryScan {
         scanner,
         file,
@@ -140,7 +142,8 @@ pub(crate) async fn recovery_scan(
 impl RecoveryScan<'_> {
     /// Scans one batch, or past one corrupt range. Returns whether the log ends here.
     async fn advance(&mut self) -> io::Result<bool> {
-        let (position, expected) = (self.scanner.position(), self.scanner.expected_offset());
+        let position = self.scanner.position();
+        let expected = self.scanner.expected_offset();
         let verifies = expected >= self.flushed || position < self.verify_to;
         let (check, ceiling) = match verifies {
             true => (Check::Crc, self.bound),
@@ -178,7 +181,8 @@ impl RecoveryScan<'_> {
         // A valid batch further on follows one that was not durable, and that the crash has taken: the log ends before that.
         let continues = resynced && self.scanner.expected_offset() <= durable;
         let next = if continues { self.scanner.expected_offset() } else { durable };
-        let (file, end) = (self.file.path().to_owned(), self.scanner.position());
+        let file = self.file.path().to_owned();
+        let end = self.scanner.position();
         self.result.corrupt.push(CorruptRange { file, position, end, first, next });
         if continues {
             if self.result.entries.is_empty() {
@@ -196,7 +200,8 @@ impl RecoveryScan<'_> {
     }
 
     fn add(&mut self, position: u64, header: &BatchHeader, is_verified: bool) {
-        let (offset, max_ts_before) = (header.base_offset, self.result.max_ts);
+        let offset = header.base_offset;
+        let max_ts_before = self.result.max_ts;
         // A corrupt count in an unverified header must not give the index of an older directory a form that older builds lack.
         self.result.has_empty |= header.is_empty() && header.total_len() == HEADER_LEN;
         self.unverified = (!is_verified).then_some(Unverified { position, offset, max_ts_before });

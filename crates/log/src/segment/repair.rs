@@ -46,7 +46,8 @@ impl Segment {
                 Next::Batch { position, header } if header.next_offset() > offset => return Ok(Ok(position)),
                 Next::Batch { .. } => {}
                 found => {
-                    let (position, first) = (scanner.position(), scanner.expected_offset());
+                    let position = scanner.position();
+                    let first = scanner.expected_offset();
                     let resynced = found == Next::Corrupt && scanner.resync(home.next).await.map_err(io())?;
                     let (end, next) = match resynced {
                         true => (scanner.position(), scanner.expected_offset()),

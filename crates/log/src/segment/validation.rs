@@ -73,7 +73,8 @@ pub fn is_torn_epoch(found: LeaderEpoch, expected: LeaderEpoch) -> bool {
 /// The length of the valid batches that `bytes` begin with, and the offset after them. `expected` is the offset of the
 /// first.
 pub fn valid_prefix(bytes: &[u8], expected: Offset, check: Check<'_>) -> (usize, Offset) {
-    let (mut at, mut expected) = (0, expected);
+    let mut at = 0;
+    let mut expected = expected;
     while at < bytes.len() {
         match validate(&bytes[at..], (bytes.len() - at) as u64, expected, check) {
             Validity::Valid(header) => {
@@ -96,7 +97,9 @@ pub(super) fn confirmed_boundary(
     offset: Offset,
     read: impl Fn(u64) -> Option<Bytes>,
 ) -> u64 {
-    let (mut confirmed, mut at, mut expected) = (range.start, range.start, first);
+    let mut confirmed = range.start;
+    let mut at = range.start;
+    let mut expected = first;
     let mut bytes = Bytes::new();
     while at < range.end && expected <= offset {
         if bytes.len() < HEADER_LEN {

@@ -89,7 +89,8 @@ impl Writer {
         bytes: Vec<Bytes>,
         sync_early: bool,
     ) -> io::Result<()> {
-        let (file, position) = (self.segment.file(), self.segment.size());
+        let file = self.segment.file();
+        let position = self.segment.size();
         match sync_early {
             true => file.write_and_begin_sync(position, bytes).await?,
             false => file.write_with_others(position, bytes).await?,

@@ -83,7 +83,8 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
             Ok(report(if dry_run { "would add" } else { "added" }, &acls))
         }
         AclCommand::Remove { selection, dry_run, if_exists, at } => {
-            let (filters, mut client) = (selection.filters().map_err(Failed::because)?, at.connect().await?);
+            let filters = selection.filters().map_err(Failed::because)?;
+            let mut client = at.connect().await?;
             let acls = match dry_run {
                 true => requests::describe(&mut client, &filters).await?,
                 false => requests::delete(&mut client, &filters).await?,

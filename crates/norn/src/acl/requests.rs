@@ -75,7 +75,8 @@ pub(super) async fn describe(client: &mut Client, filters: &[Filter]) -> Result<
 /// Deletes the ACLs that match any of the filters, and returns them, sorted.
 pub(super) async fn delete(client: &mut Client, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
     let request = DeleteAclsRequest::default().with_filters(filters.iter().map(encode).collect());
-    let (what, grant) = (|| "could not remove the ACLs".to_owned(), Grant::cluster(Operation::Alter));
+    let what = || "could not remove the ACLs".to_owned();
+    let grant = Grant::cluster(Operation::Alter);
     let mut acls = BTreeSet::new();
     for result in client.call(&request).await?.filter_results {
         grant.check(what, result.error_code, result.error_message.as_deref())?;

@@ -41,7 +41,8 @@ impl Committer {
         for topic in client.broker(coordinator).await?.call(&request).await?.topics {
             let name = topic.name.0.as_str();
             for partition in &topic.partitions {
-                let (index, code) = (partition.partition_index, partition.error_code);
+                let index = partition.partition_index;
+                let code = partition.error_code;
                 let what =
                     || format!("could not commit the offset of {name}-{index} for group {}", self.group);
                 let grant =

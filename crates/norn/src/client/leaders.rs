@@ -49,7 +49,8 @@ impl Leaders {
         let topics = BTreeSet::from_iter(topics).into_iter().map(topic).collect();
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(creates);
-        let (mut leaders, mut worst) = (Leaders::default(), None);
+        let mut leaders = Leaders::default();
+        let mut worst = None;
         for topic in client.metadata(&request).await?.topics {
             let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
             if let Err(error) =

@@ -77,7 +77,8 @@ pub async fn list(
     timestamp: i64,
     read_committed: bool,
 ) -> (Offsets, Option<ClientError>) {
-    let (mut offsets, mut worst) = (Offsets::new(), None);
+    let mut offsets = Offsets::new();
+    let mut worst = None;
     let asked = ListOffsetsPartition::default().with_timestamp(timestamp);
     let items =
         partitions.iter().map(|partition| (partition, asked.clone().with_partition_index(partition.1)));
@@ -96,7 +97,8 @@ pub async fn list(
     for (_, response) in client.call_each(requests.collect(), &mut worst).await {
         for topic in response.topics {
             for found in topic.partitions {
-                let (name, index) = (topic.name.0.as_str(), found.partition_index);
+                let name = topic.name.0.as_str();
+                let index = found.partition_index;
                 let what = || format!("could not read the offsets of {name}-{index}");
                 match Grant::topic(Operation::Describe, name).check(what, found.error_code, None) {
                     Ok(()) => _ = offsets.insert((name.to_owned(), index), found.offset),

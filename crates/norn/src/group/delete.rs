@@ -16,7 +16,8 @@ pub async fn run(
     dry_run: bool,
     if_exists: bool,
 ) -> Result<String, ClientError> {
-    let (mut out, mut errors) = (String::new(), vec![]);
+    let mut out = String::new();
+    let mut errors = vec![];
     for name in names {
         match delete(client, name, dry_run).await {
             Ok(line) => out.push_str(&line),

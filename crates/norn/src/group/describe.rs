@@ -118,7 +118,9 @@ fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
         member.partitions.iter().for_each(|partition| owners.entry(partition).or_default().push(member));
     }
     for (partition, members) in owners {
-        let ((topic, index), committed, end) = (partition, committed.get(partition), ends.get(partition));
+        let (topic, index) = partition;
+        let committed = committed.get(partition);
+        let end = ends.get(partition);
         let lag = end.zip(committed).map(|(end, committed)| end.saturating_sub(*committed).max(0));
         let nobody = members.is_empty().then_some([None; 3]);
         let members = members.iter().map(|member| [&member.id, &member.host, &member.client].map(Some));

@@ -65,7 +65,8 @@ async fn describe(coordinator: &mut Connection, name: &str) -> Result<Described,
     if found.is_none() && coordinator.version_of::<ShareGroupDescribeRequest>().is_ok() {
         found = share(coordinator, name).await?;
     }
-    let (kind, state) = (GroupType::Classic, DEAD.to_owned());
+    let kind = GroupType::Classic;
+    let state = DEAD.to_owned();
     Ok(found.unwrap_or(Described { kind, state, assignor: String::new(), members: vec![] }))
 }
 
@@ -95,7 +96,8 @@ async fn classic(coordinator: &mut Connection, name: &str) -> Result<Option<Desc
         client: member.client_id.to_string(),
         partitions: assigned_partitions(&member.member_assignment),
     });
-    let (state, assignor) = (group.group_state.to_string(), group.protocol_data.to_string());
+    let state = group.group_state.to_string();
+    let assignor = group.protocol_data.to_string();
     Ok(exists.then(|| Described { kind: GroupType::Classic, state, assignor, members: members.collect() }))
 }
 

@@ -42,7 +42,8 @@ pub(crate) struct ResetArgs {
 }
 
 pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
-    let (mut client, name) = (asked.at.connect().await?, asked.group.as_str());
+    let mut client = asked.at.connect().await?;
+    let name = asked.group.as_str();
     let group = Group::read(&mut client, name, Operation::Read).await?;
     if !group.described.members.is_empty() {
         let what = format!("could not reset the offsets of group {name}");
@@ -58,10 +59,11 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     let position = asked.to.unwrap_or(Position::Start);
     let located =
         through_failover(async || offsets::locate(&mut client, &partitions, position, false).await).await?;
-    let (mut offsets, mut columns) =
-        (Offsets::new(), Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]));
+    let mut offsets = Offsets::new();
+    let mut columns = Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]);
     for (partition, at) in located {
-        let (committed, (topic, index)) = (group.committed.get(&partition).copied(), &partition);
+        let committed = group.committed.get(&partition).copied();
+        let (topic, index) = &partition;
         let wanted = match (asked.shift_by, committed) {
             (None, _) => at.offset,
             (Some(shift), Some(committed)) => committed.saturating_add(shift),
@@ -85,8 +87,8 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         let is_share = asked.share || group.described.kind == GroupType::Share;
         through_failover(async || store(&mut client, name, is_share, &offsets).await).await?;
     }
-    let (verb, offsets) =
-        (if asked.dry_run { "would reset" } else { "reset" }, count(offsets.len(), "offset"));
+    let verb = if asked.dry_run { "would reset" } else { "reset" };
+    let offsets = count(offsets.len(), "offset");
     Ok(asked
         .format
         .either(|| columns.to_json(), || format!("{columns}{verb} {offsets} of group {}\n", printable(name))))

@@ -59,7 +59,8 @@ pub async fn set(client: &mut Client, name: &str, offsets: &Offsets) -> Result<(
     for result in &response.responses {
         let topic = result.topic_name.0.as_str();
         for partition in &result.partitions {
-            let (index, code) = (partition.partition_index, partition.error_code);
+            let index = partition.partition_index;
+            let code = partition.error_code;
             let what = || format!("could not reset the offset of {topic}-{index} for group {name}");
             Grant::topic(Operation::Read, topic).check(what, code, partition.error_message.as_deref())?;
         }

@@ -50,7 +50,9 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
     };
     let log = stored.log(name).await.map_err(Failed::because)?;
     let offsets = asked.from.unwrap_or(log.start.0)..asked.until.unwrap_or(i64::MAX);
-    let (mut out, mut written, mut is_valid) = (BufWriter::new(io::stdout()), Ok(()), true);
+    let mut out = BufWriter::new(io::stdout());
+    let mut written = Ok(());
+    let mut is_valid = true;
     let scanned = log.scan(Offset(offsets.start), |found| {
         let mut lines = Vec::new();
         let problem = match found {
@@ -126,8 +128,10 @@ fn describe(file: &str, position: u64, Batch { header, bytes }: &Batch, as_json:
         None => "data",
     };
     let compression = header.compression().map_or("unknown", |compression| compression.name());
-    let (first, last, records, epoch) =
-        (header.base_offset, header.last_offset(), header.record_count, header.leader_epoch);
+    let first = header.base_offset;
+    let last = header.last_offset();
+    let records = header.record_count;
+    let epoch = header.leader_epoch;
     let segment = file.rsplit('/').next().unwrap_or(file);
     if as_json {
         let line = json!({

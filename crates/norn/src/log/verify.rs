@@ -113,7 +113,9 @@ impl Report {
         let mut problems = Vec::from_iter(
             log.corrupt_files.iter().map(|file| format!("{name}/{file} is corrupt or missing")),
         );
-        let (mut batches, mut records, mut unnamed) = (0_u64, 0_i64, 0);
+        let mut batches = 0_u64;
+        let mut records = 0_i64;
+        let mut unnamed = 0;
         let scanned = log.scan(Offset::ZERO, |found| {
             match found {
                 Found::Batch { batch, .. } => {

@@ -146,8 +146,8 @@ fn only(mut answer: Answer) -> MirrorStatus {
 
 async fn create(args: CreateArgs) -> Result<String, Failed> {
     let CreateArgs { name, from, topics, groups, acls, rate, replace, dry_run, wait, format, at } = args;
-    let (mut session, options) =
-        (Session::open(&at).await?, MirrorOptions { from, topics, groups, acls, rate });
+    let mut session = Session::open(&at).await?;
+    let options = MirrorOptions { from, topics, groups, acls, rate };
     let mut status =
         only(session.ask(&Command::Create { name: name.clone(), options, replace, dry_run }).await?);
     let mut last = format!("mirror {name} is copying: `norn mirror status {name}` shows its lag");
@@ -164,7 +164,8 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
 
 /// Waits until the mirror has passed the first ends of the source that it knows. Those of a busy source keep moving.
 async fn catch_up(session: &mut Session, name: &str) -> Result<MirrorStatus, Failed> {
-    let (mut meter, mut first) = (Meter::start(), None);
+    let mut meter = Meter::start();
+    let mut first = None;
     loop {
         let status = only(session.ask(&Command::Status { name: Some(name.to_owned()) }).await?);
         if status.topics.iter().any(|topic| topic.state == TopicState::Halted) {
@@ -186,11 +187,12 @@ async fn catch_up(session: &mut Session, name: &str) -> Result<MirrorStatus, Fai
 
 async fn promote(args: PromoteArgs) -> Result<String, Failed> {
     let PromoteArgs { name, topics, force, dry_run, timeout, format, at } = args;
-    let (mut session, command) =
-        (Session::open(&at).await?, Command::Promote { name, topics, force, dry_run });
+    let mut session = Session::open(&at).await?;
+    let command = Command::Promote { name, topics, force, dry_run };
     let timeout = timeout.or(dry_run.then_some(DRY_RUN_SECONDS));
     let deadline = timeout.map(|seconds| clock::now() + Duration::from_secs(seconds.into()));
-    let (mut shown, mut show_at) = (String::new(), clock::now() + WAITS_PAUSE);
+    let mut shown = String::new();
+    let mut show_at = clock::now() + WAITS_PAUSE;
     loop {
         let answer = session.ask(&command).await?;
         let waits = Vec::from_iter(answer.waits.iter().map(|wait| format!("waiting: {}", printable(wait))))

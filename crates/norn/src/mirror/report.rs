@@ -10,7 +10,8 @@ use crate::failed::Failed;
 use crate::output::{printable, size};
 
 pub(super) fn status(status: &MirrorStatus) -> String {
-    let (options, mut columns) = (&status.options, Columns::new(&["TOPIC", "STATE", "PARTITIONS", "LAG"]));
+    let options = &status.options;
+    let mut columns = Columns::new(&["TOPIC", "STATE", "PARTITIONS", "LAG"]);
     for topic in &status.topics {
         columns.values(json!([topic.name, topic.state, topic.partitions, topic.lag]));
     }

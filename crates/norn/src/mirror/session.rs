@@ -33,7 +33,8 @@ impl Session {
     /// Repeats the command until the cluster has executed or rejected it.
     pub async fn ask(&mut self, command: &Command) -> Result<Answer, Failed> {
         let request = serde_json::to_vec(command).expect("a command has a form in JSON");
-        let (mut retry, mut is_repeated) = (Retry::new(SILENCE_MAX), false);
+        let mut retry = Retry::new(SILENCE_MAX);
+        let mut is_repeated = false;
         loop {
             let error = match self.exchange(&request).await {
                 Err(error @ ClientError::Closed { .. }) if is_repeated && !self.has_answered => {

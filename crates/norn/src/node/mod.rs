@@ -112,7 +112,8 @@ pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
 
 async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
     let (mut session, _) = Session::open(at).await?;
-    let (mut progress, deadline) = (Progress::default(), clock::now() + JOIN_TIMEOUT);
+    let mut progress = Progress::default();
+    let deadline = clock::now() + JOIN_TIMEOUT;
     loop {
         match session.ask(Command::Add { node }, &mut progress).await {
             Err(NodeError::Refused { code: ErrorCode::BrokerIdNotRegistered, .. })
@@ -135,7 +136,8 @@ async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
     let mut progress = Progress::default();
     let mut answer = session.ask(Command::Remove { node }, &mut progress).await?;
     report::warn(&answer);
-    let (mut pause, mut was_stopping) = (POLL_PAUSE_MIN, false);
+    let mut pause = POLL_PAUSE_MIN;
+    let mut was_stopping = false;
     while let Some(status) = answer.nodes.iter().find(|status| status.id == node) {
         match status.departure {
             Some(departure) => was_stopping = departure == Departure::Stopping,

@@ -253,7 +253,8 @@ mod tests {
         queue.flush(TIMEOUT);
         let content = file.content();
         let lost = content.lines().filter_map(|line| line.strip_prefix("lost ")?.parse::<usize>().ok());
-        let (whole, lost) = (content.lines().filter(|line| line.len() == 1023).count(), lost.sum::<usize>());
+        let whole = content.lines().filter(|line| line.len() == 1023).count();
+        let lost = lost.sum::<usize>();
         assert_eq!(whole + lost, 3 * QUEUED_BYTES_MAX / line.len());
         assert!(lost > 0 && whole >= QUEUED_BYTES_MAX / line.len());
     }

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn a_computation_that_outlasts_the_node_can_still_set_a_timer() {
-        let ((finish, finished), (report, reported)) = (mpsc::sync_channel(1), mpsc::sync_channel(1));
+        let (finish, finished) = mpsc::sync_channel(1);
+        let (report, reported) = mpsc::sync_channel(1);
         let set_timer = async move {
             let is_set = futures::poll!(std::pin::pin!(clock::sleep(LONG))).is_pending();
             report.send(is_set).unwrap();

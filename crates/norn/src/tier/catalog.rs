@@ -28,7 +28,9 @@ pub(super) struct Catalog {
 
 impl Catalog {
     async fn read(client: &mut Client, cluster: &str, is_brief: bool) -> Result<Catalog, ClientError> {
-        let (mut topics, mut errors, mut meter) = (vec![], vec![], Meter::start());
+        let mut topics = vec![];
+        let mut errors = vec![];
+        let mut meter = Meter::start();
         for id in folders(client, Some(cluster)).await?.iter().filter_map(|id| parse_uuid(id)) {
             let source = Source { cluster: cluster.to_owned(), topic_id: TopicId(id) };
             match ask(client, None, &Command::Describe { source: source.clone(), is_brief }).await {
@@ -97,7 +99,8 @@ pub(super) async fn list(
         let catalog = Catalog::read(client, &cluster, false).await?;
         for Found { source, topic, is_own } in catalog.topics {
             let StoredTopic { name, partitions, offsets, bytes, written_ms, .. } = topic;
-            let (id, written) = (source.topic_id.to_string(), in_utc(written_ms));
+            let id = source.topic_id.to_string();
+            let written = in_utc(written_ms);
             columns.values(json!([cluster, name, id, is_own, partitions, offsets, bytes, written]));
         }
         errors.extend(catalog.errors);

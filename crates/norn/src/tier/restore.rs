@@ -108,10 +108,11 @@ fn command(asked: &RestoreArgs, found: &Found) -> Command {
 
 /// Fails if the cluster renews its claim on the store. Two owners would delete each other's objects.
 async fn await_silence(client: &mut Client, cluster: &str) -> Result<(), Failed> {
-    let (command, cluster) = (Command::Claims { cluster: cluster.to_owned() }, printable(cluster));
+    let command = Command::Claims { cluster: cluster.to_owned() };
+    let cluster = printable(cluster);
     let first: Claims = ask(client, None, &command).await?;
-    let (began, silence) =
-        (clock::now(), Duration::from_millis(first.interval_ms.saturating_mul(SILENT_INTERVALS)));
+    let began = clock::now();
+    let silence = Duration::from_millis(first.interval_ms.saturating_mul(SILENT_INTERVALS));
     note(&format!("watching the store for {} s, to see that cluster {cluster} is gone", silence.as_secs()));
     while clock::now() - began < silence {
         clock::sleep(CLAIMS_PAUSE).await;

@@ -42,7 +42,8 @@ async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, Cl
 
 pub(super) async fn show(client: &mut Client, topics: &[String], format: Format) -> Result<String, Failed> {
     client.brokers().await?;
-    let (partitions, mut led) = (select(client, topics).await?, Partitions::new());
+    let partitions = select(client, topics).await?;
+    let mut led = Partitions::new();
     for leader in BTreeSet::from_iter(partitions.values().filter_map(|it| it.leader)) {
         match read(client, Some(leader.0)).await {
             Ok(own) => led.extend(own),

@@ -19,7 +19,8 @@ pub(super) async fn run(
 ) -> Result<String, Failed> {
     // With their addresses, another broker can continue.
     client.brokers().await?;
-    let (mut partitions, mut errors) = (vec![], vec![]);
+    let mut partitions = vec![];
+    let mut errors = vec![];
     if let Some(cluster) = from {
         let catalog = Catalog::select(client, cluster, topics).await?;
         for Found { source, topic, .. } in catalog.topics {
@@ -36,7 +37,10 @@ pub(super) async fn run(
     for (topic, source, indexes) in partitions {
         for partition in indexes {
             let name = format!("{}-{partition}", printable(&topic));
-            let (mut objects, mut bytes, mut problems, mut next) = (0, 0, 0, Some(Offset::ZERO));
+            let mut objects = 0;
+            let mut bytes = 0;
+            let mut problems = 0;
+            let mut next = Some(Offset::ZERO);
             while let Some(from) = next {
                 let command = Command::Verify { source: source.clone(), partition, from };
                 let step: Verified = match through_failover(async || ask(client, None, &command).await).await

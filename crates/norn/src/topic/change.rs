@@ -80,7 +80,9 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
 
 /// Deletes topics. With `if_exists`, a missing topic is not an error.
 pub async fn delete(client: &mut Client, names: &[String], if_exists: bool) -> Result<String, ClientError> {
-    let (mut out, mut errors, mut left) = (String::new(), vec![], names.to_vec());
+    let mut out = String::new();
+    let mut errors = vec![];
+    let mut left = names.to_vec();
     for attempt in 1..=THROTTLED_ATTEMPTS_MAX {
         let connection = client.any().await?;
         let request = deletion(std::mem::take(&mut left), connection.version_of::<DeleteTopicsRequest>()?);

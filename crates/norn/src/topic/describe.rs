@@ -47,7 +47,8 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     topics.retain(|topic| !names.is_empty() || !topic.is_internal);
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     let sizes = sizes(client, &topics).await;
-    let (mut described, mut errors) = (vec![], vec![]);
+    let mut described = vec![];
+    let mut errors = vec![];
     for topic in &topics {
         let name = name(topic);
         if let Err(error) =
@@ -107,7 +108,8 @@ impl Description<'_> {
     fn text(&self) -> String {
         let topic = self.topic;
         let internal = if topic.is_internal { ", internal" } else { "" };
-        let (size, id) = (size(topic.partitions.len(), replicas(topic)), format_uuid(topic.topic_id));
+        let size = size(topic.partitions.len(), replicas(topic));
+        let id = format_uuid(topic.topic_id);
         let mut out = format!("topic {}: {size}, id {id}{internal}\n", name(topic));
         for Setting { name, value, .. } in &self.settings {
             out += &format!("  {name}={}\n", printable(value.as_deref().unwrap_or("(hidden)")));

@@ -35,18 +35,21 @@ pub(crate) struct TrimArgs {
 }
 
 pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
-    let (mut client, topic) = (asked.at.connect().await?, asked.topic.as_str());
+    let mut client = asked.at.connect().await?;
+    let topic = asked.topic.as_str();
     let partitions =
         Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
     let located =
         through_failover(async || offsets::locate(&mut client, &partitions, asked.before, false).await)
             .await?;
-    let (mut left, mut total, mut columns) =
-        (Offsets::new(), 0, Columns::new(&["PARTITION", "START", "NEW-START", "END"]));
+    let mut left = Offsets::new();
+    let mut total = 0;
+    let mut columns = Columns::new(&["PARTITION", "START", "NEW-START", "END"]);
     for (partition, at) in located {
         // The nearest offset would delete all records of a partition, and the operator has probably meant another one.
         if at.offset > at.end {
-            let (index, end) = (partition.1, at.end);
+            let index = partition.1;
+            let end = at.end;
             return Err(Failed::because(format!(
                 "{topic}-{index} ends at offset {end}, so nothing is deleted; choose partitions with -p"
             )));
@@ -69,14 +72,15 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
         };
         deleted.map_err(|error| Failed { output, error: error.to_string() })?;
     }
-    let (verb, total) =
-        (if asked.dry_run { "would trim" } else { "trimmed" }, count(total as usize, "offset"));
+    let verb = if asked.dry_run { "would trim" } else { "trimmed" };
+    let total = count(total as usize, "offset");
     Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
 }
 
 /// Asks the leaders to delete the records before these offsets, and removes the partitions that are done.
 async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<(), ClientError> {
-    let (leaders, mut worst) = (Leaders::read(client, [topic], Operation::Delete).await?, None);
+    let leaders = Leaders::read(client, [topic], Operation::Delete).await?;
+    let mut worst = None;
     let items = left.iter().map(|(partition, offset)| {
         (partition, DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(*offset))
     });

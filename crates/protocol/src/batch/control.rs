@@ -65,7 +65,8 @@ impl EndMarker {
             _ => return None,
         };
         let coordinator_epoch = LeaderEpoch(i32::from_be_bytes(after_version(record.value.as_deref()?)?));
-        let (producer_id, producer_epoch) = (header.producer_id, header.producer_epoch);
+        let producer_id = header.producer_id;
+        let producer_epoch = header.producer_epoch;
         Some(EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch })
     }
 }

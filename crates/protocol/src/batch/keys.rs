@@ -66,7 +66,8 @@ impl KeyReader<'_> {
     /// The next record; `None` after the last.
     #[inline]
     pub fn next_record(&mut self) -> Result<Option<FoundRecord>, RecordError> {
-        let (index, start) = (self.index, self.plain.position());
+        let index = self.index;
+        let start = self.plain.position();
         if index == self.header.record_count {
             let at_end = self.plain.at_end().map_err(|error| error.at(index))?;
             return if at_end { Ok(None) } else { Err(RecordError::TrailingBytes) };

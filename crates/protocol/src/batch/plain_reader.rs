@@ -203,7 +203,8 @@ impl PlainReader {
     /// Reads a field of fixed length.
     #[inline]
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainReaderError> {
-        let (mut field, mut filled) = ([0; N], 0);
+        let mut field = [0; N];
+        let mut filled = 0;
         while filled < N {
             let some = self.some(N - filled)?;
             field[filled..filled + some.len()].copy_from_slice(some);

@@ -49,7 +49,9 @@ impl Batch {
         let mut reader = KeyReader::new(self, seed)?;
         let mut copy = RecordCopy { batch: self, streams: None };
         // Adjacent records are copied together, and none before it is known that some are removed.
-        let (mut run, mut count, mut latest) = (0..0, 0, -1);
+        let mut run = 0..0;
+        let mut count = 0;
+        let mut latest = -1;
         while let Some(found) = reader.next_record()? {
             if keep(&found.record) {
                 if run.end < found.bytes.start {
@@ -94,7 +96,8 @@ impl Batch {
 
     /// Appends the batch to `out` without producer and transaction. Its base sequence, which then has no meaning, becomes `note`.
     pub fn write_detached(&self, note: i32, out: &mut Vec<u8>) {
-        let (producer_id, producer_epoch) = (ProducerId::NONE, ProducerEpoch::NONE);
+        let producer_id = ProducerId::NONE;
+        let producer_epoch = ProducerEpoch::NONE;
         let mut header =
             BatchHeader { producer_id, producer_epoch, base_sequence: Sequence(note), ..self.header };
         header.clear_transactional();

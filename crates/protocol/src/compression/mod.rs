@@ -97,7 +97,8 @@ mod tests {
     /// Decompresses all of `compressed`.
     fn decompress(codec: Compression, compressed: &Bytes) -> Result<Vec<u8>, DecompressError> {
         let mut decoder = Decompressor::new(codec, compressed.clone())?;
-        let (mut plain, mut chunk) = (Vec::new(), [0; 1000]);
+        let mut plain = Vec::new();
+        let mut chunk = [0; 1000];
         loop {
             match decoder.read(&mut chunk)? {
                 0 => return Ok(plain),

@@ -107,7 +107,8 @@ pub fn response(key: ApiKey) -> Option<&'static [Field]> {
 /// Fails for an API without a layout, unless the body is empty.
 pub fn check_response(key: ApiKey, version: i16, body: &Bytes) -> Result<(), WireError> {
     let Some(fields) = response(key) else { return Reader::new(body).finish() };
-    let (flexible, size) = (key.request_header_version(version) >= 2, Size::default());
+    let flexible = key.request_header_version(version) >= 2;
+    let size = Size::default();
     let memory_left = Some(RESPONSE_MEMORY_MAX);
     let mut checker =
         Checker { reader: Reader::new(body), version, flexible, size, enclosing_bytes: 0, memory_left };
@@ -137,7 +138,8 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     fn structure(&mut self, fields: &'static [Field]) -> Result<(), WireError> {
-        let (outer_bytes, mut strings) = (self.enclosing_bytes, 0);
+        let outer_bytes = self.enclosing_bytes;
+        let mut strings = 0;
         for field in fields {
             if field.tag.is_none() && field.is_in(self.version) {
                 let start = self.reader.position();

@@ -48,7 +48,8 @@ impl Rewrite<'_> {
         let count = self.reader.uvarint()?;
         put_uvarint(&mut self.out, count);
         for _ in 0..count {
-            let (tag, size) = (self.reader.uvarint()?, self.reader.uvarint()? as usize);
+            let tag = self.reader.uvarint()?;
+            let size = self.reader.uvarint()? as usize;
             put_uvarint(&mut self.out, tag);
             // The content is written to a buffer of its own first, since its size may change.
             let outer = std::mem::take(&mut self.out);
@@ -113,7 +114,8 @@ impl Rewrite<'_> {
     }
 
     fn array(&mut self) -> Result<usize, WireError> {
-        let (flexible, mut len) = (self.flexible, 0);
+        let flexible = self.flexible;
+        let mut len = 0;
         self.copy(|reader| {
             len = reader.long_len(flexible)?.unwrap_or(0);
             Ok(())

@@ -29,7 +29,8 @@ pub struct Entries<T> {
 impl<T: Encodable + Default> Entries<T> {
     /// An empty array.
     pub fn new(key: ApiKey, version: i16) -> Self {
-        let (full_parts, last_part) = (vec![], BytesMut::new());
+        let full_parts = vec![];
+        let last_part = BytesMut::new();
         Entries { key, version, full_parts, last_part, count: 0, bytes: 0, error: None, entry: PhantomData }
     }
 

@@ -165,7 +165,8 @@ fn many_tiny_records_are_decoded_in_constant_memory() {
     for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let batch = tiny_records(codec, COUNT);
         let header = BatchHeader::parse(&batch).unwrap();
-        let (mut scanned, mut read) = (0, 0);
+        let mut scanned = 0;
+        let mut read = 0;
         let peak = peak_of(|| {
             let count = |_: &_| {
                 scanned += 1;

@@ -35,7 +35,8 @@ impl<S: StateMachine> Core<S> {
     /// Whether this leader has not heard the member for a whole election timeout, nor since. raft-rs's own record says nothing just
     /// after its reset.
     fn is_silent(&self, raft_id: u64) -> bool {
-        let (raft, (term, silent)) = (&self.node.raft, &self.silent);
+        let raft = &self.node.raft;
+        let (term, silent) = &self.silent;
         *term == raft.term
             && silent.contains(&raft_id)
             && raft.prs().get(raft_id).is_some_and(|it| !it.recent_active)
@@ -50,7 +51,8 @@ impl<S: StateMachine> Core<S> {
         }
         let silent = raft.prs().iter().filter(|(id, progress)| **id != raft.id && !progress.recent_active);
         self.silent = (raft.term, silent.map(|(id, _)| *id).collect());
-        let (members, silent) = (&self.machine.members, &self.silent.1);
+        let members = &self.machine.members;
+        let silent = &self.silent.1;
         let follows = |id: u64| !silent.contains(&id) && raft.prs().get(id).is_some_and(|it| it.matched > 0);
         let is_stale = |id: &u64| {
             !members.is_voter(*id)

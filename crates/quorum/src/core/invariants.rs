@@ -8,7 +8,8 @@ use crate::StateMachine;
 
 impl<S: StateMachine> Core<S> {
     pub(super) fn assert_ready(&self, ready: &Ready) {
-        let (raft, stored) = (&self.node.raft, self.node.store().hard_state());
+        let raft = &self.node.raft;
+        let stored = self.node.store().hard_state();
         assert_follows(stored, ready.hs().unwrap_or(stored));
         if !cfg!(debug_assertions) {
             return;

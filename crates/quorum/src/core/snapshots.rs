@@ -51,7 +51,8 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub fn new(last_index: u64, wal_bytes: u64) -> Snapshots {
-        let (local, install) = (Local::Idle, Install::None);
+        let local = Local::Idle;
+        let install = Install::None;
         Snapshots {
             last_index,
             wal_bytes,
@@ -137,7 +138,8 @@ impl<S: StateMachine> Core<S> {
         self.snapshots.local = Local::Recording;
         let hard_state = self.node.store().hard_state().clone();
         self.written = hard_state.clone();
-        let (entries, bytes) = (self.config.tail_entries, self.config.tail_bytes);
+        let entries = self.config.tail_entries;
+        let bytes = self.config.tail_bytes;
         let keep_from = self.node.store().tail_from(metadata.index, entries, bytes);
         actions.push(Action::RecordSnapshot { metadata, hard_state, keep_from });
     }
@@ -145,7 +147,8 @@ impl<S: StateMachine> Core<S> {
     pub(super) fn snapshot_recorded(&mut self, metadata: &SnapshotMetadata) {
         self.snapshots.local = Local::Idle;
         if metadata.index == self.snapshots.last_index {
-            let (entries, bytes) = (self.config.tail_entries, self.config.tail_bytes);
+            let entries = self.config.tail_entries;
+            let bytes = self.config.tail_bytes;
             self.node.mut_store().compact(metadata, entries, bytes);
         }
     }

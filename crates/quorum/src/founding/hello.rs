@@ -97,7 +97,8 @@ pub enum HelloError {
 impl Hello {
     /// Whether the node that says `self` accepts the one that says `other`.
     pub fn accept(&self, other: &Hello) -> Result<(), HelloError> {
-        let (ours, theirs) = (&self.from, &other.from);
+        let ours = &self.from;
+        let theirs = &other.from;
         let node = theirs.node;
         if ours.protocol.min > theirs.protocol.max || theirs.protocol.min > ours.protocol.max {
             return Err(HelloError::Protocol { node, theirs: theirs.protocol, ours: ours.protocol });
@@ -107,7 +108,8 @@ impl Hello {
         }
         if let (Some(ours), Some(theirs)) = (&ours.cluster_id, &theirs.cluster_id) {
             if ours != theirs {
-                let (theirs, ours) = (theirs.clone(), ours.clone());
+                let theirs = theirs.clone();
+                let ours = ours.clone();
                 return Err(HelloError::OtherCluster { node, theirs, ours });
             }
         }

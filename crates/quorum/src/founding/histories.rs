@@ -424,7 +424,8 @@ fn explore(faults: Faults) -> (usize, usize) {
     // How each state was reached: the one before it, and the step.
     let mut reached: Vec<(usize, Option<Step>)> = vec![(0, None)];
     let mut next = VecDeque::from([(0, first)]);
-    let (mut working, mut outcomes) = (0, BTreeMap::new());
+    let mut working = 0;
+    let mut outcomes = BTreeMap::new();
     while let Some((at, world)) = next.pop_front() {
         let fail = |why: String, last: Option<Step>| {
             let mut steps = vec![last];

@@ -78,7 +78,8 @@ impl Founding {
         } else {
             let known = answers().map(|hello| &hello.from).chain([&self.own]);
             let former = known.filter_map(|from| {
-                let (node, cluster_id) = (from.node, from.cluster_id.clone()?);
+                let node = from.node;
+                let cluster_id = from.cluster_id.clone()?;
                 Some(Obstacle::FormerCluster { node, cluster_id })
             });
             obstacles.extend(former);

@@ -30,7 +30,8 @@ impl Hello {
     /// both are known to be of one cluster.
     pub fn outdated_by(&self, other: &Hello) -> Option<u32> {
         let is_same_cluster = self.from.cluster_id.is_some() && self.from.cluster_id == other.from.cluster_id;
-        let (ours, theirs) = (self.recovery()?, other.recovery()?);
+        let ours = self.recovery()?;
+        let theirs = other.recovery()?;
         (is_same_cluster && ours < theirs).then_some(theirs)
     }
 }
@@ -71,7 +72,9 @@ mod tests {
 
     #[test]
     fn only_a_newer_log_of_the_same_cluster_outdates_a_log() {
-        let (former, founder, joiner) = (former_voter(), node(1, 1, Some(recovered())), node(2, 1, None));
+        let former = former_voter();
+        let founder = node(1, 1, Some(recovered()));
+        let joiner = node(2, 1, None);
         for after in [founder.hello(), joiner.hello()] {
             assert_eq!(after.accept(&former), Err(HelloError::BeforeRecovery { node: 3 }));
             assert_eq!(former.accept(&after), Err(HelloError::AfterRecovery { node: after.from.node }));
@@ -88,7 +91,8 @@ mod tests {
 
     #[test]
     fn an_empty_node_that_has_heard_a_former_voter_joins_the_recovered_quorum() {
-        let (mut empty, mut actions) = (node(2, 0, None), vec![]);
+        let mut empty = node(2, 0, None);
+        let mut actions = vec![];
         empty.own.directory = Uuid::from_u128(20);
         empty.step(Event::Answer { asked: 3, hello: former_voter() }, &mut actions);
         let admitted = recovered().admit(2, empty.own.directory).unwrap().members;

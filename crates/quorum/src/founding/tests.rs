@@ -52,7 +52,8 @@ fn a_node_of_a_cluster_renews_its_lost_log_only_once_the_other_voters_are_a_majo
         asked: from.node,
         hello: founding(from, stated, log).hello(),
     };
-    let (three, intact) = ([1, 2, 3], |stated: &[u64]| LogAtStart::Founded(members(stated)));
+    let three = [1, 2, 3];
+    let intact = |stated: &[u64]| LogAtStart::Founded(members(stated));
     let mut voter = lost(1, &three[..]);
     assert!(matches!(
         step(&mut voter, Event::Tick)[..],
@@ -158,7 +159,8 @@ fn a_node_without_a_log_takes_none_of_two_clusters() {
 fn a_learner_whose_former_disk_returns_waits_for_a_new_raft_id() {
     let voters = [1, 2, 3];
     let admit = |members: &Members, directory| members.admit(4, directory).unwrap().members;
-    let (founded, former) = (members(&voters), identity(4).directory);
+    let founded = members(&voters);
+    let former = identity(4).directory;
     let before = admit(&founded, former);
     let replaced = admit(&before, Uuid::max());
     let returned = admit(&replaced, former);

@@ -88,7 +88,8 @@ impl World {
     /// Lets a random node hear of another address of this one.
     fn move_node(&mut self, at: usize) -> Result<(), String> {
         let address = Address { host: "host".to_owned(), port: self.random.below(2) as u16 };
-        let (hears, member) = (self.random.below(self.size() as u64) as usize, self.member(at));
+        let hears = self.random.below(self.size() as u64) as usize;
+        let member = self.member(at);
         self.event(hears, Event::Addresses([(member, address)].into()))
     }
 
@@ -127,7 +128,8 @@ impl World {
         for node in &self.nodes {
             // While a snapshot is installed, Raft is ahead of the members.
             let Some(core) = node.core.as_ref().filter(|core| core.accepts_messages()) else { continue };
-            let (members, state) = (&core.machine.members, core.conf_state());
+            let members = &core.machine.members;
+            let state = core.conf_state();
             let voters =
                 if state.voters_outgoing.is_empty() { &state.voters } else { &state.voters_outgoing };
             if !members.voters().eq(BTreeSet::from_iter(voters.iter().copied())) {

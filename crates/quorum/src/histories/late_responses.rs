@@ -25,7 +25,8 @@ impl World {
     fn read_before_late_messages(&mut self) -> Result<(), String> {
         let leader = self.first_leader()?;
         (0..5).try_for_each(|_| self.round())?;
-        let (reader, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let reader = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         self.read(reader, 100)?;
         let request = self.intercept(reader, MsgReadIndex);
         self.release(request)?;
@@ -36,7 +37,8 @@ impl World {
         (0..2).try_for_each(|_| self.event(reader, Event::Tick))?;
         let repetition = self.intercept(reader, MsgReadIndex);
 
-        let (suspended, answered) = (self.nodes[leader].core.take(), self.totals.answered);
+        let suspended = self.nodes[leader].core.take();
+        let answered = self.totals.answered;
         for _ in 0..100 {
             [reader, other].into_iter().try_for_each(|at| self.propose(at, None))?;
             self.round()?;

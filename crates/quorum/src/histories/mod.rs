@@ -88,7 +88,8 @@ fn a_leader_whose_end_is_reported_is_replaced_sooner() {
             .map(|mut world| world.ticks_without_leader(is_reported).expect("no property is violated"))
             .sum()
     };
-    let (reported, unreported) = (ticks(true), ticks(false));
+    let reported = ticks(true);
+    let unreported = ticks(false);
     assert!(reported * 3 < unreported * 2, "{reported} and {unreported} ticks");
 }
 

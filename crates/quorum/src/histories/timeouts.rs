@@ -67,7 +67,8 @@ fn with_slow_disks_on_all_nodes_one_election_suffices_and_its_leader_stays() {
         // Installing a snapshot would take a follower out for several syncs.
         world.configure = |config| config.snapshot_entries = u64::MAX;
         world.end_first_leader().unwrap();
-        let (term, mut disks) = (world.term(), SlowDisks::new(vec![SLOW_TICKS; world.size()]));
+        let term = world.term();
+        let mut disks = SlowDisks::new(vec![SLOW_TICKS; world.size()]);
         let ticks = disks.commit(&mut world, 1).unwrap();
         assert!(ticks < 5 * SLOW_TICKS, "after {ticks} ticks");
         disks.commit(&mut world, 100).unwrap();

@@ -463,7 +463,8 @@ impl World {
     /// ticks until it leads, if the others do not campaign.
     pub fn ticks_after_an_ignored_campaign(&mut self) -> Result<u64, String> {
         let former = self.first_leader()?;
-        let (ended, first) = (self.nodes[former].id, usize::from(former == 0));
+        let ended = self.nodes[former].id;
+        let first = usize::from(former == 0);
         (0..3).try_for_each(|_| self.round())?;
         self.nodes[former].core = None;
         self.event(first, Event::PeerEnded(ended))?;

@@ -42,8 +42,8 @@ impl SnapshotFiles {
     pub async fn receive(&self, message: &RaftMessage, number: u64) -> Result<ReceivedSnapshot, QuorumError> {
         let metadata = message.0.get_snapshot().get_metadata().clone();
         let received = received_name(&metadata);
-        let (path, partial) =
-            (format!("{}/{received}", self.dir), format!("{}/{RECEIVED}{number}.tmp", self.dir));
+        let path = format!("{}/{received}", self.dir);
+        let partial = format!("{}/{RECEIVED}{number}.tmp", self.dir);
         let file = self.disk.open_file(&partial, Open::Create).await;
         let file = file.map_err(disk_error("creating", &partial))?;
         file.truncate(0).await.map_err(disk_error("truncating", &partial))?;
@@ -73,7 +73,8 @@ pub struct ReceivedSnapshot {
 impl ReceivedSnapshot {
     /// Appends the next bytes of the file.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), QuorumError> {
-        let (at, len) = (self.length, bytes.len() as u64);
+        let at = self.length;
+        let len = bytes.len() as u64;
         self.file.write_at(at, vec![bytes]).await.map_err(disk_error("writing", &self.partial))?;
         self.length += len;
         Ok(())

@@ -17,7 +17,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
         let Event::Read { reader, tp, records, span, .. } = event else { continue };
-        let (client, at) = (reader.client, span.done.as_secs_f64());
+        let client = reader.client;
+        let at = span.done.as_secs_f64();
         if let Some((content, error)) = records.iter().find_map(|seen| rejected.get_key_value(&seen.content))
         {
             found.push(format!("{tp}: client {client} got {content} at {at:.3} s, which was rejected with error {error} (aborted-read)"));
@@ -30,7 +31,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             continue;
         };
         if let Some(beyond) = records.last().filter(|seen| seen.offset >= read.end) {
-            let (offset, end) = (beyond.offset, read.end);
+            let offset = beyond.offset;
+            let end = read.end;
             found.push(format!("{tp}: client {client} got offset {offset} at {at:.3} s, but the log ends at {end} (dirty-read)"));
         }
     }

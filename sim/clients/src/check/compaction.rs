@@ -85,7 +85,8 @@ impl Readers<'_> {
     fn skip(&mut self, client: u32, pass: &Pass, offsets: Range<i64>, at: Duration) {
         let at_s = at.as_secs_f64();
         for (&offset, record) in self.committed.range(offsets.start..offsets.end.max(offsets.start)) {
-            let (content, key) = (record.content, record.content.key());
+            let content = record.content;
+            let key = record.content.key();
             if record.may_be_replaced(at) || self.ctx.flipped(self.tp, offset, at) {
                 continue;
             }
@@ -115,7 +116,8 @@ impl Readers<'_> {
     }
 
     fn take(&mut self, client: u32, pass: &mut Pass, seen: &Seen, span: Span) {
-        let (key, offset) = (seen.content.key(), seen.offset);
+        let key = seen.content.key();
+        let offset = seen.offset;
         pass.next = offset + 1;
         if seen.content.is_tombstone() {
             pass.values.remove(&key);
@@ -127,7 +129,8 @@ impl Readers<'_> {
         // Tombstones do not wait for a replica that has moved away, and its broker may not have heard of that.
         let mut lags = self.ctx.metadata_lags.iter().chain(&self.ctx.isolations).map(|(_, lag)| lag);
         if let Some((tombstone, gone)) = expired.filter(|_| !lags.any(|lag| lag.contains(&span.sent))) {
-            let (at, gone) = (span.sent.as_secs_f64(), gone.as_secs_f64());
+            let at = span.sent.as_secs_f64();
+            let gone = gone.as_secs_f64();
             self.found.push(format!(
                 "client {client} got key {key} at offset {offset} at {at:.3} s, whose tombstone at offset {tombstone} was gone at {gone:.3} s"
             ));

@@ -83,7 +83,8 @@ impl HistoryFile {
     }
 
     pub fn read(from: impl BufRead) -> Result<Self, ReadError> {
-        let (mut file, mut runs) = (Self::default(), 0);
+        let mut file = Self::default();
+        let mut runs = 0;
         for (text, line) in from.lines().zip(1..) {
             let text = text?;
             if text.trim().is_empty() {

@@ -61,7 +61,8 @@ pub fn check(
 
 /// In the order of their beginnings.
 fn ownerships<'a>(log: &Log<'a>, ctx: &CheckContext) -> Vec<Ownership<'a>> {
-    let (mut all, mut memberships) = (Vec::<Ownership<'a>>::new(), BTreeMap::<u64, Membership<'a>>::new());
+    let mut all = Vec::<Ownership<'a>>::new();
+    let mut memberships = BTreeMap::<u64, Membership<'a>>::new();
     for event in log.events {
         let Event::Group(event) = event else { continue };
         match event {
@@ -100,7 +101,8 @@ impl<'a> Membership<'a> {
         informed: Duration,
         span: Span,
     ) {
-        let (assigned, has_strays) = (assigned.unwrap_or_default(), self.has_strays);
+        let assigned = assigned.unwrap_or_default();
+        let has_strays = self.has_strays;
         self.open.retain(|index| {
             let owned = &mut all[*index];
             if !has_strays || owned.released.is_none() && assigned.contains(owned.tp) {
@@ -113,7 +115,8 @@ impl<'a> Membership<'a> {
             if self.open.iter().all(|index| all[*index].tp != tp) {
                 self.open.push(all.len());
                 let Self { client, group, .. } = *self;
-                let (until, confirmed) = (informed, span.done);
+                let until = informed;
+                let confirmed = span.done;
                 all.push(Ownership { client, group, tp, gained: span, until, released: None, confirmed });
             }
         }

@@ -49,7 +49,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     continue;
                 };
                 if since <= at {
-                    let (at, since) = (at.as_secs_f64(), since.as_secs_f64());
+                    let at = at.as_secs_f64();
+                    let since = since.as_secs_f64();
                     found.push(format!(
                         "group {group}: a commit of generation {generation}, sent at {at:.3} s, was accepted, but \
                          generation {later} was given out by {since:.3} s"
@@ -64,7 +65,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 /// When each group sent the first commit that was acknowledged, and that the coordinator must remember.
 fn first_commits<'a>(log: &Log<'a>, forgets: impl Fn(Duration) -> bool) -> BTreeMap<&'a str, Duration> {
-    let (mut sent, mut first) = (BTreeMap::new(), BTreeMap::new());
+    let mut sent = BTreeMap::new();
+    let mut first = BTreeMap::new();
     for event in log.events {
         match event {
             Event::CommitSent { commit, group, at, .. } if !forgets(*at) => {

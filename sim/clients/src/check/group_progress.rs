@@ -55,7 +55,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                 Some((generation, owner)) => format!("its owner in generation {generation} is {owner}"),
                 None => "it has no owner".to_owned(),
             };
-            let (at, bound) = (at.as_secs_f64(), bound.as_secs_f64());
+            let at = at.as_secs_f64();
+            let bound = bound.as_secs_f64();
             let had = last.map_or("nothing".to_owned(), |(when, offset)| {
                 format!("{offset} at {:.3} s", when.as_secs_f64())
             });

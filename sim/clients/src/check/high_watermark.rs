@@ -106,7 +106,8 @@ fn decreases(
         let lost =
             log.lost_from(ctx, tp, *sent, observation.span.done).is_some_and(|lost| observation.hw >= lost);
         if observation.hw < *hw && !lost {
-            let (asked, known) = (observation.span.sent.as_secs_f64(), done.as_secs_f64());
+            let asked = observation.span.sent.as_secs_f64();
+            let known = done.as_secs_f64();
             found.push(format!(
                 "{tp}: client {client} asked at {asked:.3} s and got {}, but {hw} was known at {known:.3} s",
                 observation.hw

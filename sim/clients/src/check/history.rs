@@ -85,7 +85,8 @@ impl History {
     /// Records a change of a topic's configuration, to a value or back to the default, and returns its number.
     pub fn set_setting(&self, topic: &str, name: &str, value: Option<String>) -> u64 {
         let change = self.next_id();
-        let (topic, name) = (topic.into(), name.to_owned());
+        let topic = topic.into();
+        let name = name.to_owned();
         self.record(Event::SettingSent { change, topic, name, value, at: self.now() });
         change
     }

@@ -11,7 +11,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         if let Event::Early { client, wait, span } = event {
             if !is_excused(ctx, *client, *span) {
-                let (sent, took) = (span.sent.as_secs_f64(), span.done - span.sent);
+                let sent = span.sent.as_secs_f64();
+                let took = span.done - span.sent;
                 found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, brought nothing after {took:?}, and was to wait {wait:?}"));
             }
         }
@@ -46,7 +47,8 @@ mod tests {
             healed: secs(50),
             ..ctx()
         };
-        let (what, span) = ("Fetch v13".to_owned(), span(sent, sent + took));
+        let what = "Fetch v13".to_owned();
+        let span = span(sent, sent + took);
         check(
             &Log::of(&[Event::Late {
                 client: 1,
@@ -101,7 +103,8 @@ mod tests {
                 }),
                 ..ctx()
             };
-            let (what, route) = ("Fetch".to_owned(), Route { broker: Some(1), needs: vec![] });
+            let what = "Fetch".to_owned();
+            let route = Route { broker: Some(1), needs: vec![] };
             check(
                 &Log::of(&[Event::Late {
                     client: 1,

@@ -16,7 +16,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             // The report contains the waits only once, beside all findings.
             Event::OpOverdue { op, at, errors, .. } => {
                 let Some((client, what, since)) = began.get(op) else { continue };
-                let (since, at) = (since.as_secs_f64(), at.as_secs_f64());
+                let since = since.as_secs_f64();
+                let at = at.as_secs_f64();
                 let errors =
                     String::from_iter(errors.iter().map(|error| format!("\n    its latest {error}")));
                 found.push(format!(
@@ -26,7 +27,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             Event::TimedOut { client, what, opened, span, .. }
                 if log.healed.is_some_and(|healed| *opened >= healed) =>
             {
-                let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
+                let sent = span.sent.as_secs_f64();
+                let done = span.done.as_secs_f64();
                 found.push(format!(
                     "client {client}: {what}, sent at {sent:.3} s on a new connection, had no answer at {done:.3} s"
                 ));
@@ -48,8 +50,8 @@ mod tests {
     #[test]
     fn an_overdue_operation_is_reported_with_the_waits() {
         let began = Event::OpBegan { op: 1, client: 2, what: "flush".to_owned(), at: secs(1) };
-        let (waits, errors) =
-            (vec!["broker: partition t-0".to_owned()], vec!["Produce got error 19".to_owned()]);
+        let waits = vec!["broker: partition t-0".to_owned()];
+        let errors = vec!["Produce got error 19".to_owned()];
         let overdue = Event::OpOverdue { op: 1, at: secs(99), waits, errors };
         assert_eq!(verdict(check, &[began.clone(), Event::OpEnded { op: 1 }]), 0);
         assert_eq!(overdue.waits_when_overdue().unwrap(), ["broker: partition t-0"]);

@@ -73,7 +73,8 @@ fn decreases(
             }
         }
         if let Some((done, start)) = most.filter(|(_, start)| offset < *start) {
-            let (sent, done) = (span.sent.as_secs_f64(), done.as_secs_f64());
+            let sent = span.sent.as_secs_f64();
+            let done = done.as_secs_f64();
             found.push(format!(
                 "{tp}: a request at {sent:.3} s returned {what} {offset}, but the log start {start} was known at {done:.3} s"
             ));

@@ -63,7 +63,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     let left = logs.iter().find(|(_, of)| *of == printed_id(*id));
                     let due = last + *removed_after + DELETED_FILES_LINGER < *at;
                     if let Some((path, _)) = left.filter(|_| due && !id.is_nil()) {
-                        let (since, at) = (since.as_secs_f64(), at.as_secs_f64());
+                        let since = since.as_secs_f64();
+                        let at = at.as_secs_f64();
                         found.push(format!(
                             "{name}[{id}] was deleted at {since:.3} s, but {path} is there at {at:.3} s"
                         ));
@@ -96,7 +97,8 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
     let count = partitions.len() as i32;
     let whole = partitions.into_iter().eq(0..count);
     let fits = whole && (least..=of.asked).contains(&count);
-    let (listed, most) = (&here.partitions, of.asked);
+    let listed = &here.partitions;
+    let most = of.asked;
     (!fits).then(|| format!("{name}[{id}] has the partitions {listed:?}, but was given {least} to {most}"))
 }
 

@@ -44,7 +44,8 @@ struct Fetched {
 
 impl Slot {
     fn ack(&mut self, at: Duration, sent: Duration, offset: i64) {
-        let (here, before) = (self.acked.len(), self.acked.last().map(|last| last.most));
+        let here = self.acked.len();
+        let before = self.acked.last().map(|last| last.most);
         let most = before.filter(|most| self.acked[*most].offset > offset).unwrap_or(here);
         self.acked.push(Acked { at, sent, offset, most });
     }

@@ -36,7 +36,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let may_lose = may_lose();
             let known = given.entry(tp).or_default();
             found.extend(records.iter().find_map(|seen| {
-                let (offset, time) = (seen.offset, seen.timestamp);
+                let offset = seen.offset;
+                let time = seen.timestamp;
                 let epoch = if may_lose { seen.epoch } else { -1 };
                 let first = *known.entry((offset, epoch)).or_insert(time);
                 let other = (first != time).then_some(first)?;
@@ -115,7 +116,8 @@ mod tests {
     }
 
     fn acked_with(append_time: Option<i64>, sent: u64) -> Event {
-        let (first, base) = (content(0), Some(5));
+        let first = content(0);
+        let base = Some(5);
         Event::Acked { tp: tp(), first, count: 1, base, append_time, span: span(sent, sent + 1) }
     }
 
@@ -136,7 +138,8 @@ mod tests {
             let old = Event::OldClient { client, has_timestamps };
             verdict(check, &[topic_with(true, false), old, read_with(change)])
         };
-        let (writer, reader) = (content(0).client, 2);
+        let writer = content(0).client;
+        let reader = 2;
         assert_eq!([false, true].map(|v1| read(writer, v1, |seen| seen.timestamp += 1)), [0, 1]);
         assert_eq!([false, true].map(|v1| read(reader, v1, |seen| seen.timestamp = -1)), [0, 1]);
         assert_eq!(read(writer, false, |seen| seen.timestamp = -1), 1);

@@ -9,7 +9,8 @@ use super::{CheckContext, Event, Log};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(clock_max_ms) = ctx.clock_max_ms else { return vec![] };
-    let (keys, mut retention_ms) = (Keys::of(log, ctx), BTreeMap::new());
+    let keys = Keys::of(log, ctx);
+    let mut retention_ms = BTreeMap::new();
     // The timestamps of records that were read, and are not known to be deleted.
     let mut kept: BTreeMap<_, BTreeMap<i64, i64>> = BTreeMap::new();
     let mut found = vec![];
@@ -40,8 +41,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let Some((offset, timestamp)) = deleted.max_by_key(|(_, timestamp)| *timestamp) else {
                     continue;
                 };
-                let (age_ms, limit) =
-                    (clock_max_ms + span.done.as_millis() as i64 - timestamp, retention_ms[&tp.topic]);
+                let age_ms = clock_max_ms + span.done.as_millis() as i64 - timestamp;
+                let limit = retention_ms[&tp.topic];
                 if age_ms < limit {
                     let at = span.done.as_secs_f64();
                     found.push(format!("{tp}: offset {offset} is gone at {at:.3} s, at most {age_ms} ms old, with retention.ms={limit}"));

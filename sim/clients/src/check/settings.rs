@@ -21,7 +21,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for event in log.events {
         match event {
             Event::SettingSent { change, topic, name, value, at } => {
-                let (topic, name, value) = (&**topic, name.as_str(), value.as_deref());
+                let topic = &**topic;
+                let name = name.as_str();
+                let value = value.as_deref();
                 let of = changes.entry((topic, name)).or_default();
                 indices.insert(*change, ((topic, name), of.len()));
                 of.push(Change { sent: *at, done: None, rejected: false, value });

@@ -81,7 +81,8 @@ impl StoreFacts {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(store) = &ctx.store else { return vec![] };
-    let (mut delayed, mut found) = (vec![], vec![]);
+    let mut delayed = vec![];
+    let mut found = vec![];
     for event in log.events {
         match event {
             Event::Late { span, .. } | Event::TimedOut { span, .. } if store.has_fault(None, *span) => {
@@ -120,7 +121,8 @@ mod tests {
         let store = Some(StoreFacts { faults, local_starts: vec![start], ..StoreFacts::default() });
         let ctx = CheckContext { store, latencies_max: [Duration::from_millis(600); 2], ..ctx() };
         let findings = |broker, need, done| {
-            let (route, span) = (Route::new(Some(broker), need), span(11, done));
+            let route = Route::new(Some(broker), need);
+            let span = span(11, done);
             let late = Event::Late {
                 client: 1,
                 what: String::new(),

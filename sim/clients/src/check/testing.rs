@@ -43,13 +43,16 @@ pub fn offsets_topic(sync: bool) -> Event {
 }
 
 pub fn setting_sent(change: u64, name: &str, value: Option<&str>, at: u64) -> Event {
-    let (name, value) = (name.to_owned(), value.map(str::to_owned));
+    let name = name.to_owned();
+    let value = value.map(str::to_owned);
     Event::SettingSent { change, topic: tp().topic, name, value, at: secs(at) }
 }
 
 /// An acknowledgement between seconds 1 and 2.
 pub fn acked(first: u64, count: u32, base: i64) -> Event {
-    let (first, base, append_time) = (content(first), Some(base), None);
+    let first = content(first);
+    let base = Some(base);
+    let append_time = None;
     Event::Acked { tp: tp(), first, count, base, append_time, span: span(1, 2) }
 }
 
@@ -60,7 +63,9 @@ pub fn produced(first: u64, count: u32) -> Event {
 /// A record of epoch 0, whose timestamp is its counter.
 pub fn seen(offset: i64, counter: u64) -> Seen {
     let timestamp = counter as i64;
-    let (appended, created, odd) = (false, timestamp, None);
+    let appended = false;
+    let created = timestamp;
+    let odd = None;
     Seen { offset, epoch: 0, content: content(counter), timestamp, appended, created, odd }
 }
 
@@ -122,7 +127,8 @@ pub fn with_faults(faults: &[(u64, u64)], ctx: CheckContext) -> CheckContext {
 
 /// A flip at second 5 in the batch with these offsets.
 pub fn flipped(offsets: RangeInclusive<i64>) -> CheckContext {
-    let (topic, topic_id) = ("t".to_owned(), String::new());
+    let topic = "t".to_owned();
+    let topic_id = String::new();
     let flip = Flip { broker: 0, topic, topic_id, partition: 0, offsets, at: secs(5) };
     CheckContext { flips: vec![flip], ..ctx() }
 }

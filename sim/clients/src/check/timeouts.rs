@@ -18,7 +18,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let healed = log.healed.is_some_and(|healed| *opened >= healed);
         let limit = ctx.latency_max(span.sent).saturating_add(excused_delay(ctx, *client, route, *span));
         if !healed && span.done - span.sent > limit {
-            let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
+            let sent = span.sent.as_secs_f64();
+            let done = span.done.as_secs_f64();
             found.push(format!(
                 "client {client}: {what}, sent at {sent:.3} s, had no answer at {done:.3} s, and no fault was under way"
             ));
@@ -45,7 +46,8 @@ pub(super) fn is_excused(ctx: &CheckContext, client: u32, span: Span) -> bool {
 }
 
 fn meets(ctx: &CheckContext, fault: &FaultSpan, client: u32, span: Span) -> bool {
-    let (start, end) = (*fault.span.start(), *fault.span.end());
+    let start = *fault.span.start();
+    let end = *fault.span.end();
     let is_felt = || match &ctx.causes {
         Some(causes) => causes.explain(Some(client), span),
         None => true,

@@ -74,7 +74,8 @@ impl Troubles {
         span: Span,
         has_outages: bool,
     ) -> Duration {
-        let (mut of_links, mut of_cluster) = (Duration::ZERO, Duration::ZERO);
+        let mut of_links = Duration::ZERO;
+        let mut of_cluster = Duration::ZERO;
         // A broker asks the controller about a partition that it does not know.
         let is_led = |need: &Subject| {
             let mut leaders =

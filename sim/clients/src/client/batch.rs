@@ -147,7 +147,8 @@ impl Defect {
 
 /// Fills in length and CRC.
 pub fn seal(mut batch: BytesMut) -> Bytes {
-    let (length, crc) = ((batch.len() - EPOCH_AT) as u32, crc32c::crc32c(&batch[ATTRIBUTES_AT..]));
+    let length = (batch.len() - EPOCH_AT) as u32;
+    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[LENGTH_AT..EPOCH_AT].copy_from_slice(&length.to_be_bytes());
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
     batch.freeze()
@@ -187,7 +188,8 @@ fn put_varint(out: &mut BytesMut, value: i64) {
 /// a Fetch may.
 pub fn decode(bytes: &mut Bytes) -> Option<(i64, Result<Batch, String>)> {
     let mut head = bytes.get(..EPOCH_AT)?;
-    let (base, len) = (head.get_i64(), EPOCH_AT + head.get_u32() as usize);
+    let base = head.get_i64();
+    let len = EPOCH_AT + head.get_u32() as usize;
     (len <= bytes.len()).then(|| (base, decode_whole(base, bytes.split_to(len))))
 }
 
@@ -227,7 +229,8 @@ fn get_record(plain: &mut Bytes, base: i64, first_timestamp: i64) -> Option<Reco
     body.try_get_u8().ok()?;
     let timestamp = first_timestamp.checked_add(get_varint(body)?)?;
     let offset = base.checked_add(get_varint(body)?)?;
-    let (key, value) = (get_bytes(body)?, get_bytes(body)?);
+    let key = get_bytes(body)?;
+    let value = get_bytes(body)?;
     let headers = (0..get_varint(body)?).map(|_| Some((get_bytes(body)??, get_bytes(body)?)));
     let headers = headers.collect::<Option<_>>()?;
     body.is_empty().then_some(Record { offset, timestamp, key, value, headers })

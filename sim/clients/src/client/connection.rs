@@ -151,7 +151,8 @@ impl Connection {
     pub fn versions<R: Request>(&self, floor: i16) -> Option<(i16, i16)> {
         let (min, max) = *self.versions.get(&R::KEY)?;
         let ours = R::VERSIONS.intersect(&R::Response::VERSIONS);
-        let (min, max) = (min.max(ours.min).max(floor), max.min(ours.max));
+        let min = min.max(ours.min).max(floor);
+        let max = max.min(ours.max);
         (min <= max).then_some((min, max))
     }
 
@@ -263,7 +264,8 @@ async fn enter(
     broker: usize,
     who: &Identity,
 ) -> Result<(BareConnection, Option<Session>), CallError> {
-    let (access, began) = (Access::of(addr), who.history.now());
+    let access = Access::of(addr);
+    let began = who.history.now();
     let stream = access.connect(clock::now() + who.request_timeout).await.map_err(|_| CallError::Lost)?;
     let mut bare = BareConnection::new(stream);
     let Some(login) = who.own_login.clone().or(access.login) else {
@@ -313,7 +315,8 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
             Ok(Ok(frame)) => frame,
             Ok(Err(_)) => return Err(CallError::Lost),
             Err(_) => {
-                let (client, opened) = (who.client, self.connection.opened);
+                let client = who.client;
+                let opened = self.connection.opened;
                 // It may have waited behind the other requests of its connection.
                 let mut route = Route::clone(&self.route);
                 route.needs.extend(self.connection.waiting().queued.iter().cloned());
@@ -417,11 +420,12 @@ async fn renew(
 ) -> Result<Session, CallError> {
     let mut exchange = Exchange::new(login);
     loop {
-        let ((key, version), (to, reply)) =
-            (exchange.api().ok_or(CallError::Unsupported)?, oneshot::channel());
+        let (key, version) = exchange.api().ok_or(CallError::Unsupported)?;
+        let (to, reply) = oneshot::channel();
         let request = {
             let mut waiting = waiting.lock();
-            let (correlation, sent) = (waiting.next_correlation(), who.history.now());
+            let correlation = waiting.next_correlation();
+            let sent = who.history.now();
             let route = Arc::default();
             waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, route, to });
             exchange.request(correlation)?
@@ -438,7 +442,8 @@ fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identi
     let Some(allowed) = reply.allowed else { return };
     let span = who.history.since(reply.sent.max(last_answered));
     if span.done - span.sent > allowed + LATE_BY {
-        let (what, route) = (name(reply.key, reply.version), Route::clone(&reply.route));
+        let what = name(reply.key, reply.version);
+        let route = Route::clone(&reply.route);
         who.history.record(Event::Late { client: who.client, what, allowed, span, bytes, route });
     }
 }

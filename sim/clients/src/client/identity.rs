@@ -22,7 +22,8 @@ pub struct Identity {
 
 impl Identity {
     pub(super) fn note_malformed(&self, detail: &str) {
-        let (client, at) = (self.client, self.history.now());
+        let client = self.client;
+        let at = self.history.now();
         self.history.record(Event::Malformed { client, detail: detail.to_owned(), at });
     }
 
@@ -39,7 +40,8 @@ impl Identity {
         match error {
             CallError::Lost => self.note_disconnected(broker, false, span),
             CallError::TimedOut => {
-                let (what, route) = ("a login".to_owned(), Route::new(Some(broker), Subject::Cluster));
+                let what = "a login".to_owned();
+                let route = Route::new(Some(broker), Subject::Cluster);
                 self.history.record(Event::TimedOut { client, what, opened: span.sent, span, route });
             }
             CallError::Malformed(detail) => self.note_malformed(detail),

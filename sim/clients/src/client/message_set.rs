@@ -56,7 +56,8 @@ fn crc32(bytes: &[u8]) -> u32 {
 /// Wrappers are errors: Norn sends none.
 pub fn decode(bytes: &mut Bytes, has_timestamps: bool) -> Option<(i64, Result<Batch, String>)> {
     let mut head = bytes.get(..HEAD_LEN)?;
-    let (offset, len) = (head.get_i64(), HEAD_LEN + head.get_u32() as usize);
+    let offset = head.get_i64();
+    let len = HEAD_LEN + head.get_u32() as usize;
     let message = take(bytes, len)?.slice(HEAD_LEN..);
     let batch = get_message(message, offset, has_timestamps);
     Some((offset, batch.ok_or_else(|| format!("no valid message of format v{}", u8::from(has_timestamps)))))
@@ -64,7 +65,8 @@ pub fn decode(bytes: &mut Bytes, has_timestamps: bool) -> Option<(i64, Result<Ba
 
 fn get_message(mut message: Bytes, offset: i64, has_timestamps: bool) -> Option<Batch> {
     let is_intact = message.try_get_u32().ok()? == crc32(&message);
-    let (magic, attributes) = (message.try_get_u8().ok()?, message.try_get_u8().ok()?);
+    let magic = message.try_get_u8().ok()?;
+    let attributes = message.try_get_u8().ok()?;
     let timestamp = if has_timestamps { message.try_get_i64().ok()? } else { -1 };
     let mut field = || match message.try_get_i32().ok()? {
         -1 => Some(None),

@@ -25,7 +25,8 @@ pub async fn call_private(addr: SocketAddr, command: &Value, deadline: Instant) 
 }
 
 fn frame(command: &Value) -> Bytes {
-    let (body, mut frame) = (command.to_string(), BytesMut::new());
+    let body = command.to_string();
+    let mut frame = BytesMut::new();
     frame.put_u32((HEADER_LEN + body.len()) as u32);
     frame.put_i16(KEY);
     frame.put_i16(0);

@@ -38,7 +38,8 @@ pub struct BatchSpec {
 impl BatchSpec {
     /// One record of this moment, without padding, compression or sequence.
     pub fn single(first: Content) -> Self {
-        let (compression, timestamp) = (Compression::None, clock::wall_ms());
+        let compression = Compression::None;
+        let timestamp = clock::wall_ms();
         BatchSpec { first, count: 1, padding: 0, compression, producer: None, timestamp, scatter_ms: 0 }
     }
 }
@@ -231,7 +232,9 @@ mod tests {
 
     fn spec(compression: Compression) -> BatchSpec {
         let first = Content { client: 3, stream: 1, counter: 7 };
-        let (count, padding, timestamp) = (4, 50, 1_000);
+        let count = 4;
+        let padding = 50;
+        let timestamp = 1_000;
         BatchSpec { first, count, padding, compression, producer: None, timestamp, scatter_ms: 50 }
     }
 

@@ -99,7 +99,8 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
             Some((_, Err(error))) => return Filtered { bad: Some(error), ..filtered },
             Some((base, Ok(batch))) => (base, batch.last_offset, batch.records),
         };
-        let (producer_id, attributes) = ((&header[PRODUCER_ID_AT..]).get_i64(), header[ATTRIBUTES_AT + 1]);
+        let producer_id = (&header[PRODUCER_ID_AT..]).get_i64();
+        let attributes = header[ATTRIBUTES_AT + 1];
         while let Some(Aborted { producer_id, .. }) = ahead.next_if(|next| next.first_offset <= last) {
             // librdkafka ends only one of them at the marker, and then skips the producer's committed records.
             if !aborting.insert(producer_id) {

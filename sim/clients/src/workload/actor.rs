@@ -116,7 +116,8 @@ impl Actor {
 
     /// Records a new membership in a group that may use the consumer protocol, and returns its number.
     pub fn begin_membership(&self, group: &Arc<str>) -> u64 {
-        let (membership, client) = (self.history().next_id(), self.cluster.client());
+        let membership = self.history().next_id();
+        let client = self.cluster.client();
         self.record(Event::Group(GroupEvent::Began { membership, client, group: group.clone() }));
         membership
     }
@@ -129,7 +130,8 @@ impl Actor {
 
     /// Records a response that no correct broker sends.
     pub fn unexpected(&self, detail: String) {
-        let (client, at) = (self.cluster.client(), self.history().now());
+        let client = self.cluster.client();
+        let at = self.history().now();
         self.record(Event::Malformed { client, detail, at });
     }
 

@@ -96,7 +96,9 @@ pub async fn send_commit_from<'a>(
         topics.entry(&tp.topic).or_default().push(part);
         let commit = actor.history().next_id();
         numbers.insert((tp.topic.to_string(), tp.partition), commit);
-        let (group, generation, at) = (by.group.clone(), by.generation, actor.history().now());
+        let group = by.group.clone();
+        let generation = by.generation;
+        let at = actor.history().now();
         actor.record(Event::CommitSent { commit, group, tp: tp.clone(), offset: *offset, generation, at });
     }
     let of_topic = |(topic, parts)| {
@@ -249,7 +251,8 @@ pub async fn fetch_committed(
     let answered = response.groups.iter_mut().flat_map(|it| &mut it.topics);
     answered.for_each(|it| it.name = name_of(&ids, it.topic_id, &it.name));
     let Some(found) = offsets_in(&response) else { return Ok(None) };
-    let (mut committed, broker) = (BTreeMap::new(), connection.broker());
+    let mut committed = BTreeMap::new();
+    let broker = connection.broker();
     let event = |tp, offset| Event::Committed { group: group.clone(), tp, offset, broker, span };
     for (topic, partition, offset, metadata) in found {
         let Some(tp) = partitions.iter().find(|tp| *tp.topic == *topic && tp.partition == partition) else {

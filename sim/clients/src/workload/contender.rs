@@ -30,7 +30,8 @@ pub async fn run(actor: &mut Actor) {
             continue;
         };
         actor.cluster.worked();
-        let (call, at) = (actor.history().next_id(), actor.history().now());
+        let call = actor.history().next_id();
+        let at = actor.history().now();
         let topic = format!("shared-{}", at.as_secs() / NAME_LASTS_S);
         let op = next.unwrap_or_else(|| draw(actor));
         let broker = connection.broker();

@@ -173,7 +173,8 @@ async fn produce(
 ) {
     // The first acknowledgement on a new topic must come in time too.
     let mut last_ack = clock::now();
-    let (mut lost_at, mut asked_at) = (None, last_ack);
+    let mut lost_at = None;
+    let mut asked_at = last_ack;
     let mut was_refused = false;
     for counter in 0.. {
         if lost_at.is_none() && *stage.borrow() == Stage::Lost {

@@ -44,7 +44,8 @@ impl Plan {
             // A group returns to the classic protocol only when all its members use that.
             let classic_percent = *rng.pick(&[0, 0, 20, 60]);
             for _ in 0..*size {
-                let (group, is_static) = (group(number), rng.chance(0.25));
+                let group = group(number);
+                let is_static = rng.chance(0.25);
                 let role = GroupRole::Subscribe { group, is_static, classic_percent };
                 self.add_client(rng, Role::Grouped(role));
             }

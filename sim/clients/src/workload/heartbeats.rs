@@ -99,7 +99,9 @@ impl ConsumerMember {
 
     /// Stops using the revoked partitions. The next heartbeat tells the coordinator.
     pub fn release(&mut self, actor: &Actor) {
-        let (membership, partitions, at) = (self.number(), self.revoked(), actor.history().now());
+        let membership = self.number();
+        let partitions = self.revoked();
+        let at = actor.history().now();
         if !partitions.is_empty() {
             self.now.owned.retain(|tp, _| !partitions.contains(tp));
             actor.record(Event::Group(GroupEvent::Released { membership, partitions, at }));
@@ -108,13 +110,16 @@ impl ConsumerMember {
 
     /// The identity for the member's commits.
     pub fn committer(&self) -> Committer {
-        let (group, member, instance) = (self.group.clone(), self.id.clone(), self.instance.clone());
+        let group = self.group.clone();
+        let member = self.id.clone();
+        let instance = self.instance.clone();
         Committer { group, generation: self.now.epoch, member, instance }
     }
 
     /// Records a step for the checker `undisturbed`.
     pub fn note(&self, actor: &Actor, step: MemberStep, span: Span) {
-        let (client, group) = (actor.cluster.client(), self.group.clone());
+        let client = actor.cluster.client();
+        let group = self.group.clone();
         actor.record(Event::Member { client, group, generation: self.now.epoch, step, span });
     }
 
@@ -197,14 +202,16 @@ impl ConsumerMember {
         broker: usize,
         span: Span,
     ) {
-        let (epoch, interval_ms) = (response.member_epoch, response.heartbeat_interval_ms);
+        let epoch = response.member_epoch;
+        let interval_ms = response.heartbeat_interval_ms;
         self.interval = Duration::from_millis(interval_ms.max(0) as u64);
         if let Some(id) = response.member_id.filter(|_| self.id.is_empty()) {
             self.id = id.to_string();
         }
         let is_valid = epoch >= self.now.epoch.max(1) && interval_ms > 0 && self.interval < self.session;
         if !is_valid || self.id.is_empty() {
-            let (id, former) = (&self.id, self.now.epoch);
+            let id = &self.id;
+            let former = self.now.epoch;
             actor.unexpected(format!(
                 "member {id:?} in epoch {former} got epoch {epoch} and an interval of {interval_ms} ms"
             ));
@@ -245,7 +252,8 @@ impl ConsumerMember {
                 self.reset(self.has_strays || actor.cluster.rng().chance(0.3));
             }
             _ => {
-                let (group, epoch) = (&self.group, self.now.epoch);
+                let group = &self.group;
+                let epoch = self.now.epoch;
                 actor.unexpected(format!(
                     "a heartbeat in epoch {epoch} of {group} was answered with error {error}"
                 ));

@@ -80,7 +80,8 @@ pub async fn run(actor: &mut Actor) {
         }
         // One that has written for long: its sequences soon begin anew with 0.
         let first_sequence = if actor.cluster.rng().chance(0.2) { i32::MAX - 30 } else { 0 };
-        let (pending, batches_created) = (VecDeque::new(), 0);
+        let pending = VecDeque::new();
+        let batches_created = 0;
         let mut producer = Producer { actor, partitions, id, pending, batches_created, first_sequence };
         if producer.produce().await {
             return;
@@ -291,7 +292,9 @@ impl Producer<'_> {
         let is_next = !failed.iter().any(|other| other.partition == batch.partition);
         match answer.error {
             0 | DUPLICATE_SEQUENCE => {
-                let (tp, first, count) = (tp.clone(), batch.first, batch.count);
+                let tp = tp.clone();
+                let first = batch.first;
+                let count = batch.count;
                 let base = (answer.error == 0 && answer.base_offset >= 0).then_some(answer.base_offset);
                 // Kafka answers a duplicate with its batch's timestamp, also if that is the producer's.
                 let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
@@ -300,7 +303,9 @@ impl Producer<'_> {
                 Ok(())
             }
             error if is_about_sequence(error) && is_next => {
-                let (tp, first, at) = (tp.clone(), batch.first, span.done);
+                let tp = tp.clone();
+                let first = batch.first;
+                let at = span.done;
                 let error = format!("error {error}");
                 self.actor.record(Event::SequenceRejected { tp, first, error, at, by: Some((broker, span)) });
                 Err((batch, SessionEnd::StartOver))

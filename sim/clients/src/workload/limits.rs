@@ -26,10 +26,12 @@ pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallE
     let request =
         |version| produce_request(version, -1, TIMEOUT_MS, (&tp.topic, tp.id), vec![(tp.partition, bytes)]);
     let (response, span) = actor.cluster.call(&connection, 7, request).await?;
-    let (tp, count) = (tp.clone(), 1);
+    let tp = tp.clone();
+    let count = 1;
     match ProduceAnswer::all(&response)[..] {
         [ProduceAnswer { error: 0, base_offset, append_time, .. }] if expected.contains(&0) => {
-            let (base, append_time) = (Some(base_offset), (append_time >= 0).then_some(append_time));
+            let base = Some(base_offset);
+            let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
         }
         [ProduceAnswer { error, .. }] if expected.contains(&error) => {
@@ -53,7 +55,8 @@ pub fn padded_to(batch: BatchSpec, len: usize) -> BatchSpec {
 
 /// A batch with one record: its description, its bytes, and the right error codes.
 fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) {
-    let (rng, small) = (actor.cluster.rng(), BatchSpec { padding: 30, ..BatchSpec::single(first) });
+    let rng = actor.cluster.rng();
+    let small = BatchSpec { padding: 30, ..BatchSpec::single(first) };
     let compressed =
         |spec: BatchSpec| encode_batch(&BatchSpec { compression: compression(rng, actor.plan.zstd), ..spec });
     let of_len = |len| encode_batch(&padded_to(small, len));

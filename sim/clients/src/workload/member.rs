@@ -58,7 +58,8 @@ pub async fn run(actor: &mut Actor) {
     let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
     let group: Arc<str> = format!("{group}-{topic}").into();
     let mut membership = Membership::new(actor, group, instance, session_ms);
-    let (mut op, mut goal) = (None, None);
+    let mut op = None;
+    let mut goal = None;
     loop {
         if !actor.works() && op.is_none() {
             let what = format!("be a member of {}, which commits to the end", membership.group);
@@ -98,7 +99,8 @@ impl<'a> Generation<'a> {
         membership: &'a mut Membership,
         partitions: &'a [TopicPartition],
     ) -> Self {
-        let (reading, committed) = (Reading::new(actor.cluster.rng().chance(0.5)), BTreeMap::new());
+        let reading = Reading::new(actor.cluster.rng().chance(0.5));
+        let committed = BTreeMap::new();
         Self { connection, membership, partitions, reading, committed, has_committed: false, idle: true }
     }
 

@@ -66,13 +66,17 @@ impl Membership {
 
     /// Such a member that knows only the common protocol.
     pub fn with_one_protocol(group: Arc<str>, instance: Option<String>, session_ms: i32) -> Self {
-        let (member, generation, protocol) = (String::new(), -1, String::new());
+        let member = String::new();
+        let generation = -1;
+        let protocol = String::new();
         Self { group, instance, session_ms, member, generation, protocols: vec![PROTOCOL], protocol }
     }
 
     /// The identity for the member's commits.
     pub fn committer(&self) -> Committer {
-        let (group, member, instance) = (self.group.clone(), self.member.clone(), self.instance.clone());
+        let group = self.group.clone();
+        let member = self.member.clone();
+        let instance = self.instance.clone();
         Committer { group, generation: self.generation, member, instance }
     }
 
@@ -89,7 +93,8 @@ impl Membership {
 
     fn note(&self, actor: &Actor, step: MemberStep, span: Option<Span>) {
         let span = span.unwrap_or_else(|| actor.history().since(actor.history().now()));
-        let (client, group) = (actor.cluster.client(), self.group.clone());
+        let client = actor.cluster.client();
+        let group = self.group.clone();
         actor.record(Event::Member { client, group, generation: self.generation, step, span });
     }
 
@@ -160,7 +165,8 @@ impl Membership {
                     self.generation = response.generation_id;
                     self.protocol = response.protocol_name.map(|name| name.to_string()).unwrap_or_default();
                     if !self.protocols.contains(&self.protocol.as_str()) {
-                        let (chosen, known) = (&self.protocol, &self.protocols);
+                        let chosen = &self.protocol;
+                        let known = &self.protocols;
                         actor.unexpected(format!(
                             "a group has the protocol {chosen:?}, and a member knows {known:?}"
                         ));

@@ -94,7 +94,8 @@ impl TopicClient {
         if !producer.identity.is_known() {
             self.init(producer, connection.clone()).await?;
         }
-        let (rng, Identity { producer_id: id, epoch, .. }) = (self.cluster.rng(), producer.identity.clone());
+        let rng = self.cluster.rng();
+        let Identity { producer_id: id, epoch, .. } = producer.identity.clone();
         let sequence = producer.sequences.entry(partition).or_default();
         let spec = BatchSpec {
             count: rng.range(1..6) as u32,

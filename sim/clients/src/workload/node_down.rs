@@ -36,7 +36,8 @@ pub struct Down {
 /// Creates, grows and fills the topic through the `others`, given by id and address. An error says what was wrong.
 pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -> Result<(), String> {
     let (up, bootstrap): (Vec<i32>, Vec<SocketAddr>) = others.into_iter().unzip();
-    let (replicas, absent) = (up.len() + 1, down.node);
+    let replicas = up.len() + 1;
+    let absent = down.node;
     // One broker answers all requests, so each response shows the changes before it.
     let mut cluster = client(seed, "node-down", &bootstrap[..1]);
     let skewed = common::assigned("skewed", &[&up[..1]; SKEW]);
@@ -80,7 +81,8 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
 
 /// Waits until all replicas of the topic are in sync.
 pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
-    let (asked, replicas) = (bootstrap[0], bootstrap.len());
+    let asked = bootstrap[0];
+    let replicas = bootstrap.len();
     let mut cluster = client(seed, "node-back", &bootstrap);
     loop {
         let metadata = call(&mut cluster, asked, common::metadata(TOPIC)).await;

@@ -24,7 +24,8 @@ pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallEr
         return Err(CallError::TimedOut);
     }
     if actor.cluster.rng().chance(0.6) {
-        let (commit, at) = (actor.history().next_id(), actor.history().now());
+        let commit = actor.history().next_id();
+        let at = actor.history().now();
         let group = by.group.clone();
         actor.record(Event::CommitSent { commit, group, tp: tp.clone(), offset: -1, generation: -1, at });
         if !delete(actor, &connection, tp).await? {

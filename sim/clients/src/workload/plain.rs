@@ -149,7 +149,8 @@ async fn record_response(actor: &mut Actor, oldest: Option<(Pending<'_, ProduceR
         }
         [ProduceAnswer { error: 0, base_offset, append_time, .. }] => {
             actor.cluster.worked();
-            let (base, append_time) = (Some(base_offset), (append_time >= 0).then_some(append_time));
+            let base = Some(base_offset);
+            let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             true
         }

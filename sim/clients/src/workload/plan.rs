@@ -138,7 +138,8 @@ pub enum Role {
 impl TopicPlan {
     /// A topic with the default configuration that is created at the start, and keeps its records.
     pub(super) fn new(name: &str, partitions: i32, sync: bool) -> Self {
-        let (name, configs) = (name.to_owned(), BTreeMap::new());
+        let name = name.to_owned();
+        let configs = BTreeMap::new();
         Self { name, partitions, auto: false, sync, trim: TrimPlan::Never, configs }
     }
 
@@ -165,7 +166,8 @@ impl Plan {
         let zstd = rng.chance(0.3);
         let roles = roles(rng, &topics).into_iter().enumerate();
         let clients = roles.map(|(number, role)| client(rng, number, role)).collect();
-        let (seed, offsets_sync) = (rng.u64(), default_sync);
+        let seed = rng.u64();
+        let offsets_sync = default_sync;
         let idle_partitions = if rng.chance(0.02) { rng.range(300..2_001) as i32 } else { 0 };
         Self {
             seed,

@@ -216,7 +216,8 @@ impl Reading {
             actor.unexpected(format!("a fetch brought {}-{}, which was not asked for", key.0, key.1));
             return Ok(());
         };
-        let (tp, position) = (partition.tp.clone(), partition.position);
+        let tp = partition.tp.clone();
+        let position = partition.position;
         let reader = Reader { client: actor.cluster.client(), pass: partition.pass };
         match part.error {
             0 if part.preferred >= 0 => _ = self.replicas.preferred.insert(key, part.preferred),
@@ -230,7 +231,8 @@ impl Reading {
                 if let Some(last) = decoded.records.last() {
                     partition.position = last.offset + 1;
                     partition.corrupt_since = None;
-                    let (hw, records) = (part.high_watermark, decoded.records);
+                    let hw = part.high_watermark;
+                    let records = decoded.records;
                     actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
                     actor.cluster.worked();
                 }
@@ -291,8 +293,8 @@ fn note_size(actor: &Actor, fetched: &[Fetched], limits: FetchLimits) {
     // A batch begins with its offset and the length of the rest.
     let first_len =
         |part: &Fetched| Some(12 + u64::from(u32::from_be_bytes(*part.records.get(8..)?.first_chunk()?)));
-    let (bytes, limit) =
-        (fetched.iter().map(|part| part.records.len() as u64).sum::<u64>(), limits.max_bytes as u64);
+    let bytes = fetched.iter().map(|part| part.records.len() as u64).sum::<u64>();
+    let limit = limits.max_bytes as u64;
     let is_over = bytes > limit + fetched.iter().filter_map(first_len).max().unwrap_or_default();
     if is_over
         && actor.cluster.release().is_none()

@@ -51,8 +51,8 @@ pub fn grow(topic: &str, count: i32) -> CreatePartitionsRequest {
 
 /// Deletes topics by their names.
 pub fn delete(version: i16, topics: &[&str]) -> DeleteTopicsRequest {
-    let (request, names) =
-        (DeleteTopicsRequest::default().with_timeout_ms(TIMEOUT_MS), topics.iter().copied().map(topic_name));
+    let request = DeleteTopicsRequest::default().with_timeout_ms(TIMEOUT_MS);
+    let names = topics.iter().copied().map(topic_name);
     match version {
         6.. => {
             request.with_topics(names.map(|name| DeleteTopicState::default().with_name(Some(name))).collect())

@@ -14,7 +14,9 @@ const TIMEOUT_MS: i32 = 5_000;
 /// Creates all topics without automatic creation. Retries until they exist.
 pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
     let _op = cluster.history().begin(cluster.client(), "create the topics");
-    let (idle, transactional, subscribed) = (plan.idle_topics(), plan.txn_topics(), plan.group_topics());
+    let idle = plan.idle_topics();
+    let transactional = plan.txn_topics();
+    let subscribed = plan.group_topics();
     if !idle.is_empty() {
         norn_env::sometimes!("a world has hundreds of idle partitions");
     }
@@ -55,7 +57,8 @@ async fn create(
             0 | TOPIC_ALREADY_EXISTS => {
                 if let Some(topic) = topics.iter().find(|topic| *topic.name == **result.name) {
                     let (topic, count) = (topic.name.as_str().into(), topic.partitions);
-                    let (id, at) = (Uuid::nil(), cluster.history().now());
+                    let id = Uuid::nil();
+                    let at = cluster.history().now();
                     cluster.history().record(Event::PartitionsAcked { topic, id, count, at });
                 }
                 created.push(result.name.to_string());
@@ -69,7 +72,8 @@ async fn create(
                     .is_some_and(|it| it.contains("cannot use the remote storage"));
                 tracing::debug!(topic = ?result.name, error, message = ?result.error_message, "not created");
                 if matches!(error, 17 | 37 | 38 | 40 | 42) && !lacks_brokers && !lacks_store {
-                    let (client, at) = (cluster.client(), cluster.history().now());
+                    let client = cluster.client();
+                    let at = cluster.history().now();
                     let detail =
                         format!("creating {:?}: error {error}: {:?}", result.name, result.error_message);
                     cluster.history().record(Event::Malformed { client, detail, at });

@@ -48,7 +48,8 @@ impl Plan {
     pub fn add_share_groups(&mut self, rng: &Stream, may_lack_level: bool) {
         let topics = vec![self.topics.len()];
         self.topics.push(topic(rng, self.default_sync));
-        let (window, records_max) = (rng.range(1..4) as usize, *rng.pick(&[3, 12, 12]));
+        let window = rng.range(1..4) as usize;
+        let records_max = *rng.pick(&[3, 12, 12]);
         self.add_paced(rng, Role::Idempotent { topics, window, acks: -1, records_max, padding_max: 20 }, 400);
         let groups = if rng.chance(0.25) { 2 } else { 1 };
         for number in 0..groups {

@@ -41,7 +41,8 @@ impl Names {
     fn next(&mut self, actor: &Actor) -> Arc<str> {
         self.next += 1;
         let name: Arc<str> = format!("own-{}-{}-{}", actor.cluster.client(), self.process, self.next).into();
-        let (sync, append_time) = (actor.plan.default_sync, actor.plan.default_append_time);
+        let sync = actor.plan.default_sync;
+        let append_time = actor.plan.default_append_time;
         let facts = TopicFacts { sync, trim: Trim::Never, append_time };
         actor.record(Event::Topic { topic: name.clone(), facts });
         name
@@ -122,7 +123,9 @@ async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     };
     match result.error_code {
         0 if !result.topic_id.is_nil() => {
-            let (topic, id, at) = (name.clone(), result.topic_id, span.done);
+            let topic = name.clone();
+            let id = result.topic_id;
+            let at = span.done;
             actor.record(Event::PartitionsAcked { topic, id, count: 1, at });
             Some(id)
         }
@@ -181,8 +184,9 @@ async fn produce(
     let (response, span) = pending.answer(actor.cluster.deadline()).await.ok()?;
     match ProduceAnswer::all(&response)[..] {
         [ProduceAnswer { error: 0, base_offset, append_time, .. }] => {
-            let (tp, base, append_time) =
-                (tp.clone(), Some(base_offset), (append_time >= 0).then_some(append_time));
+            let tp = tp.clone();
+            let base = Some(base_offset);
+            let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             Some(0)
         }
@@ -198,7 +202,8 @@ async fn produce(
 /// Forbids records of the usual size and permits them again. The leader must follow each change soon. Returns whether all other
 /// requests succeeded.
 async fn limit_records(actor: &mut Actor, tp: &TopicPartition) -> bool {
-    let (stream, mut counter) = (actor.new_stream(), 0);
+    let stream = actor.new_stream();
+    let mut counter = 0;
     for (limit, expected) in [(Some(SMALL_BYTES), MESSAGE_TOO_LARGE), (None, 0)] {
         if !set_config(actor, &tp.topic, "max.message.bytes", limit).await {
             return false;
@@ -255,7 +260,9 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let Ok((response, span)) = actor.cluster.call(&connection, 0, |_| request).await else { return false };
     match response.results.first().map(|result| result.error_code) {
         Some(0) => {
-            let (topic, id, at) = (tp.topic.clone(), tp.id, span.done);
+            let topic = tp.topic.clone();
+            let id = tp.id;
+            let at = span.done;
             actor.record(Event::PartitionsAcked { topic, id, count: total, at });
         }
         None | Some(UNKNOWN_TOPIC_OR_PARTITION | INVALID_PARTITIONS) => {

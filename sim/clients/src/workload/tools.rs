@@ -210,8 +210,8 @@ impl Tools {
         tp: &TopicPartition,
         offset: i64,
     ) -> Option<(Range<i64>, Bytes)> {
-        let (connection, mut fetcher) =
-            (self.cluster.connect(leader).await.ok()?, Fetcher::new(FETCH_BY_NAME, false));
+        let connection = self.cluster.connect(leader).await.ok()?;
+        let mut fetcher = Fetcher::new(FETCH_BY_NAME, false);
         let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
         let limits =
             FetchLimits { max_wait_ms: 100, min_bytes: 1, max_bytes: 1 << 16, partition_max_bytes: 1 << 16 };

@@ -31,7 +31,9 @@ pub enum Blunder {
 
 impl Operator {
     pub(super) async fn blunder(&mut self, change: &Fault, host: &BrokerHost, blunder: Blunder) {
-        let (image, node, voters) = (self.newest.image(), host.node(), self.newest.voters());
+        let image = self.newest.image();
+        let node = host.node();
+        let voters = self.newest.voters();
         let needs_all =
             |topic: &Topic| topic.partitions().all(|(_, it)| it.target().len() >= image.brokers().count());
         let is_unsafe = match blunder {
@@ -66,8 +68,9 @@ impl Operator {
 
     /// The answer, if another voter was down throughout.
     async fn demote_carelessly(&mut self, host: &BrokerHost) -> Option<i16> {
-        let (members, voters, hosts) =
-            (self.newest.members(), self.newest.voters(), self.injector.brokers.clone());
+        let members = self.newest.members();
+        let voters = self.newest.voters();
+        let hosts = self.injector.brokers.clone();
         let own = members.of_node(host.node().0 as u64).find(|raft_id| members.is_voter(*raft_id))?;
         let known_since = world().elapsed().saturating_sub(host.silence_timeout() + KNOWN_WITHIN);
         let change = Fault::Demote { broker: host.index };

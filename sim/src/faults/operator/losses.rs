@@ -22,7 +22,8 @@ pub struct Refounded(pub u64);
 impl Operator {
     pub(super) async fn unclean_election(&mut self, change: &Fault) {
         let Fault::UncleanElection { ref topic, partition, lag_ms, down_ms } = *change else { return };
-        let (image, injector) = (self.newest.image(), self.injector.clone());
+        let image = self.newest.image();
+        let injector = self.injector.clone();
         let partition = image.topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(partition)));
         let Some((partition, leader)) = partition.and_then(|it| Some((it, it.leader?))) else { return };
         self.begin(change);
@@ -75,7 +76,8 @@ impl Operator {
         if !injector.comes_true(injector.end, is_ready).await || self.newest.voters().len() < 3 {
             return;
         }
-        let (hosts, voters) = (members(&injector.brokers), self.newest.voters());
+        let hosts = members(&injector.brokers);
+        let voters = self.newest.voters();
         self.begin(change);
         self.log(|log| (log.needs_all_voters, log.unclean) = (true, log.unclean.max(Unclean::OnRequest)));
         hosts.iter().for_each(|host| host.set_presence(Presence::Lost));
@@ -112,7 +114,8 @@ impl Operator {
 /// Runs `norn metadata recover` on a stopped node, with the reports of other survivors. Without a list it only makes its own.
 async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
     loop {
-        let (config, others) = (host.config(), others.clone());
+        let config = host.config();
+        let others = others.clone();
         let command = async move {
             let mut survivor = Survivor::open(&config).await?;
             let done = async {

@@ -76,7 +76,8 @@ struct Operator {
 
 /// Makes the changes of the tape, whose times count from now. Returns when the cluster has completed them, or with those that it has not.
 pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<Finding> {
-    let (start, mut rows) = (clock::now(), Tasks::new());
+    let start = clock::now();
+    let mut rows = Tasks::new();
     for kinds in KINDS {
         let changes =
             Vec::from_iter(tape.faults.iter().filter(|it| kinds.contains(&it.fault.kind())).cloned());
@@ -166,7 +167,8 @@ impl Operator {
     }
 
     async fn overdue(&mut self, what: &str) -> Finding {
-        let (image, waits) = (self.newest.image(), self.tools().waits().await);
+        let image = self.newest.image();
+        let waits = self.tools().waits().await;
         let moving = image.reassignments().next();
         let moving =
             moving.map(|(topic, index, partition)| format!("; {}-{index} is {partition:?}", topic.name));

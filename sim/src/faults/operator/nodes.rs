@@ -34,7 +34,8 @@ impl Operator {
 
     /// Gives the node a vote, or takes it.
     pub(super) async fn set_vote(&mut self, change: &Fault, host: &BrokerHost, votes: bool) {
-        let (node, voters) = (host.node(), self.newest.voters());
+        let node = host.node();
+        let voters = self.newest.voters();
         let others = voters.iter().filter(|voter| **voter != node).count();
         if !host.is_member() || !self.may_change_nodes() || voters.contains(&node) == votes || others == 0 {
             return;
@@ -72,7 +73,8 @@ impl Operator {
     }
 
     pub(super) async fn remove(&mut self, host: &BrokerHost, is_dead: bool, cancel_after_ms: u64) {
-        let (node, voters) = (host.node(), self.newest.voters());
+        let node = host.node();
+        let voters = self.newest.voters();
         let others = voters.iter().filter(|voter| **voter != node).count();
         let brokers =
             self.injector.brokers.iter().filter(|other| other.is_broker() && other.key != host.key).count();
@@ -135,7 +137,8 @@ impl Operator {
 
     /// Sends the request that the removal lacks, if any.
     async fn urge_removal(&mut self, host: &BrokerHost) {
-        let (node, image) = (host.node(), self.newest.image());
+        let node = host.node();
+        let image = self.newest.image();
         if image.is_leaving(node) || self.newest.has_removed(node) {
             return;
         }
@@ -165,8 +168,10 @@ impl Operator {
 
     /// Raises the level as far as the builds of all hosts permit.
     pub(super) async fn upgrade(&mut self, change: &Fault) {
-        let (hosts, image) = (self.injector.brokers.clone(), self.newest.image());
-        let (level, highest) = (image.feature_level().0, FeatureLevel::HIGHEST.0);
+        let hosts = self.injector.brokers.clone();
+        let image = self.newest.image();
+        let level = image.feature_level().0;
+        let highest = FeatureLevel::HIGHEST.0;
         // Only a registered node that has never run the new build is certain to prevent it.
         let objects = |host: &&BrokerHost| {
             host.largest_setting(LEVEL_MAX, highest.into()) == u64::from(level)

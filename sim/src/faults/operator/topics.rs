@@ -64,7 +64,8 @@ impl Operator {
 
     pub(super) async fn recreate(&mut self, change: &Fault) {
         let Fault::Recreate { ref topic } = *change else { return };
-        let (newest, began) = (self.newest.clone(), world().elapsed());
+        let newest = self.newest.clone();
+        let began = world().elapsed();
         let found = || newest.image().topic_by_name(topic).map(|it| (it.id, it.partition_count()));
         let Some(((id, _), plan)) = found().zip(self.plan_of(topic)) else { return };
         self.begin(change);

@@ -91,7 +91,8 @@ impl FaultInjector {
             return;
         };
         self.note(fault);
-        let (key, reloaded_ms) = (self.brokers[broker].key, keys.tls.reloaded_within().as_millis() as u64);
+        let key = self.brokers[broker].key;
+        let reloaded_ms = keys.tls.reloaded_within().as_millis() as u64;
         let valid_ms = (reloaded_ms + EXPIRES_AFTER_MS).min(for_ms);
         // The last second of a certificate is still valid.
         let last_ms = clock::wall_ms() + ClockCtl::current().error_ms(key) + valid_ms as i64 - 1_000;
@@ -105,7 +106,8 @@ impl FaultInjector {
 
     /// Repairs a broker's files after some time. If they keep a process from starting, the operator repairs them at once.
     async fn renew_after(&self, keys: &Keys, broker: usize, for_ms: u64) {
-        let (host, until) = (&self.brokers[broker], self.after_ms(for_ms));
+        let host = &self.brokers[broker];
+        let until = self.after_ms(for_ms);
         let exits = host.exits().len();
         let is_refused = || host.exits()[exits..].iter().any(|exit| !exit.served);
         while clock::now() < until && !is_refused() {

@@ -27,8 +27,10 @@ pub(super) struct Verified(BTreeMap<ObjectId, (String, Vec<BatchHeader>)>);
 impl Verified {
     /// The manifest with this name, if the store has each of its offsets once, and all are of one log.
     pub fn manifest(&mut self, name: &str, expected: &Expected<'_>) -> Result<Manifest, String> {
-        let (manifest, store) = (manifest(name)?, store());
-        let (mut next, mut last) = (manifest.start, None);
+        let manifest = manifest(name)?;
+        let store = store();
+        let mut next = manifest.start;
+        let mut last = None;
         for entry in &manifest.objects {
             if entry.first > next {
                 return Err(format!("{name} lacks the offsets {next}..{}", entry.first));
@@ -45,7 +47,8 @@ impl Verified {
             }
             let ends = batches.first().into_iter().chain(batches.last());
             for batch in ends.filter(|it| it.base_offset >= expected.exact_from.max(manifest.start)) {
-                let (offset, epoch) = (batch.base_offset, batch.leader_epoch);
+                let offset = batch.base_offset;
+                let epoch = batch.leader_epoch;
                 if manifest.epoch_at(offset) != Some(epoch) {
                     return Err(format!(
                         "offset {offset} is of epoch {epoch}, and {name} has {:?}",
@@ -92,7 +95,8 @@ fn read(
     }
     let mut batches = vec![];
     for (header, batch) in BatchIter::new(&bytes[..entry.bytes as usize]).map_while(Result::ok) {
-        let (offset, epoch) = (header.base_offset, header.leader_epoch);
+        let offset = header.base_offset;
+        let epoch = header.leader_epoch;
         if offset >= expected.exact_from && !expected.written.has(&header, batch) {
             return Err(format!(
                 "{name} has a batch at offset {offset} that the leader of epoch {epoch} has not written"

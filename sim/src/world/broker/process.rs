@@ -72,7 +72,9 @@ pub(super) async fn run(
             state.presence != Presence::Member && error.as_ref().is_none_or(|it| it.contains(REMOVED));
         let explained =
             state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
-        let (incarnation, served, at) = (state.incarnation, state.served, world().elapsed());
+        let incarnation = state.incarnation;
+        let served = state.served;
+        let at = world().elapsed();
         state.exits.push(Exit { broker: index, incarnation, served, at, error, explained });
         incarnation
     };

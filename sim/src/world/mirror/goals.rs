@@ -126,15 +126,16 @@ fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -
 
 /// `asked_at` has the source's high watermarks when the promotion began.
 pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
-    let (copy, mirror) = (pair.copy().ok_or("it is gone")?, &pair.shared.mirror);
+    let copy = pair.copy().ok_or("it is gone")?;
+    let mirror = &pair.shared.mirror;
     for index in 0..copy.partition_count() {
         reader.produce(index).await.ok_or(format!("partition {index} takes no record"))?;
     }
     let contents = reader.read_all(&copy).await?;
     let staying = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
     let moved = reader.committed(MOVED_GROUP).await.ok_or(NO_COORDINATOR)?;
-    let (has_records, has_offsets) =
-        (!mirror.may_have_lost(pair.name()), !mirror.may_have_lost(OFFSETS_TOPIC));
+    let has_records = !mirror.may_have_lost(pair.name());
+    let has_offsets = !mirror.may_have_lost(OFFSETS_TOPIC);
 
     for (index, offset, content) in reader.acked.iter().filter(|_| has_records) {
         let Contents { offsets, records } = &contents[*index as usize];

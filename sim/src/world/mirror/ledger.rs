@@ -84,8 +84,8 @@ impl Ledger {
             ) if log.topic.starts_with(PREFIX) => {
                 let original = self.originals.entry(log.partition_id()).or_default();
                 for written @ (Batch { header, bytes }, base) in batches {
-                    let (records, producer) =
-                        (decode(written, *log_append_time).records.into_iter(), header.producer_id);
+                    let records = decode(written, *log_append_time).records.into_iter();
+                    let producer = header.producer_id;
                     let entries = match EndMarker::of_batch(header, bytes) {
                         Some(marker) => vec![Entry::Marker { producer, is_commit: marker.is_commit }],
                         None if header.is_transactional() => {

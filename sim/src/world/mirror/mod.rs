@@ -190,7 +190,8 @@ pub fn start(
 
 fn observed(shared: Shared) -> Arc<Shared> {
     let shared = Arc::new(shared);
-    let (of_source, of_mirror) = (shared.clone(), shared.clone());
+    let of_source = shared.clone();
+    let of_mirror = shared.clone();
     super::observe(&shared.source.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
             of_source.ledger.lock().observe_source(node::current(), observation);

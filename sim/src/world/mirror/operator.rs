@@ -67,7 +67,8 @@ impl Commands {
 
     /// Repeats a command until the mirror exists, or is gone. Below its feature level it is refused, and retries end with the faults.
     async fn repeat(&mut self, command: Command, exists: bool) -> Checked {
-        let (shared, mut calm_since) = (self.shared.clone(), clock::now());
+        let shared = self.shared.clone();
+        let mut calm_since = clock::now();
         tracing::info!(target: "norn_sim::fault", "{command:?}");
         while shared.mirror.image().mirror(NAME).is_some() != exists {
             if shared.has_faults() {
@@ -88,7 +89,8 @@ impl Commands {
 }
 
 pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
-    let (mut commands, name) = (Commands::new(&shared, "mirror-operator"), NAME.to_owned());
+    let mut commands = Commands::new(&shared, "mirror-operator");
+    let name = NAME.to_owned();
     shared.wait_until(shared.spec.create_ms).await;
     let create =
         Command::Create { name: name.clone(), options: prepare(&shared), replace: false, dry_run: false };
@@ -116,7 +118,8 @@ fn prepare(Shared { spec, has_acls, .. }: &Shared) -> MirrorOptions {
         );
         write_file(&Path::new(CONFIG_DIR).join(format!("{NAME}.properties")), text.as_bytes());
     }
-    let (from, all) = ((!spec.has_login).then(|| servers(9092)), format!("{PREFIX}.*"));
+    let from = (!spec.has_login).then(|| servers(9092));
+    let all = format!("{PREFIX}.*");
     MirrorOptions { from, topics: all.clone(), groups: all, acls: *has_acls, rate: spec.rate }
 }
 
@@ -133,7 +136,8 @@ struct Operator {
 
 /// Leads a topic to its promotion, and checks it before and after that.
 async fn lead(pair: Pair) {
-    let (commands, mut reader) = (Commands::new(&pair.shared, pair.name()), Reader::new(pair.clone()));
+    let commands = Commands::new(&pair.shared, pair.name());
+    let mut reader = Reader::new(pair.clone());
     let mut operator =
         Operator { pair: pair.clone(), commands, rng: pair.rng("operator"), deleted: None, asked_at: None };
     let work = async {
@@ -218,7 +222,8 @@ impl Operator {
     }
 
     async fn conclude(&mut self, reader: &mut Reader) -> Checked {
-        let (pair, began) = (self.pair.clone(), clock::now());
+        let pair = self.pair.clone();
+        let began = clock::now();
         while !pair.is_promoted() {
             let lack = match goals::caught_up(&pair, reader).await {
                 Ok(()) if self.delete_if_halted().await => "the halted copy is not deleted".to_owned(),
@@ -244,7 +249,8 @@ impl Operator {
         }
         // The offsets of a deleted copy have gone with it.
         reader.moved.retain(|_| self.deleted.is_none());
-        let (began, asked_at) = (clock::now(), self.asked_at.clone().unwrap_or_default());
+        let began = clock::now();
+        let asked_at = self.asked_at.clone().unwrap_or_default();
         while let Err(lack) = goals::moved(&pair, reader, &asked_at).await {
             if self.may_give_up(began) {
                 break;
@@ -270,7 +276,8 @@ impl Operator {
             return Ok(());
         }
         self.commands.send(&Command::Status { name: Some(NAME.to_owned()) }).await;
-        let (name, said) = (self.pair.name(), &self.commands.said);
+        let name = self.pair.name();
+        let said = &self.commands.said;
         Err(Finding::new(
             checker,
             format!("{name}: after {ENDS_WITHIN:?} without faults, {lack}\n  the status has {said}"),

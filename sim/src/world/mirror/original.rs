@@ -148,7 +148,8 @@ mod tests {
     }
 
     fn commit(original: &mut Original, epoch: i32, base: usize, entries: Vec<Entry>) {
-        let (epoch, end) = (LeaderEpoch(epoch), (base + entries.len()) as i64);
+        let epoch = LeaderEpoch(epoch);
+        let end = (base + entries.len()) as i64;
         original.append(epoch, EpochEnd { epoch: LeaderEpoch(0), end: Offset(base as i64) }, base, entries);
         original.leads(1, epoch, EpochEnd { epoch, end: Offset(end) }, end);
     }
@@ -156,7 +157,9 @@ mod tests {
     #[test]
     fn a_mirror_has_the_records_of_committed_transactions_and_no_others() {
         for is_commit in [true, false] {
-            let (mut original, producer, written) = (Original::default(), ProducerId(3), record(0, 0));
+            let mut original = Original::default();
+            let producer = ProducerId(3);
+            let written = record(0, 0);
             let allowed =
                 |original: &Original| [Some(&written), None].map(|it| original.judge(0, it, None).is_ok());
             commit(&mut original, 0, 0, vec![Entry::InTransaction(written.clone(), producer)]);

@@ -41,7 +41,8 @@ pub(super) struct Reader {
 
 impl Reader {
     pub fn new(pair: Pair) -> Self {
-        let (rng, brokers) = (pair.rng("reader"), addresses(pair.shared.mirror.hosts.iter()));
+        let rng = pair.rng("reader");
+        let brokers = addresses(pair.shared.mirror.hosts.iter());
         let client = TopicClient::new(&pair.spec.plan, MOVED_CLIENT, &brokers, rng.clone());
         let (positions, acked, moved) = Default::default();
         Self { pair, rng, client, producer: Producer::new(""), positions, acked, moved }
@@ -111,7 +112,8 @@ impl Reader {
     /// Returns the id of the topic, the partition with the records of one response, and the next position.
     async fn read(&mut self, partition: i32, position: i64) -> Option<(TopicId, Contents, i64)> {
         let (topic_id, fetched) = self.client.fetch(partition, position).await?;
-        let (id, pair) = ((TopicId(topic_id), PartitionIndex(partition)), &self.pair);
+        let id = (TopicId(topic_id), PartitionIndex(partition));
+        let pair = &self.pair;
         let mut decoded = decode_batches(&fetched.records, position);
         // A broker does not verify again what it has just written, so the consumer's check of the CRC finds a flipped bit.
         decoded.bad.take_if(|(offset, _)| {
@@ -130,7 +132,8 @@ impl Reader {
         if let Err(detail) = ledger.judge(id, position, &decoded) {
             pair.fail(EQUAL, format!("a consumer of partition {partition} finds that {detail}"));
         }
-        let (start, deleted) = (fetched.log_start, ledger.original_of(id).map_or(0, |it| it.deleted_below));
+        let start = fetched.log_start;
+        let deleted = ledger.original_of(id).map_or(0, |it| it.deleted_below);
         if start > deleted && !may_start_later {
             pair.fail(
                 EQUAL,

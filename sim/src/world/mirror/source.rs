@@ -49,7 +49,8 @@ impl Source {
 
     /// Applies the source's faults during those of the world, and returns when its operator is done.
     pub async fn strike(&self, shared: &Shared) {
-        let (Cluster { hosts, fault_log }, mut phase) = (self.cluster.clone(), shared.phase.clone());
+        let Cluster { hosts, fault_log } = self.cluster.clone();
+        let mut phase = shared.phase.clone();
         _ = phase.wait_for(|phase| *phase >= Phase::Chaos).await;
         let end = clock::now() + Duration::from_millis(self.tape.world.phases.chaos_ms);
         let injector =

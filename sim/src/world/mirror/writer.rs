@@ -41,7 +41,8 @@ struct Writer {
 
 /// Works until the faults end, or until a planned promotion. A forced one finds it at work.
 pub(super) async fn run(pair: Pair) {
-    let (rng, brokers) = (pair.rng("writer"), addresses(pair.shared.source.hosts.iter()));
+    let rng = pair.rng("writer");
+    let brokers = addresses(pair.shared.source.hosts.iter());
     let ids =
         (0..2 * usize::from(pair.spec.has_transactions)).map(|number| format!("{}-{number}", pair.name()));
     let mut writer = Writer {
@@ -81,7 +82,8 @@ impl Writer {
     }
 
     async fn produce(&mut self) -> Option<()> {
-        let (partition, at) = (self.some_partition()?, self.rng.below(self.producers.len() as u64));
+        let partition = self.some_partition()?;
+        let at = self.rng.below(self.producers.len() as u64);
         let producer = &mut self.producers[at as usize];
         self.client.produce(producer, partition).await?;
         if producer.is_in_transaction() && self.rng.chance(0.5) {
@@ -92,8 +94,8 @@ impl Writer {
 
     /// Commits the end of a partition, rewinds, or commits beyond the end, as Kafka allows. The metadata repeat the offset.
     async fn commit(&mut self) -> Option<()> {
-        let (partition, group) =
-            (self.some_partition()?, *self.rng.pick(&[STAYING_GROUP, STAYING_GROUP, MOVED_GROUP]));
+        let partition = self.some_partition()?;
+        let group = *self.rng.pick(&[STAYING_GROUP, STAYING_GROUP, MOVED_GROUP]);
         let offset = (self.client.end(partition).await? + self.rng.pick(&[0_i64, 0, 0, -3, -20, 10])).max(0);
         let commit = Commit { offset, leader_epoch: 1_000, metadata: offset.to_string() };
         let acked = self.client.commit(group, partition, commit).await;
@@ -106,7 +108,8 @@ impl Writer {
     }
 
     async fn administer(&mut self) -> Option<()> {
-        let (partition, Self { pair, rng, client, tools, .. }) = (self.some_partition()?, self);
+        let partition = self.some_partition()?;
+        let Self { pair, rng, client, tools, .. } = self;
         match rng.below(if pair.shared.has_acls { 10 } else { 5 }) {
             0 | 1 => client.trim(partition, *rng.pick(&[0, 4, 15, 40])).await?,
             2 => {

@@ -21,7 +21,8 @@ const RECOVERS_FOR: Duration = Duration::from_secs(2);
 
 /// Checks the members of a world, if it has TLS. `is_cluster` says whether they have peer ports.
 pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> Option<Finding> {
-    let (keys, rng) = (Secured::current().keys?, Stream::detached(seed, "tls-check"));
+    let keys = Secured::current().keys?;
+    let rng = Stream::detached(seed, "tls-check");
     tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
     let mut visitors = vec![];
     for host in nodes {
@@ -31,7 +32,8 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
     }
     let mut stalls = Tasks::new();
     for visitor in &visitors {
-        let (name, until) = (visitor.port_name(), clock::now() + STALL_ENDS_WITHIN);
+        let name = visitor.port_name();
+        let until = clock::now() + STALL_ENDS_WITHIN;
         let stall = visitor.clone().stall(rng.u64(), until);
         stalls.spawn("stalled handshake", async move { (!stall.await).then_some(name) });
     }

@@ -118,7 +118,8 @@ impl Keys {
     /// The settings of a client with these credentials. It checks the broker's certificate and address.
     pub(super) fn client_tls(&self, credentials: Option<Credentials>) -> ClientTls {
         let roots = self.with(|state| certificates_of_pem(state.trusted.as_bytes()));
-        let (identity, roots) = (credentials.map(|it| it.identity()), roots.expect("it was just encoded"));
+        let identity = credentials.map(|it| it.identity());
+        let roots = roots.expect("it was just encoded");
         ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, true).expect("all is valid")
     }
 
@@ -139,8 +140,8 @@ impl Keys {
     }
 
     fn of_broker(&self, index: usize, valid_ms: Range<i64>) -> Credentials {
-        let (subject, hosts) =
-            (subject(&self.tls, index), vec![broker_name(index), broker_ip(index).to_string()]);
+        let subject = subject(&self.tls, index);
+        let hosts = vec![broker_name(index), broker_ip(index).to_string()];
         let credentials = self.with(|state| state.authority.issue(&subject, hosts, valid_ms));
         let name = format!("a key of {}", broker_name(index));
         // The end of the first line of PEM is a part of the seed. The others are how `{:x}` and `{:?}` print its beginning.

@@ -114,7 +114,8 @@ impl Visitor {
     }
 
     async fn is_admitted(&self, tls: Option<ClientTls>) -> bool {
-        let (access, at_peer_port) = (Access { tls, ..Access::open(self.addr()) }, self.at_peer_port);
+        let access = Access { tls, ..Access::open(self.addr()) };
+        let at_peer_port = self.at_peer_port;
         let deadline = clock::now() + ANSWERED_WITHIN;
         let ask = async move {
             let (mut reader, mut writer) = access.connect(deadline).await.ok()?.split();
@@ -131,7 +132,8 @@ impl Visitor {
     /// Sends the first few bytes of a handshake, as many as `choice` selects, and then nothing. Returns whether the connection has ended
     /// by `until`.
     pub async fn stall(self, choice: u64, until: Instant) -> bool {
-        let (addr, len) = (self.addr(), (choice % (HELLO_BEGINS.len() as u64 + 1)) as usize);
+        let addr = self.addr();
+        let len = (choice % (HELLO_BEGINS.len() as u64 + 1)) as usize;
         let stall = async move {
             let (mut reader, mut writer) = Stream::connect(addr, until).await?.split();
             writer.write_all(&mut VecDeque::from([Bytes::from_static(&HELLO_BEGINS[..len])])).await?;

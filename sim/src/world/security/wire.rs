@@ -52,7 +52,8 @@ impl Records {
 impl Wire {
     /// Reads the connections whose first bytes are sent once the world `is_secured`.
     pub fn watch(&self, is_secured: impl Fn() -> bool + Send + 'static) {
-        let (found, world) = (self.0.clone(), world());
+        let found = self.0.clone();
+        let world = world();
         let mut connections: BTreeMap<u64, Option<[Records; 2]>> = BTreeMap::new();
         NetCtl::current().tap(move |Segment { conn, side, ends: [from, to], bytes }: Segment<'_>| {
             let is_judged = || {

@@ -46,7 +46,8 @@ pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
     spec.config
         .extend(of_store.chain([("listeners".to_owned(), format!("PLAINTEXT://{}:9092", source_ip(HOST)))]));
     let host = BrokerHost::build(HOST, spec).expect("other brokers have these settings");
-    let (seed, broker) = (tape.seed, host.clone());
+    let seed = tape.seed;
+    let broker = host.clone();
     let drill = async move {
         while !broker.serves() {
             clock::sleep(POLL_INTERVAL).await;
@@ -110,7 +111,8 @@ impl Drill {
     }
 
     async fn read(&mut self, tp: &TopicPartition, stored: &Manifest) -> Result<(), String> {
-        let (mut expected, mut served) = (BTreeMap::new(), BTreeMap::new());
+        let mut expected = BTreeMap::new();
+        let mut served = BTreeMap::new();
         for entry in &stored.objects {
             let object = store().get(&stored.name_of(entry)).ok_or("the original has lost an object")?;
             add_batches(&mut expected, &object.slice(..entry.bytes as usize));

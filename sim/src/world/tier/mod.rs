@@ -94,7 +94,8 @@ pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, 
             let tier =
                 observed.image.topic(id.topic_id).and_then(|topic| topic.tier(PartitionIndex(id.partition)));
             if tier.is_some() && start.0 > 0 {
-                let (topic, topic_id) = (id.topic.to_string(), id.topic_id.to_string());
+                let topic = id.topic.to_string();
+                let topic_id = id.topic_id.to_string();
                 observed.history.push(LocalStart {
                     broker,
                     topic,

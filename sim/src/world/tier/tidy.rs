@@ -40,7 +40,8 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
     let limit = AGREED_WITHIN + 2 * brokers[0].duration("internal.remote.log.deletion.grace.ms", 0);
     let began_ms = clock::wall_ms();
     let look = || {
-        let (image, disks) = (&*log.newest.image(), stored::partitions(brokers));
+        let image = &*log.newest.image();
+        let disks = stored::partitions(brokers);
         ready(Survey { brokers, log, image, disks, began_ms }.check().err())
     };
     lasting(clock::now() + limit, look).await

@@ -266,7 +266,8 @@ async fn read_partition(
             read(replicas, partition, &view, key, request, space, loads).await
         }
         Err(error) => {
-            let (topic, index) = ((key.name.as_deref(), key.id), PartitionIndex(key.index));
+            let topic = (key.name.as_deref(), key.id);
+            let index = PartitionIndex(key.index);
             let controller = &replicas.controller;
             let error = missing_here(&controller.image(), controller.node(), *error, topic, key.index);
             let current_leader = new_leader(replicas, error, topic, index);

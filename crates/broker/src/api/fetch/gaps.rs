@@ -108,12 +108,14 @@ impl GapReader<'_> {
     }
 
     async fn read_once(&self, offset: Offset) -> Result<Read, ReadError> {
-        let (log, space) = (self.log, self.space);
+        let log = self.log;
+        let space = self.space;
         if !log.has_empty_batches(offset) {
             let range = log.locate(offset, space.bytes, self.limit, space.at_least_one_batch).await?;
             return Ok(Read::Batches(range.map(in_file)));
         }
-        let (copies, longest) = (self.budgets.copies(), space.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+        let copies = self.budgets.copies();
+        let longest = space.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         // Slow consumers may hold all of that memory, so nobody waits for it.
         let memory = copies.try_acquire(longest as usize);
         let wanted = if memory.is_some() { longest } else { READ_BYTES_MIN };
@@ -136,7 +138,8 @@ impl GapReader<'_> {
             Found::Empty { last, next } => Ok(Read::Gap { last, next }),
             Found::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
             Found::Corrupt => {
-                let (file, position) = (range.file.path().to_owned(), range.pos);
+                let file = range.file.path().to_owned();
+                let position = range.pos;
                 Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
             }
         }
@@ -208,8 +211,11 @@ enum Found {
 
 /// The first of the batches contains `offset`.
 fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
-    let (mut runs, mut last_empty) = (Vec::<Range<usize>>::new(), None);
-    let (mut next, mut position, mut kept) = (offset, 0, 0);
+    let mut runs = Vec::<Range<usize>>::new();
+    let mut last_empty = None;
+    let mut next = offset;
+    let mut position = 0;
+    let mut kept = 0;
     for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
         let is_in_place = header.base_offset == next
             || next == offset && (header.base_offset..header.next_offset()).contains(&next);

@@ -147,7 +147,8 @@ impl Converter {
         first: u32,
         limits: Limits,
     ) -> bool {
-        let (mut yielder, mut has_skipped) = (Yielder::default(), false);
+        let mut yielder = Yielder::default();
+        let mut has_skipped = false;
         let later = found.split_off(&first);
         for (slot, (key, mut read)) in later.into_iter().chain(found) {
             yielder.tick().await;
@@ -270,8 +271,10 @@ impl Converter {
             drop(batches);
             batches = stored.read(first_len, budget).await?;
         }
-        let (format, from) = (self.format, stored.request.offset);
-        let (len, decoder_memory) = (batches.len(), down_convert_memory(&batches));
+        let format = self.format;
+        let from = stored.request.offset;
+        let len = batches.len();
+        let decoder_memory = down_convert_memory(&batches);
         let work = move || down_convert(&batches, format, from, bytes_max);
         Ok(self.budgets.decoding().convert(len, decoder_memory, work).await)
     }

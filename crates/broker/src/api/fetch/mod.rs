@@ -90,8 +90,11 @@ pub(super) async fn handle(
     };
     let converter = Converter::of(call.version, budgets);
     let rack = Rack::of(&request, &call.client.listener, config);
-    let (replicas, client, access) = (replicas.clone(), call.client.clone(), call.access.clone());
-    let (quota, sessions) = (call.quota.clone(), sessions.clone());
+    let replicas = replicas.clone();
+    let client = call.client.clone();
+    let access = call.access.clone();
+    let quota = call.quota.clone();
+    let sessions = sessions.clone();
     // The session is taken here and not on arrival: a connection makes its responses one after another, so its requests do not
     // recall the session from each other.
     Reply::Pending(Box::pin(async move {
@@ -198,7 +201,8 @@ async fn update_session(
     lease: Lease<Shared>,
     request: &FetchRequest,
 ) -> Result<ActiveSession, ErrorCode> {
-    let (id, by_id) = (request.session_id, version >= TOPIC_IDS_SINCE);
+    let id = request.session_id;
+    let by_id = version >= TOPIC_IDS_SINCE;
     let session = Shared::clone(&lease);
     let changed_slots = {
         let mut locked = session.lock();
@@ -242,10 +246,12 @@ async fn update_session(
 }
 
 fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionKey, PartitionRequest)> {
-    let (by_id, reads_followers) = (version >= TOPIC_IDS_SINCE, reads_followers(version, request));
+    let by_id = version >= TOPIC_IDS_SINCE;
+    let reads_followers = reads_followers(version, request);
     let reads_committed = request.isolation_level == READ_COMMITTED;
     let of_topic = |topic: &FetchTopic| {
-        let (name, id) = ((!by_id).then(|| Arc::from(topic.topic.as_str())), TopicId(topic.topic_id));
+        let name = (!by_id).then(|| Arc::from(topic.topic.as_str()));
+        let id = TopicId(topic.topic_id);
         let of_partition = move |p: &FetchPartition| {
             let request = PartitionRequest {
                 offset: Offset(p.fetch_offset),
@@ -268,9 +274,11 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     active.session.lock().subscriptions.begin_response();
     let ready = active.session.lock().subscriptions.ready();
     // The cloned receiver also reports tables published since the partitions were looked up.
-    let (table, stopping) = (replicas.tables.clone(), replicas.stopping.clone());
+    let table = replicas.tables.clone();
+    let stopping = replicas.stopping.clone();
     let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
-    let (mut collector, mut tiered_until) = (Collector::default(), None);
+    let mut collector = Collector::default();
+    let mut tiered_until = None;
     collector.loads.ready = Some(wakeup.ready.clone());
     let mut yielder = Yielder::default();
     loop {
@@ -315,7 +323,8 @@ impl Wakeup {
         rules_changed: impl Future<Output = ()>,
         deadline: Instant,
     ) -> bool {
-        let (ready, table) = (&self.ready, &mut self.table);
+        let ready = &self.ready;
+        let table = &mut self.table;
         let changed = async {
             select! {
                 _ = ready.changed() => {}

@@ -51,7 +51,8 @@ impl Rack {
         subscription: &Subscription,
     ) -> Option<FetchedPartition<File>> {
         let Subscription { key, request, partition, .. } = subscription;
-        let (view, image) = (partition.as_ref().ok()?.view(), replicas.controller.image());
+        let view = partition.as_ref().ok()?.view();
+        let image = replicas.controller.image();
         let leads = view.unavailable.is_none() && check_epoch(view.epoch, request.leader_epoch).is_ok();
         if !leads || self.contains(&image, replicas.controller.node()) {
             return None;

@@ -135,15 +135,18 @@ async fn records(
     end: Offset,
     space: Space,
 ) -> Result<(Option<Batches>, FilePosition), ReadError> {
-    let (offset, limit) = (request.offset, isolation::limit(view, request.offset, end).await?);
-    let (log, hides_markers) = (&view.log, request.hides_markers);
+    let offset = request.offset;
+    let limit = isolation::limit(view, request.offset, end).await?;
+    let log = &view.log;
+    let hides_markers = request.hides_markers;
     let sparse_end = view.compaction.cleaned.sparse_end.max(log.cleaning.reach);
     // The source of a mirror may have cleaned beyond that.
     let is_copy =
         || replicas.controller.image().topic(partition.topic_id()).is_some_and(|it| it.origin().is_some());
     let is_sparse = offset < sparse_end || view.compaction.rules.is_some() && is_copy();
     let found = if request.reads_batches && (is_sparse || log.has_empty_batches(offset)) {
-        let (budgets, dir) = (&replicas.budgets, partition.dir());
+        let budgets = &replicas.budgets;
+        let dir = partition.dir();
         let reader = GapReader { log, budgets, dir, end, limit, space, hides_markers };
         // Boxed, so that the futures of all other reads stay small.
         Box::pin(reader.read(offset)).await?

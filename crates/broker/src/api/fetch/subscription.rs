@@ -337,7 +337,8 @@ impl Subscriptions {
 
 /// The keys by which clients may subscribe to a partition.
 fn keys_of(partition: &Partition) -> [PartitionKey; 2] {
-    let (id, index) = (partition.topic_id(), partition.index());
+    let id = partition.topic_id();
+    let index = partition.index();
     [
         PartitionKey { name: Some(partition.topic().clone()), id: TopicId::NONE, index },
         PartitionKey { name: None, id, index },

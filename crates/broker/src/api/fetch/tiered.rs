@@ -145,7 +145,9 @@ impl<'a> TierReader<'a> {
 
     /// Adds as many batches of a chunk as fit.
     async fn take(&mut self, records: &Records) {
-        let (mut runs, mut first, mut position) = (Vec::<Range<usize>>::new(), None, 0);
+        let mut runs = Vec::<Range<usize>>::new();
+        let mut first = None;
+        let mut position = 0;
         let mut batches = BatchIter::new(&records.batches);
         while let Some(Ok((header, batch))) = batches.next() {
             let range = position..position + batch.len();

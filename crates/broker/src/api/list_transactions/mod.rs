@@ -42,9 +42,11 @@ pub(super) async fn handle(
     transactions: &Arc<TxnCoordinators>,
     budgets: &Budgets,
 ) -> Reply {
-    let (responder, transactions, deadline) =
-        (call.responder(), transactions.clone(), call.received + COORDINATOR_TIMEOUT);
-    let (access, threads) = (call.access.clone(), budgets.matching().clone());
+    let responder = call.responder();
+    let transactions = transactions.clone();
+    let deadline = call.received + COORDINATOR_TIMEOUT;
+    let access = call.access.clone();
+    let threads = budgets.matching().clone();
     Reply::Pending(Box::pin(async move {
         let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
         let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
@@ -64,7 +66,8 @@ async fn list_all(
 ) -> Result<Vec<TransactionState>, ErrorCode> {
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
     let pattern = pattern.map(Pattern::compile).transpose()?;
-    let (filter, mut listed) = (Filter::of(request, access), vec![]);
+    let filter = Filter::of(request, access);
+    let mut listed = vec![];
     for coordinator in transactions.coordinators.all() {
         match list(&coordinator, &filter, deadline).await {
             Ok(of_one) => listed.extend(of_one),
@@ -90,7 +93,8 @@ async fn list(
     filter: &Filter,
     deadline: Instant,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
-    let (mut listed, mut yielder) = (vec![], Yielder::default());
+    let mut listed = vec![];
+    let mut yielder = Yielder::default();
     let mut after: Option<Arc<str>> = None;
     loop {
         let read = move |state: &TxnMachine| -> Vec<(Arc<str>, Transaction)> {

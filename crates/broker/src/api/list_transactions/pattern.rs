@@ -54,8 +54,10 @@ impl Pattern {
         threads: &Budget,
         deadline: Instant,
     ) -> Result<Vec<TransactionState>, ErrorCode> {
-        let (mut rest, mut matching) = (all.into_iter(), vec![]);
-        let (mut spent, mut allowed) = (Duration::ZERO, TIME_MAX);
+        let mut rest = all.into_iter();
+        let mut matching = vec![];
+        let mut spent = Duration::ZERO;
+        let mut allowed = TIME_MAX;
         while !rest.as_slice().is_empty() {
             if !self.is_cheap && spent > allowed {
                 info!("refused the pattern of a ListTransactions request after {spent:?} of matching: use a simpler one");
@@ -65,9 +67,12 @@ impl Pattern {
             let permit =
                 permit.filter(|_| clock::now() < deadline).ok_or(ErrorCode::CoordinatorNotAvailable)?;
             // A clone has its own memory for matches, which may be megabytes. So only the running slice holds any.
-            let (regex, before) = (self.whole_id.clone(), rest.len());
+            let regex = self.whole_id.clone();
+            let before = rest.len();
             let slice = task::blocking("a pattern of transactional ids", move || {
-                let (_permit, began, mut found) = (permit, clock::now(), vec![]);
+                let _permit = permit;
+                let began = clock::now();
+                let mut found = vec![];
                 for state in rest.by_ref() {
                     if regex.is_match(&state.transactional_id) {
                         found.push(state);

@@ -39,7 +39,8 @@ pub(super) async fn convert(
     let mut reserved = bytes_max.min(2 * set.len() + HEADERS_LEN);
     loop {
         let permit = budget.acquire(reserved).await;
-        let (messages, now) = (set.clone(), clock::wall_ms());
+        let messages = set.clone();
+        let now = clock::wall_ms();
         let work = move || {
             let batch = up_convert(&messages, now, reserved);
             batch.map(|batch| Batch { bytes: charged(batch.bytes, permit), ..batch })

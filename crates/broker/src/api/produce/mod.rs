@@ -72,7 +72,8 @@ pub(super) async fn handle(
     let may_transact = access::check_transaction(&call.access, transactional_id).await;
     let appender = Appender { call: &call, budgets, config, replicas, transactional_id, deadline };
     let mut table = replicas.table();
-    let (mut yielder, mut record_errors_left) = (Yielder::default(), RECORD_ERRORS_MAX);
+    let mut yielder = Yielder::default();
+    let mut record_errors_left = RECORD_ERRORS_MAX;
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         yielder.tick().await;
@@ -199,7 +200,8 @@ async fn resolve(
         }
     }
     found.map_err(|error| {
-        let (image, node) = (replicas.controller.image(), replicas.controller.node());
+        let image = replicas.controller.image();
+        let node = replicas.controller.node();
         Unresolved::Error(missing_here(&image, node, error, (name, id), index))
     })
 }
@@ -283,7 +285,8 @@ impl Appender<'_> {
         let validated = if compressed && self.config.producers.trust_compressed_batches {
             rules.trust(batch, now)
         } else {
-            let (records, quota) = (batch.clone(), self.call.quota.clone());
+            let records = batch.clone();
+            let quota = self.call.quota.clone();
             let validating = self.budgets.decoding().run(&batch, move |limit| {
                 let plain_max = if limit == CLIENT_BUFFER_MAX { plain_bytes_max(&records) } else { limit };
                 let validate = || rules.validate(&records, now, record_errors_max, plain_max);
@@ -357,7 +360,8 @@ fn first_error(response: &ProduceResponse) -> Option<String> {
     let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let failed = partitions.find(|partition| partition.error_code != 0)?;
     let message = failed.error_message.as_ref().map(|message| format!(": {}", message.as_str()));
-    let (code, index) = (failed.error_code, failed.index);
+    let code = failed.error_code;
+    let index = failed.index;
     Some(format!(
         "Produce with acks=0 failed for partition {index} with error {code}{}",
         message.unwrap_or_default()

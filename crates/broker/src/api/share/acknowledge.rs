@@ -44,7 +44,8 @@ pub(in crate::api) async fn acknowledge_all(
     all: Vec<PartitionAcks>,
     answers: &mut Answers,
 ) {
-    let (deadline, mut yielder) = (clock::now() + CONFIRM_TIMEOUT, Yielder::default());
+    let deadline = clock::now() + CONFIRM_TIMEOUT;
+    let mut yielder = Yielder::default();
     let mut sent = Vec::with_capacity(all.len());
     for (id, acks) in all {
         yielder.tick().await;

@@ -74,7 +74,8 @@ impl<'a> LongPoll<'a> {
         want: Want,
         deadline: Instant,
     ) -> Self {
-        let (closing, recalled) = (request.client.closing(), session.recalled());
+        let closing = request.client.closing();
+        let recalled = session.recalled();
         LongPoll {
             request,
             answers,
@@ -95,7 +96,8 @@ impl<'a> LongPoll<'a> {
                 return;
             }
         }
-        let (request, ready) = (self.request, session.ready());
+        let request = self.request;
+        let ready = session.ready();
         session.begin_poll(self.want.settings);
         // The permission may have been revoked since the request has arrived.
         let is_permitted = || request.access.permits(Operation::Read, Resource::group(&request.id.group));
@@ -159,7 +161,8 @@ impl<'a> LongPoll<'a> {
 
     async fn interrupted(&self) {
         let mut stopping = self.request.replicas.stopping.clone();
-        let (mut closing, mut recalled) = (self.closing.clone(), self.recalled.clone());
+        let mut closing = self.closing.clone();
+        let mut recalled = self.recalled.clone();
         select! {
             () = stopping.signaled() => {}
             () = closing.signaled() => {}
@@ -174,7 +177,8 @@ impl<'a> LongPoll<'a> {
 
     /// The slots with less than `min_bytes`, if they have enough together or the time is over.
     fn short_slots(&self) -> Vec<u32> {
-        let (mut slots, mut bytes) = (vec![], 0);
+        let mut slots = vec![];
+        let mut bytes = 0;
         for (slot, asked) in &self.asked {
             if let Asked::Short(its) = asked {
                 slots.push(*slot);

@@ -75,7 +75,8 @@ impl Answers {
     /// Adds the leaders, and returns their addresses too.
     pub fn finish(self, request: &ShareRequest) -> (Vec<TopicAnswers>, Vec<NodeEndpoint>) {
         let controller = &request.replicas.controller;
-        let (mut topics, mut leaders) = (Vec::<TopicAnswers>::new(), BTreeSet::new());
+        let mut topics = Vec::<TopicAnswers>::new();
+        let mut leaders = BTreeSet::new();
         for ((topic_id, index), mut answer) in self.0 {
             let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
             let leader =

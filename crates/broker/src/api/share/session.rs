@@ -126,7 +126,8 @@ impl Session {
 
     /// Removes the forgotten partitions whose locks have expired.
     pub fn remove_forgotten(&mut self, now: Instant) {
-        let (slots, by_id) = (&mut self.slots, &mut self.by_id);
+        let slots = &mut self.slots;
+        let by_id = &mut self.by_id;
         self.forgotten.retain(|slot| {
             let is_locked = slots[slot].locked_until.is_some_and(|until| now < until);
             if !is_locked {
@@ -200,7 +201,8 @@ mod tests {
         let add = |session: &mut Session, index: i32| {
             session.add((TopicId::NONE, PartitionIndex(index)), &partitions).err().map(|failure| failure.code)
         };
-        let (mut first, mut second) = (Session::new(), Session::new());
+        let mut first = Session::new();
+        let mut second = Session::new();
         assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);
         assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
         drop(first);

@@ -119,8 +119,8 @@ impl<H: Host> Pass<'_, H> {
     async fn map(&mut self, dirty: Range<Offset>) -> Result<Mapper, PassError> {
         let log = self.log.clone();
         let Resources { map_bytes, load_factor, io_bytes, .. } = self.resources;
-        let (producers, aborted) =
-            (std::mem::take(&mut self.resources.producers), self.resources.aborted.clone());
+        let producers = std::mem::take(&mut self.resources.producers);
+        let aborted = self.resources.aborted.clone();
         let seed = norn_env::rand::u64();
         let allocate = move || {
             let map = KeyMap::new(dirty.clone(), map_bytes, load_factor);
@@ -142,7 +142,8 @@ impl<H: Host> Pass<'_, H> {
         let segments = self.log.segments.clone();
         let count = segments.partition_point(|segment| segment.base() < end);
         let mut inputs = &segments[..count];
-        let (config, min_free) = (&self.resources.config, self.resources.min_free_bytes);
+        let config = &self.resources.config;
+        let min_free = self.resources.min_free_bytes;
         let mut output = CleanedSegment::create(&segments[0], config, min_free).await?;
         let filter = match self.fill(&mut output, &mut inputs, filter).await {
             Ok(filter) => filter,

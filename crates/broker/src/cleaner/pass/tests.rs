@@ -80,7 +80,8 @@ impl Replica {
         let rules =
             Rules { min_dirty_ratio: 0.0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 2 };
         loop {
-            let (log, stable) = (self.log.view(), self.log.end());
+            let log = self.log.view();
+            let stable = self.log.end();
             let target = Target { log, stable, rules, cleaned_everywhere: stable, wanted: Offset::ZERO };
             let Some(plan) = survey(&target, Millis(now)).await.plan else { return Ok(()) };
             let resources = Resources {
@@ -97,7 +98,8 @@ impl Replica {
     }
 
     async fn records(&self) -> Vec<Record> {
-        let (view, mut records) = (self.log.view(), Vec::new());
+        let view = self.log.view();
+        let mut records = Vec::new();
         for segment in view.segments.iter() {
             let mut reader = SegmentReader::new(&view, segment, 1 << 20);
             while let Some(batches) = reader.next_batches().await.unwrap() {
@@ -120,8 +122,10 @@ fn update(table: &mut Table, records: Vec<Record>) {
 #[test]
 fn interrupted_passes_keep_each_last_value_and_the_last_pass_keeps_nothing_else() {
     norn_env::testing::run(|| async {
-        let (root, random) = (tempfile::tempdir().unwrap(), Stream::detached(1, "passes"));
-        let (mut table, mut crashes) = (Table::new(), 0);
+        let root = tempfile::tempdir().unwrap();
+        let random = Stream::detached(1, "passes");
+        let mut table = Table::new();
+        let mut crashes = 0;
         for round in 0..12 {
             let mut replica = Replica::open(root.path(), random.below(14)).await;
             let mut found = Table::new();
@@ -146,8 +150,10 @@ fn interrupted_passes_keep_each_last_value_and_the_last_pass_keeps_nothing_else(
         for now in [100, 102] {
             replica.clean(now).await.unwrap();
         }
-        let (records, mut found) = (replica.records().await, Table::new());
-        let (last, end) = (records.last().unwrap(), replica.log.end());
+        let records = replica.records().await;
+        let mut found = Table::new();
+        let last = records.last().unwrap();
+        let end = replica.log.end();
         assert_eq!((last.offset.plus(1), replica.log.cleaning().cleaned), (end, end));
         assert_eq!(records.len(), table.len() + usize::from(last.value.is_none()));
         update(&mut found, records);

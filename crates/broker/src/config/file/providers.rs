@@ -120,7 +120,8 @@ struct Resolver<'a> {
 impl Resolver<'_> {
     /// The value with each `${PROVIDER:KEY}` and `${PROVIDER:PATH:KEY}` replaced. Inserted text is not searched again.
     fn replace(&mut self, layer: &Layer) -> Result<String, String> {
-        let (mut out, mut rest) = (String::new(), layer.value.as_str());
+        let mut out = String::new();
+        let mut rest = layer.value.as_str();
         while let Some((before, after)) = rest.split_once("${") {
             out.push_str(before);
             let parts =

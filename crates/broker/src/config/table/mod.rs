@@ -427,7 +427,8 @@ pub(super) fn tolerates_invalid(name: &str) -> bool {
 }
 
 const COUNT: usize = {
-    let (mut count, mut area) = (0, 0);
+    let mut count = 0;
+    let mut area = 0;
     while area < AREAS.len() {
         count += AREAS[area].len();
         area += 1;
@@ -437,7 +438,8 @@ const COUNT: usize = {
 
 static ALL: [ConfigDef; COUNT] = {
     let mut all = [NODE[0]; COUNT];
-    let (mut at, mut area) = (0, 0);
+    let mut at = 0;
+    let mut area = 0;
     while area < AREAS.len() {
         let mut def = 0;
         while def < AREAS[area].len() {

@@ -16,7 +16,8 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// The configuration and what the reviews log, or the errors. Words in lower case are lines of a file, and the others are variables.
 fn load(words: &str) -> Result<(Config, String), Vec<String>> {
-    let (mut layers, mut variables) = (vec![], vec![]);
+    let mut layers = vec![];
+    let mut variables = vec![];
     for (name, value) in words.split_whitespace().map(|word| word.split_once('=').unwrap()) {
         if name.starts_with(char::is_lowercase) {
             layers.push(Layer::new(Source::File { path: "file".into(), line: 1 }, name, value));

@@ -53,7 +53,8 @@ pub fn review_variables(
         }
     }
     let node = Node::new(config, unread.values().map(|(name, value)| (name.as_str(), *value)).collect());
-    let (mut errors, mut others) = (vec![], vec![]);
+    let mut errors = vec![];
+    let mut others = vec![];
     for (var, (name, value)) in unread.iter().filter(|(var, (name, _))| !has_effect(config, var, name)) {
         // The file that a misspelt `NORN_CONFIG` names may ask for anything.
         let is_lost_file = name == "config" && var.to_ascii_uppercase().contains("NORN_");
@@ -92,7 +93,8 @@ pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String
     let of_file = BTreeMap::from_iter(of_file.map(|layer| (layer.key.as_str(), layer)));
     let node = Node::new(config, of_file.iter().map(|(name, layer)| (*name, layer.value.trim())).collect());
     let dotted = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
-    let (mut warnings, mut errors) = (vec![], vec![]);
+    let mut warnings = vec![];
+    let mut errors = vec![];
     for (name, used) in config.values().all_stated().filter(|(_, used)| used.source.is_of_image()) {
         let is_overridden =
             |layer: &&&Layer| dotted(&layer.key) == dotted(name) && layer.value.trim() != used.value;
@@ -115,7 +117,8 @@ pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String
 
 /// Whether the configuration has a value from the variable, which stands for the setting `name`.
 fn has_effect(config: &Config, var: &str, name: &str) -> bool {
-    let (source, values) = (Source::Env { var: var.to_owned() }, config.values());
+    let source = Source::Env { var: var.to_owned() };
+    let values = config.values();
     // The settings of providers have done their work before the configuration is built.
     let is_of_provider = source.is_of_image() && name.starts_with("config.providers.");
     let yields_to_synonym = values.stated(name).is_some() && !values.effective().contains_key(name);

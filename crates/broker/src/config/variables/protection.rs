@@ -74,7 +74,8 @@ impl<'a> Node<'a> {
 
     /// The target of a setting for one scope, or else for all listeners.
     pub fn target(&self, scope: Option<Scope>) -> Target {
-        let (config, values) = (self.config, self.config.values());
+        let config = self.config;
+        let values = self.config.values();
         let Some(scope) = scope else {
             let all =
                 || config.listeners.iter().chain(self.peer_port()).map(|listener| self.protocol(listener));
@@ -95,7 +96,8 @@ impl<'a> Node<'a> {
             return Target { values, ..self.target(None) };
         }
         let gives = |protocol| own.is_none_or(|listener| self.protects(listener, protocol));
-        let (has_tls, has_login) = (gives(SecurityProtocol::Ssl), gives(SecurityProtocol::SaslPlaintext));
+        let has_tls = gives(SecurityProtocol::Ssl);
+        let has_login = gives(SecurityProtocol::SaslPlaintext);
         Target { values, has_tls, has_login }
     }
 

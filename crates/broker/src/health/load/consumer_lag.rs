@@ -81,8 +81,10 @@ impl ConsumerLag {
             let _ = clock::timeout_at(clock::now() + 2 * STEP_TIMEOUT, self.measuring.acquire(1)).await;
             return;
         };
-        let (image, deadline) = (self.controller.image(), clock::now() + STEP_TIMEOUT);
-        let (mut offsets, mut is_partial) = (vec![], false);
+        let image = self.controller.image();
+        let deadline = clock::now() + STEP_TIMEOUT;
+        let mut offsets = vec![];
+        let mut is_partial = false;
         let commits = async {
             for coordinator in self.groups.all() {
                 is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);

@@ -28,7 +28,8 @@ pub(super) async fn read(
     most: usize,
     deadline: Instant,
 ) -> (Vec<Committed>, bool) {
-    let (mut requests, mut is_complete) = (vec![], true);
+    let mut requests = vec![];
+    let mut is_complete = true;
     for coordinator in groups.all() {
         is_complete &= list(&coordinator, &mut requests, most, deadline).await == Ok(true);
     }

@@ -32,7 +32,8 @@ impl Collector for SyncMetrics {
                 .buckets()
                 .map(|(bound, count)| (bound.map_or(f64::MAX, |it| it.as_secs_f64()), count))
                 .collect();
-            let (sum, count) = (times.sum().as_secs_f64(), buckets.iter().map(|(_, count)| count).sum());
+            let sum = times.sum().as_secs_f64();
+            let count = buckets.iter().map(|(_, count)| count).sum();
             let labels = [("log_directory", dir.as_str())];
             family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }

@@ -81,7 +81,8 @@ impl Mirrors {
                 break;
             }
         }
-        let (led, now) = (self.partitions.table().readable_offsets(partitions), clock::now());
+        let led = self.partitions.table().readable_offsets(partitions);
+        let now = clock::now();
         let reports = led.into_iter().map(|((topic, index), readable)| {
             let progress = self.copying.progress(topic, index).unwrap_or_default();
             let copied = Copied {
@@ -99,7 +100,8 @@ impl Mirrors {
 
     /// Asks the leaders of all partitions that the mirror is copying.
     pub(super) async fn copies(&self, image: &Image, mirror: &str) -> Copies {
-        let (mut copies, mut led) = (Copies::new(), BTreeMap::<NodeId, Vec<PartitionId>>::new());
+        let mut copies = Copies::new();
+        let mut led = BTreeMap::<NodeId, Vec<PartitionId>>::new();
         for (topic, _) in image.topics_of_mirror(mirror).into_iter().filter(|(_, origin)| origin.is_copying())
         {
             copies.insert(topic.id, vec![None; topic.partitions().len()]);

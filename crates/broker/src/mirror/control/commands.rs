@@ -56,7 +56,8 @@ impl Mirrors {
                 join_all(all).await
             }
             Command::Promote { name, topics, force, dry_run } => {
-                let (mirror, order) = (definition::find(&image, &name)?, Order { topics, dry_run });
+                let mirror = definition::find(&image, &name)?;
+                let order = Order { topics, dry_run };
                 return self.promote(&image, mirror, order, force, deadline).await;
             }
             Command::Delete { name } => {

@@ -57,7 +57,8 @@ pub(crate) struct MirrorGauges {
 
 impl Collector for MirrorGauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let (image, mirrors) = (self.images.borrow().clone(), self.board.mirrors.borrow().clone());
+        let image = self.images.borrow().clone();
+        let mirrors = self.board.mirrors.borrow().clone();
         let origins = |name: &String| {
             Vec::from_iter(image.topics_of_mirror(name).into_iter().map(|(_, origin)| origin))
         };

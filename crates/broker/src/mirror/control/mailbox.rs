@@ -76,7 +76,8 @@ impl Mailboxes {
 
     /// `None` unless this broker supervises the mirror.
     pub(super) fn ask(&self, mirror: Uuid, order: Option<Order>) -> Option<Reply> {
-        let (mut all, now) = (self.all(), clock::now());
+        let mut all = self.all();
+        let now = clock::now();
         let mailbox = all.get_mut(&mirror)?;
         let last_contact_ms =
             mailbox.contact_at.map(|at| now.saturating_duration_since(at).as_millis() as u64);

@@ -60,7 +60,8 @@ pub(super) async fn store<'a>(
     if !all.is_empty() && mirrors.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
         (mirrors.create_offsets_topic)(clock::now() + STORE_TIMEOUT).await;
     }
-    let (image, mut failed) = (mirrors.controller.image(), vec![]);
+    let image = mirrors.controller.image();
+    let mut failed = vec![];
     let mut by_node: BTreeMap<Option<NodeId>, Vec<&GroupOffsets>> = BTreeMap::new();
     for offsets in all {
         let topic = image.topic_by_name(OFFSETS_TOPIC);

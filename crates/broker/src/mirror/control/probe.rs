@@ -52,7 +52,8 @@ async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result
     let selection = Selection::of(name, options).map_err(|error| error.to_string())?;
     let _permit = mirrors.mailboxes.probing.acquire(1).await;
     let mut reader = Reader::connect(&mirrors.sources, name, options.from.as_deref(), None).await?;
-    let (view, mut findings) = (reader.view().await?, Findings::default());
+    let view = reader.view().await?;
+    let mut findings = Findings::default();
     for broker in &view.brokers {
         let reached = reader.offset_fetch_version(*broker).await;
         reached.map_err(|error| {

@@ -206,7 +206,8 @@ impl Reader {
         names: &[String],
         findings: &mut Findings,
     ) -> BTreeMap<String, Vec<Option<Offset>>> {
-        let (mut ends, mut led) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<_>>::new());
+        let mut ends = BTreeMap::new();
+        let mut led = BTreeMap::<NodeId, Vec<_>>::new();
         for (name, topic) in names.iter().filter_map(|name| Some((name, found(&view.topics, name)?))) {
             ends.insert(name.clone(), vec![None; topic.leaders.len()]);
             for (index, (leader, epoch)) in
@@ -260,7 +261,8 @@ impl Reader {
         if !findings.check(None, response.error_code, Operation::Describe, "the cluster") {
             return Err("the source does not list its ACLs".to_owned());
         }
-        let (mut acls, mut bytes) = (BTreeSet::new(), 0);
+        let mut acls = BTreeSet::new();
+        let mut bytes = 0;
         for (of, it) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |it| (of, it))) {
             // No request here needs an unknown resource or operation.
             let Some((resource_type, operation)) =
@@ -271,8 +273,9 @@ impl Reader {
             let known =
                 PatternType::from_code(of.pattern_type).zip(Permission::from_code(it.permission_type));
             let (pattern, permission) = known.ok_or("the source has an ACL of an unknown kind")?;
-            let (principal, name, host) =
-                (it.principal.to_string(), of.resource_name.to_string(), it.host.to_string());
+            let principal = it.principal.to_string();
+            let name = of.resource_name.to_string();
+            let host = it.host.to_string();
             let acl = Acl { principal, resource_type, pattern, name, host, operation, permission };
             acl.validate().map_err(|error| format!("the source has an ACL that is invalid here: {error}"))?;
             bytes += acl.bytes();

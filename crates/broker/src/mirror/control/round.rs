@@ -125,7 +125,8 @@ impl Round<'_> {
     }
 
     async fn check_cluster(&mut self) -> Result<(), String> {
-        let (expected, seen) = (&self.mirror.source_cluster, &self.view.cluster_id);
+        let expected = &self.mirror.source_cluster;
+        let seen = &self.view.cluster_id;
         if seen == expected {
             self.memory.replaced_at = None;
             return Ok(());
@@ -154,13 +155,15 @@ impl Round<'_> {
 
     /// Returns warnings.
     async fn follow_topics(&mut self) -> Result<Vec<String>, String> {
-        let (image, view) = (self.mirrors.controller.image(), self.view);
+        let image = self.mirrors.controller.image();
+        let view = self.view;
         let compared = topics::compare(&image, &self.mirror.name, self.selection, &view.topics);
         self.memory.report.new = new_topics(view, &compared.new);
         note_unreadable(&view.topics, &compared.unreadable, self.findings);
         let names = [compared.new, compared.continued].concat();
         let configs = self.reader.configs(None, &names, self.findings).await?;
-        let (mut changes, mut changed) = (vec![], vec![]);
+        let mut changes = vec![];
+        let mut changed = vec![];
         for (name, source) in names.iter().filter_map(|name| Some((name, found(&view.topics, name)?))) {
             let fresh = (Millis(clock::wall_ms()), || TopicId(Uuid::from_bytes(rand::uuid_bytes())));
             let of_topic = topics::changes(&image, name, source, configs.get(name), fresh);
@@ -230,7 +233,8 @@ impl Round<'_> {
     async fn follow_acls(&mut self, image: &Image) -> Result<(), String> {
         let wanted = self.reader.acls(None, self.findings).await?;
         let (added, removed) = acls::changes(image, &self.mirror.name, &wanted);
-        let (more, fewer) = (added.len(), removed.len());
+        let more = added.len();
+        let fewer = removed.len();
         if more + fewer > 0 {
             // One broker with old metadata must not bring back a revoked grant.
             for broker in &self.view.brokers {
@@ -246,7 +250,8 @@ impl Round<'_> {
 
     /// Reads the topics that are being copied. Of promoted ones it reads only the ends, which show late records.
     async fn read(&mut self, image: &Image) -> Result<BTreeMap<String, Reading>, String> {
-        let (view, has_groups) = (self.view, !self.mirror.options.groups.is_empty());
+        let view = self.view;
+        let has_groups = !self.mirror.options.groups.is_empty();
         let mut topics = image.topics_of_mirror(&self.mirror.name);
         topics.retain(|(topic, origin)| origin.halt().is_none() && original(&view.topics, topic).is_some());
         let mut names = Vec::from_iter(topics.iter().map(|(topic, _)| topic.name.to_string()));
@@ -299,9 +304,12 @@ impl Round<'_> {
         mut readings: BTreeMap<String, Reading>,
         began: Instant,
     ) -> (BTreeMap<String, Promotion>, Vec<GroupOffsets>) {
-        let (now, wall, interval) = (clock::now(), Millis(clock::wall_ms()), self.mirrors.interval);
+        let now = clock::now();
+        let wall = Millis(clock::wall_ms());
+        let interval = self.mirrors.interval;
         let copies = self.mirrors.copies(image, &self.mirror.name).await;
-        let (mut ready, mut offsets) = (BTreeMap::new(), vec![]);
+        let mut ready = BTreeMap::new();
+        let mut offsets = vec![];
         for (topic, origin) in
             image.topics_of_mirror(&self.mirror.name).into_iter().filter(|(it, _)| it.mirrored().is_some())
         {
@@ -323,7 +331,8 @@ impl Round<'_> {
 
     /// Tells the metadata when the topics were caught up, where that is due.
     async fn note(&mut self, image: &Image) -> Result<(), String> {
-        let (interval, mut notes) = (self.mirrors.interval * ROUNDS_PER_NOTE, vec![]);
+        let interval = self.mirrors.interval * ROUNDS_PER_NOTE;
+        let mut notes = vec![];
         for (topic, origin) in image.topics_of_mirror(&self.mirror.name) {
             let tracker = self.memory.trackers.get(&topic.id).filter(|_| origin.is_copying());
             let note = tracker.and_then(|it| it.note(topic, interval, !self.findings.has_error(&topic.name)));

@@ -46,7 +46,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Starts and ends the supervisors of this broker.
 pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
-    let (mut images, node) = (mirrors.controller.images(), mirrors.controller.node());
+    let mut images = mirrors.controller.images();
+    let node = mirrors.controller.node();
     let mut running: BTreeMap<Uuid, (Arc<Mirror>, Handle<()>)> = BTreeMap::new();
     loop {
         let due = {
@@ -107,7 +108,8 @@ impl Supervisor {
 
     async fn run(mut self, ordered: Arc<Notify>) {
         loop {
-            let (order, mut findings) = (self.mirrors.mailboxes.order(self.mirror.id), Findings::default());
+            let order = self.mirrors.mailboxes.order(self.mirror.id);
+            let mut findings = Findings::default();
             let round = Box::pin(self.round(order.as_ref(), &mut findings));
             match clock::timeout_at(clock::now() + ROUND_TIMEOUT, round).await {
                 Ok(Ok(())) => {}
@@ -128,13 +130,16 @@ impl Supervisor {
     async fn round(&mut self, order: Option<&Order>, findings: &mut Findings) -> Result<(), String> {
         let epoch = self.claim().await?;
         self.rounds += 1;
-        let (mirrors, mirror, mark) = (&*self.mirrors, &*self.mirror, CopyMark { epoch, round: self.rounds });
+        let mirrors = &*self.mirrors;
+        let mirror = &*self.mirror;
+        let mark = CopyMark { epoch, round: self.rounds };
         let selection = &Selection::of(&mirror.name, &mirror.options).map_err(|error| error.to_string())?;
         let mut cluster_id = mirror.source_cluster.clone();
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let (from, cluster) = (mirror.options.from.as_deref(), Some(mirror.source_cluster.as_str()));
+                let from = mirror.options.from.as_deref();
+                let cluster = Some(mirror.source_cluster.as_str());
                 let mut reader = Reader::connect(&mirrors.sources, &mirror.name, from, cluster).await?;
                 let view = reader.view().await?;
                 (self.brokers, cluster_id) = (view.brokers, view.cluster_id);
@@ -145,7 +150,8 @@ impl Supervisor {
         if let Some(broker) = self.brokers.iter().nth(self.rounds as usize % self.brokers.len().max(1)) {
             reader.prefer(*broker).await;
         }
-        let (view, memory) = (reader.view().await?, &mut self.memory);
+        let view = reader.view().await?;
+        let memory = &mut self.memory;
         // Only what answers at the mirror's own addresses may halt its topics.
         if view.cluster_id != cluster_id {
             return Err("another cluster answers at the address of one of the source's brokers".to_owned());
@@ -186,7 +192,8 @@ impl Supervisor {
         let waits = order.map(|order| (order.clone(), findings.waits(&order.topics)));
         self.mirrors.mailboxes.publish(self.mirror.id, report.clone(), *contact_at, waits);
         self.log_halts(&image);
-        let (health, name) = (self.health(&image), &self.mirror.name);
+        let health = self.health(&image);
+        let name = &self.mirror.name;
         self.mirrors.board.mirrors.send_modify(|all| {
             let before = all.get(name).map_or(0, |former| former.problems.len());
             match health.problems.len() {
@@ -208,7 +215,9 @@ impl Supervisor {
     }
 
     fn health(&mut self, image: &Image) -> MirrorHealth {
-        let (name, memory, now) = (&self.mirror.name, &self.memory, clock::now());
+        let name = &self.mirror.name;
+        let memory = &self.memory;
+        let now = clock::now();
         let error = memory.report.errors.first().filter(|_| !round::is_promoted(image, name));
         self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
         let tolerated = round::tolerance(self.mirrors.interval);

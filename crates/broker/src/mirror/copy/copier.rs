@@ -159,14 +159,17 @@ impl Copier {
 
     /// Keeps a cursor for each partition that is copied, and led here. Another leader epoch gets a new one.
     fn follow_image(&mut self, now: Instant) {
-        let (image, table) = (self.node.controller.image(), self.node.partitions.borrow().clone());
+        let image = self.node.controller.image();
+        let table = self.node.partitions.borrow().clone();
         let mirror = image.mirror(&self.mirror.name).filter(|mirror| mirror.id == self.mirror.id);
         let topics = mirror.map(|mirror| image.topics_of_mirror(&mirror.name)).unwrap_or_default();
-        let (mut former, mut leaders) = (std::mem::take(&mut self.cursors), BTreeSet::new());
+        let mut former = std::mem::take(&mut self.cursors);
+        let mut leaders = BTreeSet::new();
         for (topic, origin) in topics.into_iter().filter(|(_, origin)| origin.is_copying()) {
             for (index, assignment) in topic.partitions() {
                 leaders.extend(assignment.leader);
-                let (id, epoch) = ((topic.id, index), assignment.leader_epoch);
+                let id = (topic.id, index);
+                let epoch = assignment.leader_epoch;
                 let is_led = assignment.leader == Some(self.node.controller.node());
                 let open = is_led.then(|| table.get(id).ok()).flatten();
                 let Some(partition) = open.filter(|partition| partition.view().epoch == epoch) else {
@@ -227,8 +230,10 @@ impl Copier {
         if is_due {
             self.lookup.began_at = Some(now);
         }
-        let (node, mirror) = (self.node.clone(), self.mirror.clone());
-        let (client, turn) = (self.lookup.client.take(), self.lookup.turn);
+        let node = self.node.clone();
+        let mirror = self.mirror.clone();
+        let client = self.lookup.client.take();
+        let turn = self.lookup.turn;
         self.spawn("leaders", async move {
             let result = Box::new(leaders::read(&node, &mirror, client, (&topics, turn)).await);
             Outcome::LookedUp { topics, result }
@@ -243,7 +248,8 @@ impl Copier {
             return;
         };
         self.is_halting = true;
-        let (node, mirror) = (self.node.clone(), self.mirror.clone());
+        let node = self.node.clone();
+        let mirror = self.mirror.clone();
         self.spawn("halt", async move {
             leaders::halt_if_confirmed(&node, &mirror, suspicion).await;
             Outcome::HaltAsked
@@ -360,7 +366,9 @@ impl Copier {
                 continue;
             }
             for run in cursor.answered(&self.mirror.name, at, answer) {
-                let (read, bytes, records) = (cursor.read_ticket(), run.bytes.len() as u64, run.records);
+                let read = cursor.read_ticket();
+                let bytes = run.bytes.len() as u64;
+                let records = run.records;
                 (cursor.served, total) = (sent.ticket, total + bytes);
                 let committed = cursor.local.append(run, permit.split(bytes as usize));
                 self.work.push(

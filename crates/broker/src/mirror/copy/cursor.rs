@@ -173,8 +173,9 @@ impl Cursor {
     }
 
     pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<Asked> {
-        let (id, at, leader) =
-            ((self.local.partition.topic_id(), PartitionIndex(self.original.index)), self.at?, self.leader?);
+        let id = (self.local.partition.topic_id(), PartitionIndex(self.original.index));
+        let at = self.at?;
+        let leader = self.leader?;
         self.exchange = Some(ticket);
         Some(Asked { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
     }

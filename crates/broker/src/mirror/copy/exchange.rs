@@ -214,7 +214,9 @@ async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answe
         if !ids.contains(&asked.original.topic_id) {
             accept(asked, ErrorCode::InconsistentTopicId.code())?;
         }
-        let ((_, epoch, epoch_end), (.., start), (.., end)) = (epoch_ends[at], starts[at], ends[at]);
+        let (_, epoch, epoch_end) = epoch_ends[at];
+        let (.., start) = starts[at];
+        let (.., end) = ends[at];
         if !(Offset::ZERO..=end).contains(&start) {
             accept(asked, ErrorCode::OffsetNotAvailable.code())?;
         }

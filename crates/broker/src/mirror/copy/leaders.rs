@@ -63,7 +63,8 @@ impl Leaders {
             let leaders = topic.partitions.iter().map(|it| {
                 (it.partition_index, Leader { broker: it.leader_id.0, epoch: LeaderEpoch(it.leader_epoch) })
             });
-            let (error_code, id) = (topic.error_code, TopicId(topic.topic_id));
+            let error_code = topic.error_code;
+            let id = TopicId(topic.topic_id);
             Some((topic.name.as_ref()?.0.to_string(), Topic { error_code, id, leaders: leaders.collect() }))
         });
         Ok(Leaders {
@@ -122,7 +123,8 @@ pub(super) fn require_cluster(response: &MetadataResponse, mirror: &Mirror) -> R
 }
 
 async fn connect(node: &Node, mirror: &Mirror) -> Result<Client, ClientError> {
-    let (from, cluster) = (mirror.options.from.as_deref(), Some(mirror.source_cluster.as_str()));
+    let from = mirror.options.from.as_deref();
+    let cluster = Some(mirror.source_cluster.as_str());
     node.sources.connect(&mirror.name, from, cluster).await
 }
 
@@ -168,7 +170,8 @@ pub(super) async fn halt_if_confirmed(node: &Node, mirror: &Mirror, suspicion: S
 
 async fn is_confirmed(node: &Node, mirror: &Mirror, suspicion: &Suspicion) -> Result<bool, ClientError> {
     let mut client = connect(node, mirror).await?;
-    let (brokers, request) = (client.brokers().await?, request([&suspicion.original.topic]));
+    let brokers = client.brokers().await?;
+    let request = request([&suspicion.original.topic]);
     for broker in &brokers {
         let response = client.broker(*broker).await?.call(&request).await?;
         let said = Leaders::new(&client, response, mirror)?;

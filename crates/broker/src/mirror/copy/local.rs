@@ -70,7 +70,9 @@ impl Local {
     /// Puts the run into the partition's queue at once, which keeps the order of runs. The future ends when it is committed.
     pub fn append(&self, run: Run, permit: Permit) -> impl Future<Output = Result<(), ErrorCode>> + use<> {
         let (reply, receiver) = oneshot::channel();
-        let (local, deadline, permit) = (self.clone(), clock::now() + TIMEOUT, Arc::new(permit));
+        let local = self.clone();
+        let deadline = clock::now() + TIMEOUT;
+        let permit = Arc::new(permit);
         self.partition.append_mirrored(MirroredAppend {
             epoch: self.epoch,
             run,

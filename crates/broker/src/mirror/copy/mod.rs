@@ -45,7 +45,8 @@ pub(crate) fn start(
     copying: Arc<Copying>,
     metrics: Arc<Metrics>,
 ) -> Handle<()> {
-    let (settings, sources) = (config.mirror(), Sources::new(config));
+    let settings = config.mirror();
+    let sources = Sources::new(config);
     let budget = Budget::new("the memory of mirrors", settings.buffer_bytes);
     let node = Node {
         controller,

@@ -61,7 +61,8 @@ impl Reporter {
     }
 
     pub fn report(&mut self, cursors: &mut BTreeMap<PartitionId, Cursor>) {
-        let (metrics, label) = (&self.node.metrics.copying, &self.label);
+        let metrics = &self.node.metrics.copying;
+        let label = &self.label;
         let counts = Vec::from_iter(cursors.values_mut().map(Cursor::take_counts));
         metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|it| it.bytes).sum());
         metrics.records.get_or_create(label).inc_by(counts.iter().map(|it| it.records).sum());
@@ -69,13 +70,15 @@ impl Reporter {
         metrics.errors.get_or_create(label).inc_by(counts.iter().map(|it| it.errors).sum());
         metrics.lag.get_or_create(label).set(cursors.values().map(Cursor::lag).fold(0, i64::saturating_add));
 
-        let (now, name) = (clock::now(), &label[0].1);
+        let now = clock::now();
+        let name = &label[0].1;
         let after = (self.node.sync_interval * TROUBLE_INTERVALS).min(TROUBLE_AFTER_MAX);
         let failing = Vec::from_iter(
             cursors.values().filter(|it| it.failing_since().is_some_and(|at| at + after <= now)),
         );
         let trouble = failing.first().map(|first| {
-            let (count, error) = (failing.len(), first.progress().error.as_deref().unwrap_or_default());
+            let count = failing.len();
+            let error = first.progress().error.as_deref().unwrap_or_default();
             format!("mirror {name} cannot copy {count} of its partitions, such as {}: {error}", first.local)
         });
         match (std::mem::replace(&mut self.has_trouble, trouble.is_some()), &trouble) {

@@ -33,7 +33,8 @@ pub(super) struct ReplicaToOpen {
 
 impl ReplicaToOpen {
     pub fn new(setup: &ManagerSetup, origin: Origin, is_replicated: bool) -> Self {
-        let (controller, metrics) = (setup.controller.clone(), setup.metrics.clone());
+        let controller = setup.controller.clone();
+        let metrics = setup.metrics.clone();
         ReplicaToOpen { origin, is_replicated, controller, metrics }
     }
 

@@ -53,7 +53,8 @@ impl PartitionManager {
             return;
         }
         let controller = self.setup.controller.clone();
-        let (node, broker_epoch) = (controller.node(), controller.broker_epoch());
+        let node = controller.node();
+        let broker_epoch = controller.broker_epoch();
         let replicas = vec![(log.topic_id, PartitionIndex(log.partition), directory)];
         let request = Request::AssignDirectories { node, broker_epoch, replicas };
         // If a shutdown drops the request, the next start sends it again.

@@ -28,7 +28,8 @@ impl PartitionManager {
         for topic in &delta.deleted {
             self.configs.remove(&topic.id);
             for (index, _) in topic.partitions() {
-                let (id, log) = ((topic.id, index), log_id(topic, index));
+                let id = (topic.id, index);
+                let log = log_id(topic, index);
                 self.table.edit().remove(&log);
                 let was_opened = !self.to_open.contains(id);
                 self.reconcile(id);
@@ -151,7 +152,8 @@ impl PartitionManager {
             open.assignment = assignment;
             // The replica was removed and added again between two images, and keeps its log.
             if is_elsewhere {
-                let (log, dir) = (open.log.clone(), open.dir);
+                let log = open.log.clone();
+                let dir = open.dir;
                 self.report_directory(&log, dir);
             }
         }

@@ -52,7 +52,8 @@ pub(super) async fn write_and_await(
     let Write { batches, log_append_time, .. } = write;
     if !batches.is_empty() {
         state.context.observe_derived(|| {
-            let (after, batches) = (state.replica.state().last, batches.clone());
+            let after = state.replica.state().last;
+            let batches = batches.clone();
             DerivedObservation::Appends { epoch, after, batches, log_append_time }
         });
         let mut for_followers = state.replica.unsent().map(|_| Vec::with_capacity(batches.len()));
@@ -91,7 +92,8 @@ pub(in crate::partition) async fn append_verified(log: &mut PartitionLog, state:
 fn appended(log: &PartitionLog, state: &mut PartitionState, batches: &[(Batch, Offset)]) {
     let records = batches.iter().map(|(batch, _)| batch.header.record_count.max(0) as u64).sum();
     let bytes = batches.iter().map(|(batch, _)| batch.bytes.len() as u64).sum();
-    let (first, end) = (batches.first().map(|(_, first)| first.0), log.end());
+    let first = batches.first().map(|(_, first)| first.0);
+    let end = log.end();
     let context = &state.context;
     tracing::debug!(log = %context.id, first, %end, records, bytes, "records appended");
     context.metrics.produced(records, bytes);

@@ -110,7 +110,8 @@ pub(super) async fn apply(
 
 /// Tells the replica how far the log is cleaned, if that has changed.
 pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
-    let (offset, sparse_end) = (log.cleaning().cleaned, log.cleaning().reach);
+    let offset = log.cleaning().cleaned;
+    let sparse_end = log.cleaning().reach;
     let known = state.replica.cleaned();
     if (offset != known.offset || sparse_end > known.sparse_end) && !state.replica.is_writing() {
         state.step(Event::Cleaned { offset, sparse_end });

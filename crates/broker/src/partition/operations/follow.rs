@@ -40,7 +40,8 @@ pub(in crate::partition) async fn append_received(
     }
     if !state.context.free_space.admits_brokers() {
         // The rest is for the metadata log and for what frees space. The partition goes on with its other replicas.
-        let (operation, path) = ("leave space for metadata beside", state.context.id.to_string());
+        let operation = "leave space for metadata beside";
+        let path = state.context.id.to_string();
         let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };
         return state.log_failed(&full);
     }
@@ -91,7 +92,8 @@ async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> 
         // This replica led without a record, in an epoch that may be above that of the records that follow.
         log.truncate_to(log.end()).await?;
     }
-    let (start, end) = (log.start(), log.end());
+    let start = log.start();
+    let end = log.end();
     let first = batches.first().map_or(end, |(batch, _)| batch.header.base_offset);
     if first < end {
         // Records were deleted up to an offset within the first batch. The log has nothing of it yet, and gets all of it.

@@ -30,7 +30,8 @@ pub(in crate::partition) async fn append_mirrored(
     let mut write = Write::new(&state.context.config, clock::wall_ms(), 1);
     write.log_append_time = None;
     run.batches().for_each(|batch| state.appender.add_mirrored(&mut state.producers, batch, &mut write));
-    let (first, last) = (run.first, state.appender.next_offset().plus(-1));
+    let first = run.first;
+    let last = state.appender.next_offset().plus(-1);
     let response = PendingResponse { reply, log_append_time: None, is_duplicate: false };
     state.acks.add_writing(WritingRequest { acks: Acks::All, first, last, deadline, response });
     write_and_await(log, state, epoch, write).await;

@@ -23,7 +23,8 @@ pub(super) async fn repair(
     repair: Repair,
 ) -> Result<(), LogError> {
     let Repair { offset, replacement, rest, source, _permit } = repair;
-    let (next, headers) = (replacement.next_offset(), replacement.headers());
+    let next = replacement.next_offset();
+    let headers = replacement.headers();
     let is_hidden = state.repairs.is_hidden(next.plus(-1));
     let needs_replay = state.producers.transactions().needs_replay(&headers, is_hidden);
     if let Some(first) = headers.first().filter(|_| needs_replay) {

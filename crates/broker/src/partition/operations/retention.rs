@@ -125,7 +125,8 @@ pub(in crate::partition) async fn enforce_retention(
     let deleted = serve_during_deletion(state, log.retain(now, limit)).await;
     match deleted {
         Some(Ok(deleted)) if deleted.segments > 0 => {
-            let (id, log_start) = (&state.context.id, log.start());
+            let id = &state.context.id;
+            let log_start = log.start();
             norn_env::sometimes!("retention deleted segments");
             info!(
                 log = %id, segments = deleted.segments, bytes = deleted.bytes, %log_start,

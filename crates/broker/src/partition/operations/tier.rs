@@ -94,7 +94,8 @@ async fn ask_leader(
     epoch: LeaderEpoch,
     before: Offset,
 ) -> Option<ProducerTable> {
-    let (topic, partition) = (state.context.id.topic_id.0.as_bytes().to_vec(), state.context.id.partition);
+    let topic = state.context.id.topic_id.0.as_bytes().to_vec();
+    let partition = state.context.id.partition;
     let request = ReadProducersRequest { topic, partition, leader_epoch: epoch.0, before: before.0 };
     let calls = state.context.controller.calls().clone();
     let mut call = pin!(calls.call(leader, request, clock::now() + ASK_TIMEOUT));

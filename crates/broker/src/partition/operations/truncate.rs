@@ -24,7 +24,8 @@ pub(super) async fn truncate(
         state.log_start_changed(log);
         return Ok(());
     }
-    let (from, removes_all) = (log.end(), end == log.start());
+    let from = log.end();
+    let removes_all = end == log.start();
     let Some(reached) = serve_during(state, log.truncate_to(end)).await else { return Ok(()) };
     let reached = reached?;
     if reached < end && removes_all {
@@ -48,7 +49,8 @@ pub(super) async fn restart(
     lost: i64,
 ) -> Result<(), LogError> {
     let from = log.end();
-    let (node, partition) = (state.context.node, state.replica.partition());
+    let node = state.context.node;
+    let partition = state.replica.partition();
     let is_elected = partition.is_some_and(|it| it.leader == Some(node));
     // A replica that may lead next has the leader's history, and may not get the time to ask for the producers.
     let is_prefix = !is_elected

@@ -15,7 +15,9 @@ fn begin(table: &mut Table<()>, first: i64, next: i64) -> Key {
 
 #[test]
 fn spent_chunks_are_evicted_first_and_a_new_one_only_once_it_is_abandoned() {
-    let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
+    let mut table = Table::new();
+    let now = clock::now();
+    let ready = Arc::new(ReadySet::default());
     let [awaited, ahead, spent, loading] = [0, 1, 2, 3].map(|first| begin(&mut table, first, first + 1));
     table.watch(awaited, &ready, 7, now);
     for key in [awaited, ahead, spent] {
@@ -33,7 +35,9 @@ fn spent_chunks_are_evicted_first_and_a_new_one_only_once_it_is_abandoned() {
 
 #[test]
 fn a_chunk_whose_reader_has_left_is_protected_from_its_last_request_on() {
-    let (mut table, now, ready) = (Table::new(), clock::now(), Arc::new(ReadySet::default()));
+    let mut table = Table::new();
+    let now = clock::now();
+    let ready = Arc::new(ReadySet::default());
     let [awaited, left] = [0, 1].map(|first| begin(&mut table, first, first + 1));
     table.watch(awaited, &ready, 0, now);
     table.watch(left, &Arc::default(), 0, now);
@@ -55,7 +59,8 @@ fn load_unread(table: &mut Table<()>, first: i64, now: Instant) -> History {
 
 #[test]
 fn a_chunk_is_protected_for_long_only_once_it_is_asked_for_again() {
-    let (mut table, now) = (Table::new(), clock::now());
+    let mut table = Table::new();
+    let now = clock::now();
     let soon = now + Duration::from_millis(200);
     assert!(!load_unread(&mut table, 0, now).was_evicted_unread);
     assert!(table.evict(soon));
@@ -68,7 +73,8 @@ fn a_chunk_is_protected_for_long_only_once_it_is_asked_for_again() {
 
 #[test]
 fn a_manifest_or_a_footer_is_protected_for_long_at_once() {
-    let (mut table, now) = (Table::new(), clock::now());
+    let mut table = Table::new();
+    let now = clock::now();
     for kind in [Kind::Manifest, Kind::Footer] {
         let key = Key { source: SOURCE, kind, first: Offset(0), next: Offset(1) };
         table.begin(key, key.first, 1);
@@ -108,8 +114,10 @@ proptest! {
         ticks_per_load in 1..40u32,
     ) {
         const CHUNKS: i64 = 3;
-        let (mut table, began) = (Table::new(), clock::now());
-        let (mut queue, mut loads) = (std::collections::VecDeque::new(), BTreeMap::<Key, u32>::new());
+        let mut table = Table::new();
+        let began = clock::now();
+        let mut queue = std::collections::VecDeque::new();
+        let mut loads = BTreeMap::<Key, u32>::new();
         let mut left = Vec::from_iter((0..pauses.len() as i64).map(|it| it * CHUNKS..(it + 1) * CHUNKS));
         for tick in 0..40_000 {
             if left.iter().all(|left| left.is_empty()) {
@@ -141,7 +149,8 @@ proptest! {
 
 #[test]
 fn only_the_same_invalid_bytes_again_and_again_are_corrupt() {
-    let (mut table, now) = (Table::new(), clock::now());
+    let mut table = Table::new();
+    let now = clock::now();
     let is_corrupt = [Some(1), Some(2), Some(2), None, Some(2), Some(2), Some(2)].map(|checksum| {
         let key = begin(&mut table, 0, 5);
         table.failed(key, checksum, now);
@@ -153,8 +162,10 @@ fn only_the_same_invalid_bytes_again_and_again_are_corrupt() {
 
 #[test]
 fn a_chunk_of_an_earlier_object_does_not_hide_a_new_one() {
-    let (mut table, now) = (Table::new(), clock::now());
-    let (earlier, new) = (begin(&mut table, 3, 5), begin(&mut table, 0, 9));
+    let mut table = Table::new();
+    let now = clock::now();
+    let earlier = begin(&mut table, 3, 5);
+    let new = begin(&mut table, 0, 9);
     table.loaded(earlier, (), 1, now);
     assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(1), now), Lookup::Loading(new));
     assert_eq!(table.get(SOURCE, Kind::Chunk, Offset(9), now), Lookup::Missing);

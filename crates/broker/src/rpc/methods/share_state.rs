@@ -120,7 +120,8 @@ impl ShareCall {
 
     pub fn into_requests(self) -> Option<ShareRequests> {
         let request = |asked: KeyedRequest| {
-            let (topic_id, partition) = (topic_id(&asked.topic_id)?, PartitionIndex(asked.partition));
+            let topic_id = topic_id(&asked.topic_id)?;
+            let partition = PartitionIndex(asked.partition);
             Some((ShareKey { group: asked.group.into(), topic_id, partition }, asked.kind?.into_request()?))
         };
         self.requests.into_iter().map(request).collect()
@@ -244,7 +245,8 @@ mod tests {
         let state = DeliveryState::Archived;
         let batches = vec![StateBatch { first: Offset(1), last: Offset(4), state, delivery_count: 2 }];
         let progress = Progress { start_offset: Some(Offset::ZERO), batches };
-        let (version, leader_epoch) = (Version { state_epoch: 40, snapshot_epoch: -1 }, LeaderEpoch::NONE);
+        let version = Version { state_epoch: 40, snapshot_epoch: -1 };
+        let leader_epoch = LeaderEpoch::NONE;
         let requests = [
             Request::Read,
             Request::Summarize,

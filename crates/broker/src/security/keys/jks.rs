@@ -29,7 +29,9 @@ pub(super) fn read<'a>(content: &'a [u8], password: Option<&str>) -> Result<(Ent
         2 => true,
         _ => return Err(Cause::Corrupt("its version of JKS is unknown")),
     };
-    let (mut entries, mut keys, mut others) = (Entries::default(), Vec::new(), Vec::new());
+    let mut entries = Entries::default();
+    let mut keys = Vec::new();
+    let mut others = Vec::new();
     for _ in 0..reader.number()? {
         let kind = reader.number()?;
         reader.skip_text()?;
@@ -67,7 +69,8 @@ pub(super) fn decrypt_key(stored: &[u8], password: &str) -> Result<PrivateKeyDer
     let (salt, rest) = data.value().split_first_chunk::<DIGEST_BYTES>().ok_or_else(corrupt)?;
     let (masked, check) = rest.split_last_chunk::<DIGEST_BYTES>().ok_or_else(corrupt)?;
     let password = utf16(password);
-    let (mut key, mut mask) = (Vec::with_capacity(masked.len()), salt.to_vec());
+    let mut key = Vec::with_capacity(masked.len());
+    let mut mask = salt.to_vec();
     for block in masked.chunks(DIGEST_BYTES) {
         mask = sha1(&[&password, &mask]);
         key.extend(block.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));

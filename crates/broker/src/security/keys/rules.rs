@@ -94,7 +94,8 @@ impl Rule {
             })
         };
         let translated = without_word_boundaries(source);
-        let (pattern, whole) = (compile(&translated)?, compile(&format!(r"\A(?:{translated})\z"))?);
+        let pattern = compile(&translated)?;
+        let whole = compile(&format!(r"\A(?:{translated})\z"))?;
         let replacement = pieces(replacement, &pattern).ok_or_else(|| {
             format!("rules in whose replacements each $ names a group, unlike in {replacement:?}")
         })?;
@@ -136,7 +137,8 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
 
 /// `\<` and `\>` are plain characters in Java, but boundaries of words here.
 fn without_word_boundaries(pattern: &str) -> String {
-    let (mut out, mut is_escaped) = (String::with_capacity(pattern.len()), false);
+    let mut out = String::with_capacity(pattern.len());
+    let mut is_escaped = false;
     for c in pattern.chars() {
         if is_escaped && matches!(c, '<' | '>') {
             out.pop();
@@ -182,7 +184,9 @@ fn pieces(replacement: &str, pattern: &Regex) -> Option<Vec<Piece>> {
 /// Java's `replaceAll`. Unlike Rust's, it also replaces an empty match that directly follows another match.
 fn replace_all(subject: &str, pattern: &Regex, replacement: &[Piece]) -> String {
     let mut groups: CaptureLocations = pattern.capture_locations();
-    let (mut out, mut copied, mut from) = (String::new(), 0, 0);
+    let mut out = String::new();
+    let mut copied = 0;
+    let mut from = 0;
     while let Some(found) = pattern.captures_read_at(&mut groups, subject, from) {
         out.push_str(&subject[copied..found.start()]);
         for piece in replacement {

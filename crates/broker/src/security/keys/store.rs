@@ -134,7 +134,8 @@ impl KeyStore {
 
     /// Reads and decodes the store.
     pub async fn load(&self, platform: Platform) -> Result<Identity, StoreError> {
-        let (store, content) = (self.clone(), self.read().await?);
+        let store = self.clone();
+        let content = self.read().await?;
         task::blocking("decode a key store", move || store.decode(&content, platform)).await
     }
 }
@@ -188,7 +189,8 @@ impl TrustStore {
 
     /// Reads and decodes the store.
     pub async fn load(&self, platform: Platform) -> Result<Vec<CertificateDer<'static>>, StoreError> {
-        let (store, content) = (self.clone(), self.read().await?);
+        let store = self.clone();
+        let content = self.read().await?;
         task::blocking("decode a trust store", move || store.decode(&content, platform)).await
     }
 }

@@ -31,7 +31,8 @@ struct Issued {
 }
 
 fn issue() -> Issued {
-    let (ca, key) = (authority("ca"), KeyPair::generate().unwrap());
+    let ca = authority("ca");
+    let key = KeyPair::generate().unwrap();
     let own = params("node").signed_by(&key, &ca).unwrap();
     Issued { ca, key, own }
 }
@@ -71,7 +72,8 @@ fn pem_is_read_however_it_was_saved() {
 #[test]
 fn an_error_names_the_file_and_the_cause() {
     let Issued { key, own, .. } = issue();
-    let (key, own_pem) = (key.serialize_pem(), own.pem());
+    let key = key.serialize_pem();
+    let own_pem = own.pem();
     let traditional =
         key.replace("PRIVATE KEY", "EC PRIVATE KEY").replacen("-\n", "-\nProc-Type: 4,ENCRYPTED\n", 1);
     let cases: [(Vec<u8>, &str); 11] = [

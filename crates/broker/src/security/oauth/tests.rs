@@ -115,8 +115,8 @@ fn the_key_decides_which_signatures_are_valid() {
     ] {
         assert!(validate(&valid, key).is_err());
     }
-    let (valid, root): (Vec<&str>, _) =
-        (valid.split('.').collect(), signer.token(json!({}), json!({"sub": "root"})));
+    let valid: Vec<&str> = valid.split('.').collect();
+    let root = signer.token(json!({}), json!({"sub": "root"}));
     let changed = [valid[0], root.split('.').nth(1).unwrap(), valid[2]].join(".");
     assert!(matches!(validate(&changed, json!({})), Err(TokenError::Signature(_))));
 }
@@ -151,8 +151,10 @@ async fn serve(listener: Listener, document: watch::Receiver<Option<String>>, re
 #[test]
 fn unknown_keys_share_a_fetch_and_an_outage_keeps_the_last_keys() {
     testing::run(|| async {
-        let (old, new) = (Signer::new("old"), Signer::new("new"));
-        let (old_token, new_token) = (old.token(json!({}), json!({})), new.token(json!({}), json!({})));
+        let old = Signer::new("old");
+        let new = Signer::new("new");
+        let old_token = old.token(json!({}), json!({}));
+        let new_token = new.token(json!({}), json!({}));
         let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let hour = Duration::from_secs(3600);
         let settings = OauthSettings {
@@ -164,10 +166,11 @@ fn unknown_keys_share_a_fetch_and_an_outage_keeps_the_last_keys() {
             retry_backoff: hour,
             retry_backoff_max: hour,
         };
-        let ((publish, document), requests) =
-            (watch::channel(Some(old.jwks(json!({})))), Arc::<AtomicUsize>::default());
+        let (publish, document) = watch::channel(Some(old.jwks(json!({}))));
+        let requests = Arc::<AtomicUsize>::default();
         let _provider = task::spawn("provider", serve(listener, document, requests.clone()));
-        let (metrics, began) = (JwksMetrics::default(), clock::now());
+        let metrics = JwksMetrics::default();
+        let began = clock::now();
         let (validator, refresher) = Validator::new(settings, Platform::default());
         let _refresher = task::spawn("jwks", refresher.reporting_to(&metrics).run());
         let in_time = || assert!(clock::now() < began + Duration::from_secs(120));

@@ -80,7 +80,8 @@ impl Validator {
 
     /// If the token's key is unknown, this waits for keys that were fetched after the call, for a few seconds at most.
     pub async fn validate(&self, token: &str) -> Result<Token, TokenError> {
-        let (mut published, asked_at) = (self.published.clone(), clock::now());
+        let mut published = self.published.clone();
+        let asked_at = clock::now();
         loop {
             let Published { keys, fetched_at } = published.borrow_and_update().clone();
             let outcome = self.expected.validate_by(&self.audience_claim, token, &keys, clock::wall_ms());

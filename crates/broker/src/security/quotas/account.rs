@@ -58,7 +58,9 @@ impl Account {
         let paced = throttle.take_paced()?;
         let limits = Some(quotas.limits(throttle, user, head)).filter(|limits| !limits.is_empty())?;
         let dues = Mutex::new(Dues { busy: Duration::ZERO, paid_at: paced.paid_at });
-        let (quotas, throttle, version) = (quotas.clone(), throttle.clone(), head.version);
+        let quotas = quotas.clone();
+        let throttle = throttle.clone();
+        let version = head.version;
         let account = Account(Arc::new(Inner { quotas, throttle, limits, key, version, dues }));
         let Inner { quotas, throttle, limits, .. } = &*account.0;
         let is_uncharged = key == ApiKey::Produce && paced.paid_at.is_none();
@@ -163,7 +165,8 @@ pub(crate) async fn mutate(
     let account =
         account.filter(|it| it.0.limits.get(QuotaKind::Mutation).is_some() && !request.validate_only());
     let Some(account) = account else { return controller.request(request, deadline).await };
-    let (payer, is_strict) = (account.0.limits.payer.clone(), account.is_strict());
+    let payer = account.0.limits.payer.clone();
+    let is_strict = account.is_strict();
     let charged = Request::Charged { payer, is_strict, request: Box::new(request) };
     let (delay_ms, response) = match controller.request(charged, deadline).await? {
         Response::Throttled { delay_ms, response } => (delay_ms, *response),

@@ -61,7 +61,8 @@ impl Quotas {
         registry: &Metrics,
     ) -> Arc<Quotas> {
         let windows = Windows::of(&config.values().effective());
-        let (buckets, metrics) = (Mutex::new(Buckets::new(windows)), QuotaMetrics::default());
+        let buckets = Mutex::new(Buckets::new(windows));
+        let metrics = QuotaMetrics::default();
         registry.register_with(|registry| metrics.register(registry));
         Arc::new(Quotas {
             images,
@@ -174,7 +175,8 @@ impl Quotas {
         if pause().is_none() {
             return;
         }
-        let (mut images, mut stopping) = (self.images.clone(), self.stopping.clone());
+        let mut images = self.images.clone();
+        let mut stopping = self.stopping.clone();
         loop {
             let image = images.borrow_and_update().clone();
             throttle.refresh(&image);

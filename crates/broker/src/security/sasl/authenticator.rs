@@ -43,7 +43,9 @@ pub(crate) struct Authenticator {
 impl Authenticator {
     /// `None` if the listener has no SASL.
     pub fn new(listener: &Arc<ListenerLogins>, peer: SocketAddr, audit: &Arc<Audit>) -> Option<Self> {
-        let (sasl, listener, audit) = (listener.sasl.clone()?, listener.clone(), audit.clone());
+        let sasl = listener.sasl.clone()?;
+        let listener = listener.clone();
+        let audit = audit.clone();
         Some(Authenticator {
             login: Login::new(sasl.rules.clone()),
             listener,
@@ -78,7 +80,8 @@ impl Authenticator {
     /// Ends when the stored credential of the present session is deleted. Pending for ever if there is none.
     pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + 'static {
         let id = self.login.session().and_then(|session| session.credential.clone());
-        let (deleted, listener) = (id.map(|id| self.listener.until_deleted(id)), self.listener.clone());
+        let deleted = id.map(|id| self.listener.until_deleted(id));
+        let listener = self.listener.clone();
         async move {
             let Some(deleted) = deleted else { return std::future::pending().await };
             deleted.await;

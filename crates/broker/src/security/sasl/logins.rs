@@ -60,7 +60,8 @@ pub(crate) struct LoginSettings(BTreeMap<String, SaslListener>);
 impl Logins {
     /// Reads the JAAS file, if a listener needs it.
     pub async fn load(config: &Config) -> Result<LoginSettings, BrokerError> {
-        let (mut listeners, file) = (BTreeMap::new(), sasl::node(config.values()).jaas_file);
+        let mut listeners = BTreeMap::new();
+        let file = sasl::node(config.values()).jaas_file;
         for listener in &config.listeners {
             let settings =
                 sasl::listener(config.values(), &listener.name).expect("the settings are validated");
@@ -80,18 +81,21 @@ impl Logins {
         controller: &Controller,
         metrics: &Metrics,
     ) -> Logins {
-        let (node, families) = (sasl::node(config.values()), LoginMetrics::default());
+        let node = sasl::node(config.values());
+        let families = LoginMetrics::default();
         metrics.register_with(|registry| families.register(registry));
         // Half of the threads remain for the clients that have logged in.
         let hashing =
             Budget::new("the threads that check passwords", (config.threads().workers as u64 / 2).max(1));
         let (deletions, users) = watch::channel(controller.image().users().clone());
-        let (mut listeners, mut tasks) = (BTreeMap::new(), vec![]);
+        let mut listeners = BTreeMap::new();
+        let mut tasks = vec![];
         if !settings.0.is_empty() {
             tasks.push(task::spawn("deleted users", publish_deletions(controller.clone(), deletions)));
         }
         for name in config.listeners.iter().map(|listener| &listener.name) {
-            let (sasl, mut timeout) = (settings.0.remove(name), node.login_timeout);
+            let sasl = settings.0.remove(name);
+            let mut timeout = node.login_timeout;
             let sasl = sasl.map(|SaslListener { rules, failure_delay, plain_users, oauth }| {
                 timeout += failure_delay;
                 let tokens = oauth.map(|oauth| {

@@ -112,7 +112,8 @@ fn assert_rejected(step: &Step, reason: &str) {
 
 /// The outcome of SCRAM-SHA-256 for a client that signs its messages correctly, whatever nonce it repeats.
 fn scram_login(user: &str, password: &str, nonce: &str) -> (Step, Connection) {
-    let (mut connection, hash) = (Connection::new(None), Hash::Sha256);
+    let mut connection = Connection::new(None);
+    let hash = Hash::Sha256;
     let first = format!("n={user},r={CLIENT_NONCE}");
     let challenge = response(&connection.log_in("SCRAM-SHA-256", &format!("n,,{first}"))).auth_bytes;
     let salted =
@@ -148,7 +149,8 @@ fn scrams_final_nonce_must_be_the_servers_and_may_repeat_the_clients() {
 #[test]
 fn an_unknown_user_gets_the_answer_of_a_wrong_password() {
     let nonce = format!("{CLIENT_NONCE}{SERVER_NONCE}");
-    let (wrong, unknown) = (scram_login("user", "pen", &nonce).0, scram_login("unknown", "pencil", &nonce).0);
+    let wrong = scram_login("user", "pen", &nonce).0;
+    let unknown = scram_login("unknown", "pencil", &nonce).0;
     assert_rejected(&wrong, "wrong password");
     assert_rejected(&unknown, "no credential");
     assert_eq!((response(&wrong).error_code, response(&wrong)), (58, response(&unknown)));
@@ -169,7 +171,8 @@ fn nobody_acts_as_another_user() {
 
 #[test]
 fn only_two_api_versions_and_the_handshake_precede_a_login() {
-    let (mut connection, versions) = (Connection::new(None), frame(0, &ApiVersionsRequest::default()));
+    let mut connection = Connection::new(None);
+    let versions = frame(0, &ApiVersionsRequest::default());
     assert!((0..2).all(|_| matches!(connection.send(versions.clone()), Step::Serve)));
     assert_rejected(&connection.send(versions), "instead of SaslHandshake");
     assert_rejected(&Connection::new(None).metadata(), "has sent Metadata");
@@ -233,7 +236,9 @@ fn an_invalid_token_fails_after_the_clients_acknowledgement() {
 proptest! {
     #[test]
     fn a_request_is_served_only_within_the_lifetime_of_a_login(steps in prop::collection::vec(0..7_u8, 0..24)) {
-        let (mut connection, mut valid_until, mut has_failed) = (Connection::new(Some(2 * SECOND)), None, false);
+        let mut connection = Connection::new(Some(2 * SECOND));
+        let mut valid_until = None;
+        let mut has_failed = false;
         for number in steps {
             let step = match number {
                 0 | 1 => connection.handshake(1, "PLAIN"),

@@ -62,7 +62,8 @@ impl Verifier {
     }
 
     async fn check_password(&self, user: String, password: Secret) -> Result<Identity, String> {
-        let (in_jaas, given) = (self.jaas_users.get(&user), digest(&password));
+        let in_jaas = self.jaas_users.get(&user);
+        let given = digest(&password);
         if in_jaas.is_some_and(|known| crypto::equal(known, &given)) {
             return Ok(Identity { user, credential: None, valid_for: None });
         }

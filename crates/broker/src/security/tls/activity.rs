@@ -71,7 +71,8 @@ impl Activity {
     /// Counts and logs a failed handshake with `peer`.
     pub fn failed(&self, peer: impl Display, cause: impl Display) {
         self.failures.fetch_add(1, Relaxed);
-        let (listener, cause) = (&self.listener, cause.to_string());
+        let listener = &self.listener;
+        let cause = cause.to_string();
         if self.is_new(&cause) {
             warn!("listener {listener}: no TLS connection with {peer}: {cause}");
         } else {

@@ -99,7 +99,8 @@ impl KeySet {
 
     /// Checks that the settings allow this set to replace the `former` one.
     pub fn may_follow(&self, former: &KeySet, settings: &TlsSettings) -> Result<(), KeysError> {
-        let (old, new) = (&former.certificate, &self.certificate);
+        let old = &former.certificate;
+        let new = &self.certificate;
         let missing = old.alt_names.iter().find(|name| !new.alt_names.contains(name));
         let cause = if !settings.allows_subject_changes && old.subject != new.subject {
             format!(
@@ -120,7 +121,8 @@ fn own_certificate(identity: &Identity) -> Result<Certificate, String> {
     let der = identity.chain.first().ok_or_else(|| TlsError::NoIdentity.to_string())?;
     let certificate = Certificate::parse(der).map_err(|error| error.to_string())?;
     identity.check().map_err(|error| error.to_string())?;
-    let (now, subject) = (clock::wall_ms(), &certificate.subject);
+    let now = clock::wall_ms();
+    let subject = &certificate.subject;
     if now > certificate.not_after_ms {
         return Err(format!(
             "the certificate of {subject:?} expired on {}: renew it",

@@ -70,8 +70,8 @@ impl NodeTls {
                  {name}:SSL in listener.security.protocol.map, and without peer.tls.optional"
             );
         }
-        let (tls, mut tasks) =
-            (NodeTls { listeners, peers, has_peer_port, http: OnceLock::new() }, Tasks::new());
+        let tls = NodeTls { listeners, peers, has_peer_port, http: OnceLock::new() };
+        let mut tasks = Tasks::new();
         for (activity, keys) in tls.all() {
             if let Some(keys) = keys {
                 tasks.spawn(format!("keys of listener {}", activity.listener), keys.clone().keep_current());
@@ -102,7 +102,8 @@ impl NodeTls {
         let Some(keys) = keys else {
             return Ok(Accepted { stream, user: None, refusal: None, open: activity.opened(false) });
         };
-        let (peer, server) = (stream.peer_addr(), keys.server());
+        let peer = stream.peer_addr();
+        let server = keys.server();
         let accepted = stream.accept_tls(&server).await.and_then(|stream| {
             let user = if *has_sasl { None } else { user_of(&stream, keys.settings())? };
             let chain = stream.peer_certificates();

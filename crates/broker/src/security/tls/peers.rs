@@ -131,7 +131,8 @@ impl PeerTransport {
     /// Lets a connection fail when the other node's certificate expires or is revoked. Both ends read from every connection.
     fn follow_certificate(&self, reader: &mut ReadHalf, peer: String) {
         let Some(keys) = self.keys() else { return };
-        let (refused, activity) = (keys.until_refused(reader.peer_certificates()), self.activity.clone());
+        let refused = keys.until_refused(reader.peer_certificates());
+        let activity = self.activity.clone();
         reader.fail_after(async move {
             let reason = refused.await;
             activity.failed(peer, &reason);

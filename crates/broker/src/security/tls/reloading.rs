@@ -64,7 +64,9 @@ impl Source {
     }
 
     fn log_loaded(&self, keys: &KeySet) {
-        let (listener, file, certificate) = (&self.listener, &self.settings.key_store, &keys.certificate);
+        let listener = &self.listener;
+        let file = &self.settings.key_store;
+        let certificate = &keys.certificate;
         let until = date(certificate.not_after_ms);
         info!(
             "listener {listener} uses the certificate of {:?} in {file}, which is valid until {until}",
@@ -129,16 +131,19 @@ impl ReloadingTls {
         &self,
         chain: &[CertificateDer<'static>],
     ) -> impl Future<Output = String> + Send + 'static {
-        let (keys, chain) = (self.clone(), chain.to_vec());
+        let keys = self.clone();
+        let chain = chain.to_vec();
         async move {
             let Some(own) = chain.first() else { return std::future::pending().await };
-            let (mut reloaded, mut was_pinned) = (keys.reloaded.subscribe(), false);
+            let mut reloaded = keys.reloaded.subscribe();
+            let mut was_pinned = false;
             // The last second of a certificate is still valid.
             let expiry_ms =
                 |der: &CertificateDer<'static>| Some(Certificate::parse(der).ok()?.not_after_ms + 1000);
             let expiries_ms: Vec<i64> = chain.iter().filter_map(expiry_ms).collect();
             loop {
-                let (server, now_ms) = (keys.server(), clock::wall_ms());
+                let server = keys.server();
+                let now_ms = clock::wall_ms();
                 if let Some(objection) = server.objection(&chain, was_pinned) {
                     return objection;
                 }
@@ -161,7 +166,8 @@ impl ReloadingTls {
     }
 
     pub(super) async fn reload(&self) {
-        let (listener, changed) = (&self.source.listener, self.changed().await);
+        let listener = &self.source.listener;
+        let changed = self.changed().await;
         let mut state = self.state();
         match changed {
             Ok(None) => {
@@ -186,7 +192,8 @@ impl ReloadingTls {
 
     /// The files' keys, unless they are in use. Invalid ones are tried each time, since a certificate may become valid.
     async fn changed(&self) -> Result<Option<KeySet>, KeysError> {
-        let (contents, current) = (Contents::read(self.settings()).await?, self.current());
+        let contents = Contents::read(self.settings()).await?;
+        let current = self.current();
         if contents == current.contents {
             return Ok(None);
         }
@@ -197,7 +204,8 @@ impl ReloadingTls {
 
     fn expiry(&self) -> Expiry {
         let keys = self.current();
-        let (from, until) = (keys.certificate.not_before_ms, keys.certificate.not_after_ms);
+        let from = keys.certificate.not_before_ms;
+        let until = keys.certificate.not_after_ms;
         match until - clock::wall_ms() {
             ..0 => Expiry::Past,
             left if left < EXPIRY_WARNING_MS.min((until - from) / 5) => Expiry::Near,
@@ -206,7 +214,8 @@ impl ReloadingTls {
     }
 
     fn expiry_text(&self, verb: &str) -> String {
-        let (listener, file) = (&self.source.listener, &self.settings().key_store);
+        let listener = &self.source.listener;
+        let file = &self.settings().key_store;
         let until = date(self.current().certificate.not_after_ms);
         format!("the certificate of listener {listener} {verb} on {until}: put a new one into {file}")
     }
@@ -223,7 +232,8 @@ impl ReloadingTls {
 
     /// What health reports: an expired certificate, and files that cannot be used.
     pub fn troubles(&self) -> Vec<String> {
-        let (listener, failure) = (&self.source.listener, self.state().failure.clone());
+        let listener = &self.source.listener;
+        let failure = self.state().failure.clone();
         let expired = (self.expiry() == Expiry::Past).then(|| self.expiry_text("expired"));
         let failure = failure.map(|failure| format!("listener {listener} keeps its former keys: {failure}"));
         expired.into_iter().chain(failure).collect()

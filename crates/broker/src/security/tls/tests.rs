@@ -36,8 +36,8 @@ impl Authority {
 
     /// Writes the key store `file`, with a certificate for `host` that expires at the beginning of `year`.
     fn issue(&self, file: &str, name: &str, host: &str, year: i32) {
-        let (mut params, key) =
-            (CertificateParams::new(vec![host.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.not_after = date_time_ymd(year, 1, 1);
         let store = key.serialize_pem() + &params.signed_by(&key, &self.issuer).unwrap().pem();
@@ -46,8 +46,10 @@ impl Authority {
 
     /// The configuration of a node with the key store `file`.
     fn config(&self, file: &str, more: &str) -> Config {
-        let (keys, trust) = (self.dir.join(file), self.dir.join("ca"));
-        let (keys, trust) = (keys.display(), trust.display());
+        let keys = self.dir.join(file);
+        let trust = self.dir.join("ca");
+        let keys = keys.display();
+        let trust = trust.display();
         config(&format!(
             "{CLUSTER} listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SSL ssl.keystore.location={keys} \
              ssl.truststore.location={trust} {more}"
@@ -82,7 +84,8 @@ async fn dial(from: &PeerTransport, to: &PeerTransport) -> io::Result<bool> {
     let accept_all = async {
         loop {
             let (stream, peer) = listener.accept().await.unwrap();
-            let ((mut reader, mut writer), mut first) = (stream.split(), BytesMut::new());
+            let (mut reader, mut writer) = stream.split();
+            let mut first = BytesMut::new();
             while first.len() < 2 && reader.read_buf(&mut first).await.is_ok_and(|len| len > 0) {}
             let _logged = to.admit(&first, (&mut reader, &mut writer), peer).await;
         }
@@ -112,7 +115,8 @@ fn assert_refused(dialed: io::Result<bool>, cause: &str) {
 fn each_end_checks_that_the_other_is_a_node() {
     with_authority(|authority| async move {
         let nodes = "peer.principals=User:CN=one;User:CN=two";
-        let (one, two) = (authority.node("one", nodes).await, authority.node("two", nodes).await);
+        let one = authority.node("one", nodes).await;
+        let two = authority.node("two", nodes).await;
         assert!(dial(&one, &two).await.unwrap());
         let client = authority.node("client", &format!("{nodes};User:CN=client")).await;
         assert_refused(dial(&client, &one).await, "does not admit the subject \"CN=client\"");
@@ -124,7 +128,8 @@ fn each_end_checks_that_the_other_is_a_node() {
 fn only_optional_tls_falls_back_to_plaintext() {
     with_authority(|authority| async move {
         let plain = PeerTransport::load(&mut config(CLUSTER)).await.unwrap();
-        let (strict, optional) = (authority.node("node", "").await, authority.node("node", OPTIONAL).await);
+        let strict = authority.node("node", "").await;
+        let optional = authority.node("node", OPTIONAL).await;
         assert_refused(dial(&strict, &plain).await, "does not answer with TLS");
         assert!(!dial(&optional, &plain).await.unwrap());
         assert!(dial(&optional, &strict).await.unwrap() && dial(&strict, &optional).await.unwrap());
@@ -136,7 +141,8 @@ fn only_optional_tls_falls_back_to_plaintext() {
 fn invalid_files_leave_the_former_keys_in_use() {
     with_authority(|authority| async move {
         let node = authority.node("node", "ssl.allow.dn.changes=false").await;
-        let (keys, path) = (node.keys().unwrap(), authority.dir.join("node"));
+        let keys = node.keys().unwrap();
+        let path = authority.dir.join("node");
         let changes: [(&dyn Fn(), &str); 5] = [
             (&|| remove_file(&path), "could not read"),
             (&|| write_file(&path, b"-----BEGIN CERTIFICATE-----\nMII"), "keeps its former keys"),

@@ -77,7 +77,8 @@ impl ShareStates {
 
     async fn ask(&self, requests: &[(ShareKey, Request)], deadline: Instant) -> Vec<Outcome> {
         let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
-        let (mut open, mut backoff) = (requests.len(), BACKOFF);
+        let mut open = requests.len();
+        let mut backoff = BACKOFF;
         while clock::now() < deadline {
             self.attempt(requests, &mut outcomes, deadline).await;
             let before =

@@ -28,7 +28,8 @@ type Chunk = (Vec<usize>, ShareRequests);
 impl ShareCoordinators {
     /// Splits the requests by their coordinators.
     fn chunks(&self, requests: ShareRequests) -> BTreeMap<PartitionIndex, Chunk> {
-        let (image, mut chunks) = (self.controller.image(), BTreeMap::<PartitionIndex, Chunk>::new());
+        let image = self.controller.image();
+        let mut chunks = BTreeMap::<PartitionIndex, Chunk>::new();
         let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) else { return chunks };
         for (position, (key, request)) in requests.into_iter().enumerate() {
             let index = partition_for(&key.coordinator_key(), topic.partition_count());

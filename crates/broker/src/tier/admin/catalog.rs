@@ -54,7 +54,8 @@ pub(super) async fn describe(
     let folders =
         store.objects.folders(&topic_folder(&source.cluster, source.topic_id), store.deadline()).await?;
     let partitions: Vec<i32> = folders.iter().filter_map(|folder| folder.parse().ok()).collect();
-    let (mut topic, mut unreadable) = (StoredTopic::default(), None);
+    let mut topic = StoredTopic::default();
+    let mut unreadable = None;
     for some in partitions.chunks(if is_brief { 1 } else { PARTITIONS_AT_ONCE }) {
         let reads = Vec::from_iter(some.iter().map(|partition| newest(store, prefix_of(source, *partition))));
         match try_join_all(reads).await {
@@ -90,8 +91,10 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manif
 
 /// The claims of all clusters with this id, except those of this one.
 pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
-    let (store, parent) = (&context.store, cluster_folder(cluster));
-    let (children, mut names) = (store.objects.folders(&parent, store.deadline()).await?, vec![]);
+    let store = &context.store;
+    let parent = cluster_folder(cluster);
+    let children = store.objects.folders(&parent, store.deadline()).await?;
+    let mut names = vec![];
     for child in children {
         let folder = format!("{parent}/{child}");
         if parse_uuid(&child).is_none() {

@@ -73,7 +73,8 @@ pub(super) async fn restore(context: &TierContext, asked: &Restore) -> Result<Re
 
 /// Fits the topic to this cluster and to the command. Returns what the operator may not expect.
 fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec<String> {
-    let (image, mut warnings) = (context.controller.image(), vec![]);
+    let image = context.controller.image();
+    let mut warnings = vec![];
     if topic.manifests < topic.partitions {
         let missing = topic.partitions - topic.manifests;
         warnings.push(format!(

@@ -36,7 +36,8 @@ pub(super) async fn from_offset(
         }
         Err(error) => return Err(error),
     };
-    let (ends_at, mut problems) = (clock::now() + STEP, vec![]);
+    let ends_at = clock::now() + STEP;
+    let mut problems = vec![];
     for entry in manifest.objects_from(from) {
         let name = manifest.name_of(entry);
         // The bytes may have changed on their way.
@@ -86,7 +87,8 @@ async fn check(
     name: &str,
     entry: &ObjectEntry,
 ) -> Result<Option<(Range<Offset>, String)>, TierError> {
-    let (store, offsets) = (&context.store, entry.first..entry.next);
+    let store = &context.store;
+    let offsets = entry.first..entry.next;
     let _memory = context.buffer.acquire(entry.object_bytes().min(context.buffer.limit()) as usize).await;
     let object = match store.objects.get_whole(name, entry.object_bytes(), store.deadline()).await {
         Err(error) if matches!(error.kind(), StoreErrorKind::NotFound | StoreErrorKind::Length) => {

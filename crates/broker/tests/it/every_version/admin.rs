@@ -275,7 +275,10 @@ async fn quorum(run: &mut Run) {
 }
 
 async fn voters(run: &mut Run) {
-    let (duplicate, not_found, not_registered, other_cluster) = (126, 127, 102, 104);
+    let duplicate = 126;
+    let not_found = 127;
+    let not_registered = 102;
+    let other_cluster = 104;
     let directory = uuid::Uuid::from_u128(7);
     for version in versions_of(ApiKey::AddRaftVoter) {
         let of = |node| {

@@ -10,7 +10,8 @@ use norn_protocol::ErrorCode;
 use super::{str_bytes, versions_of, Run};
 
 pub async fn all(run: &mut Run) {
-    let (group, member) = (Some(GroupId(str_bytes("no members"))), Some(str_bytes("m")));
+    let group = Some(GroupId(str_bytes("no members")));
+    let member = Some(str_bytes("m"));
     for version in versions_of(ApiKey::ShareFetch) {
         let empty = run.ask(version, "empty", ShareFetchRequest::default()).await.unwrap();
         assert_eq!(empty.error_code, ErrorCode::InvalidRequest.code());

@@ -100,7 +100,9 @@ impl Client {
         self.send_body(ApiKey::Produce, version, &body).await;
         let mut response = self.receive_body().await;
         get_topic(&mut response, topic, 1);
-        let (_index, error, offset) = (response.get_i32(), response.get_i16(), response.get_i64());
+        let _index = response.get_i32();
+        let error = response.get_i16();
+        let offset = response.get_i64();
         assert_eq!(response.len(), [0, 4, 12][version as usize], "throttle time and append time");
         (error, offset)
     }
@@ -127,13 +129,17 @@ impl Client {
         let mut partitions = vec![];
         for index in 0..fetch.offsets.len() as i32 {
             assert_eq!(response.get_i32(), index);
-            let (error, _high_watermark) = (response.get_i16(), response.get_i64());
-            let (mut set, mut messages) = (get_bytes(&mut response), vec![]);
+            let error = response.get_i16();
+            let _high_watermark = response.get_i64();
+            let mut set = get_bytes(&mut response);
+            let mut messages = vec![];
             while set.get(8..12).is_some_and(|mut size| 12 + size.get_u32() as usize <= set.len()) {
-                let (offset, mut message) = (set.get_i64(), get_bytes(&mut set));
+                let offset = set.get_i64();
+                let mut message = get_bytes(&mut set);
                 assert_eq!(message[4], u8::from(fetch.version >= 2), "the magic");
                 message.advance(if fetch.version >= 2 { 14 } else { 6 });
-                let (_key, value) = (get_bytes(&mut message), get_bytes(&mut message));
+                let _key = get_bytes(&mut message);
+                let value = get_bytes(&mut message);
                 messages.push((offset, value));
             }
             partitions.push(OldFetched { error, messages, is_truncated: !set.is_empty() });
@@ -158,7 +164,8 @@ impl Client {
         self.send_body(ApiKey::ListOffsets, 0, &body).await;
         let mut response = self.receive_body().await;
         get_topic(&mut response, topic, 1);
-        let (_index, error) = (response.get_i32(), response.get_i16());
+        let _index = response.get_i32();
+        let error = response.get_i16();
         let offsets = (0..response.get_i32()).map(|_| response.get_i64()).collect();
         assert!(response.is_empty());
         (error, offsets)

@@ -5,7 +5,8 @@ use norn_protocol::types::ProducerId;
 use super::*;
 
 fn changed(leader: i32, partition: i32) -> Response {
-    let (leader_epoch, partition_epoch) = (LeaderEpoch(leader), PartitionEpoch(partition));
+    let leader_epoch = LeaderEpoch(leader);
+    let partition_epoch = PartitionEpoch(partition);
     Response::PartitionChanged { leader_epoch, partition_epoch }
 }
 
@@ -215,7 +216,9 @@ fn a_broker_that_has_shut_down_is_fenced_at_once() {
     type End = fn(&mut Cluster);
     let asks: End = |cluster| assert_eq!(cluster.ask(end_shutdown(1, 1)), Response::Done);
     let disconnects: End = |cluster| {
-        let (node, broker_epoch, event) = (NodeId(1), BrokerEpoch(1), SessionEvent::StreamEnded);
+        let node = NodeId(1);
+        let broker_epoch = BrokerEpoch(1);
+        let event = SessionEvent::StreamEnded;
         let actions = cluster.step(Event::Session { node, broker_epoch, event });
         assert!(cluster.commit_all(actions).is_empty(), "it is not dialed");
     };

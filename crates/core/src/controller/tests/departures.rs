@@ -209,7 +209,8 @@ fn a_cancellation_takes_back_the_planned_moves_only() {
 
 #[test]
 fn a_stopping_broker_keeps_its_registration_until_it_is_fenced_and_cannot_return() {
-    let (mut world, node) = (World::new(4, 1), NodeId(4));
+    let mut world = World::new(4, 1);
+    let node = NodeId(4);
     world.cluster.ask(change(NodeRequest::RemoveEmpty { node }));
     world.cluster.ask(change(NodeRequest::Unregister { node }));
     assert!(world.cluster.image().is_alive(node));

@@ -19,7 +19,8 @@ fn with_builds(highest: &[u16]) -> Cluster {
 }
 
 fn to(level: u16, exempt: &[i32]) -> Upgrade {
-    let (voters, exempt) = (nodes(&[1, 2, 3]).into_iter().collect(), nodes(exempt).into_iter().collect());
+    let voters = nodes(&[1, 2, 3]).into_iter().collect();
+    let exempt = nodes(exempt).into_iter().collect();
     Upgrade { level, voters, exempt, validate_only: false }
 }
 
@@ -41,7 +42,8 @@ fn the_level_rises_only_on_request_and_never_falls() {
 
 #[test]
 fn only_a_dead_node_is_exempted_and_its_old_build_never_returns() {
-    let (mut cluster, node) = (with_builds(&[2, 2, 1]), NodeId(3));
+    let mut cluster = with_builds(&[2, 2, 1]);
+    let node = NodeId(3);
     assert_rejected(&mut cluster, to(2, &[3]), UpgradeError::ExemptIsAlive { node });
     cluster.fence(3);
     assert_rejected(&mut cluster, to(2, &[]), UpgradeError::Down { node });

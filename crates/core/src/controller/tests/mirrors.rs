@@ -58,7 +58,8 @@ fn mirroring() -> Cluster {
 }
 
 fn add_topic(cluster: &mut Cluster, name: &str, number: u128) {
-    let (id, configs) = (id(number), compacted(5000));
+    let id = id(number);
+    let configs = compacted(5000);
     let create =
         TopicChange::Create { name: name.into(), id, source_id: id, partitions: 1, configs, at_ms: 0 };
     assert_eq!(cluster.ask_for(None, supervised(MirrorStep::Topics(vec![create]))).batches.len(), 1);
@@ -123,7 +124,9 @@ fn a_promotion_is_one_batch_for_the_leaders_that_were_measured() {
     cluster.start(register(1, 2));
     assert_eq!(cluster.fail(outdated).code, ErrorCode::FencedLeaderEpoch);
 
-    let (before, epoch, current) = (cluster.image().clone(), cluster.led(1).1, promotion(&cluster));
+    let before = cluster.image().clone();
+    let epoch = cluster.led(1).1;
+    let current = promotion(&cluster);
     assert_eq!(cluster.ask_for(None, current).batches.len(), 1);
     assert_eq!(cluster.led(1).1, epoch + 1);
     assert!(cluster.image().mirror("old").unwrap().was_promoted);
@@ -173,11 +176,13 @@ proptest! {
     fn a_topic_follows_only_its_original_and_never_shrinks(
         rounds in prop::collection::vec((listed(), prop::option::of(1..4_u32)), 1..8),
     ) {
-        let (mut cluster, selection) = (mirroring(), Selection::of("old", &mirror().options).unwrap());
+        let mut cluster = mirroring();
+        let selection = Selection::of("old", &mirror().options).unwrap();
         cluster.create(plain("taken")).unwrap();
         for (listed, setting) in rounds {
             let listing: Listing = ["t", "t2", "taken", "other"].map(|name| (name.to_owned(), listed.clone())).into();
-            let (before, configs) = (cluster.image().clone(), setting.map(compacted));
+            let before = cluster.image().clone();
+            let configs = setting.map(compacted);
             let planned = |image: &Image| -> Vec<TopicChange> {
                 let compared = compare(image, "old", &selection, &listing);
                 let of = |name: &String| {
@@ -192,7 +197,8 @@ proptest! {
             prop_assert_eq!(before.topic_by_name("taken"), after.topic_by_name("taken"));
             prop_assert!(after.topic(id(2)).is_none_or(|new| new.configs.contains_key("cleanup.policy")));
 
-            let (old, new) = (before.topic(id(1)).unwrap(), after.topic(id(1)).unwrap());
+            let old = before.topic(id(1)).unwrap();
+            let new = after.topic(id(1)).unwrap();
             let original = found(&listing, "t").filter(|source| source.id == id(1));
             let is_gone = original.is_none() && matches!(listed, Listed::Found(_) | Listed::Missing);
             prop_assert_eq!(halt_reason(&listing, old).is_some(), is_gone);
@@ -207,7 +213,8 @@ proptest! {
     fn the_acls_are_those_of_the_source_and_the_local_ones(
         rounds in prop::collection::vec((prop::collection::btree_set(0..5_u8, 0..4), prop::option::of(0..5_u8)), 1..8),
     ) {
-        let (mut cluster, mut local) = (mirroring(), BTreeSet::new());
+        let mut cluster = mirroring();
+        let mut local = BTreeSet::new();
         for (source, created) in rounds {
             local.extend(created);
             cluster.ask(Request::CreateAcls { acls: created.into_iter().map(acl).collect() });
@@ -229,15 +236,19 @@ proptest! {
         let cluster = mirroring();
         let topic = cluster.image().topic(id(1)).unwrap();
         let mut tracker = Tracker::new(topic.origin().unwrap());
-        let (mut source, mut here, mut ends) = (0, 0, vec![0]);
+        let mut source = 0;
+        let mut here = 0;
+        let mut ends = vec![0];
         for (second, (grows, copies)) in (1_u64..).zip(rounds) {
             source += i64::from(grows);
             ends.push(source);
             here = if copies == Some(true) { source } else { here };
             let report = Copied { end: Offset(here), since_fetch: Some(Duration::ZERO), ..Copied::default() };
-            let (copied, now) = ([copies.map(|_| report)], start + Duration::from_secs(second));
+            let copied = [copies.map(|_| report)];
+            let now = start + Duration::from_secs(second);
             let reading = Reading { ends: vec![Some(Offset(source))], ..Reading::default() };
-            let (before, wall) = (tracker.caught_up_at(), Millis(second as i64 * 1000));
+            let before = tracker.caught_up_at();
+            let wall = Millis(second as i64 * 1000);
             tracker.observe(topic, reading, &copied, now, wall);
 
             let has_all = copies.is_some() && here == source;

@@ -432,7 +432,8 @@ fn online(topic: u128, node: i32, broker_epoch: i64) -> Request {
 }
 
 fn lost(topic: u128, node: i32, broker_epoch: i64) -> Request {
-    let (node, broker_epoch) = (NodeId(node), BrokerEpoch(broker_epoch));
+    let node = NodeId(node);
+    let broker_epoch = BrokerEpoch(broker_epoch);
     Request::ReplicaLost { topic: id(topic), partition: PartitionIndex(0), node, broker_epoch }
 }
 

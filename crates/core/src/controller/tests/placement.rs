@@ -94,7 +94,8 @@ proptest! {
             prop_assert_eq!(partition.leader, Some(partition.replicas[0]));
             prop_assert_eq!(partition.isr.len(), replicas.len().min(up as usize), "those that are up come first");
             *led.get_mut(&partition.replicas[0]).unwrap() += 1;
-            let (fewest, most) = (led.values().min().unwrap(), led.values().max().unwrap());
+            let fewest = led.values().min().unwrap();
+            let most = led.values().max().unwrap();
             prop_assert!(most - fewest <= 1, "leaders {:?}", led);
         }
     }
@@ -126,7 +127,8 @@ fn brokers_in_equal_racks_get_equal_shares_of_each_topic_also_when_it_grows() {
             }));
         }
         for (rounds, replication_factor) in [(3, 3), (1, 3), (2, 2), (1, 2), (2, 3), (1, 4)] {
-            let (name, partitions) = (format!("t{rounds}-{replication_factor}"), rounds * racks.len() as i32);
+            let name = format!("t{rounds}-{replication_factor}");
+            let partitions = rounds * racks.len() as i32;
             cluster.create(CreatableTopic { partitions, replication_factor, ..plain(&name) }).unwrap();
             cluster.item(grow(&name, 2 * partitions, None)).unwrap();
             let mut counts = vec![0; racks.len()];

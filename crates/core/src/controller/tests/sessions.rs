@@ -22,7 +22,8 @@ fn after(steps: &[Step]) -> (bool, Vec<u128>) {
     let mut cluster = Cluster::of(1);
     let mut pauses = vec![];
     for step in steps {
-        let (node, broker_epoch) = (NodeId(1), BrokerEpoch(1));
+        let node = NodeId(1);
+        let broker_epoch = BrokerEpoch(1);
         let (event, times) = match *step {
             Session(event) => (Some(event), 1),
             Ticks(times) => (None, times),
@@ -136,7 +137,8 @@ fn a_new_controller_gives_every_broker_a_full_time_out_and_dials_it() {
     (0..TIMEOUT).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
     cluster.elect();
     for refused in 0..2 {
-        let (node, broker_epoch) = (NodeId(2), BrokerEpoch(2));
+        let node = NodeId(2);
+        let broker_epoch = BrokerEpoch(2);
         assert!(!cluster.image().broker(node).unwrap().fenced, "after {refused} refusals");
         let actions = cluster.step(Event::Session { node, broker_epoch, event: DialRefused });
         cluster.commit_all(actions);
@@ -149,7 +151,8 @@ fn what_is_reported_of_an_earlier_registration_fences_nobody() {
     let mut cluster = Cluster::of(1);
     cluster.start(register(1, 7));
     for event in [StreamEnded, DialRefused, DialRefused, SessionEvent::Hello { incarnation: Uuid::nil() }] {
-        let (node, broker_epoch) = (NodeId(1), BrokerEpoch(1));
+        let node = NodeId(1);
+        let broker_epoch = BrokerEpoch(1);
         assert!(cluster.step(Event::Session { node, broker_epoch, event }).is_empty());
     }
 }
@@ -162,7 +165,8 @@ fn succeed(cluster: &mut Cluster, incarnation: u128, previous: Option<i64>) -> V
 }
 
 fn probed(cluster: &mut Cluster, answered: bool) -> Vec<Action> {
-    let (node, broker_epoch) = (NodeId(1), BrokerEpoch(1));
+    let node = NodeId(1);
+    let broker_epoch = BrokerEpoch(1);
     cluster.step(Event::Session { node, broker_epoch, event: SessionEvent::Probed { answered } })
 }
 

@@ -13,7 +13,8 @@ fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> 
 
 /// One broker, which leads the tiered topic with id 1.
 fn tiered() -> Cluster {
-    let (mut cluster, level) = (Cluster::with(settings()), FeatureLevel::TIERS_AND_MIRRORS);
+    let mut cluster = Cluster::with(settings());
+    let level = FeatureLevel::TIERS_AND_MIRRORS;
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.start(Request::RegisterBroker(Registration {
         features: level.and_below(),
@@ -87,7 +88,8 @@ fn a_deleted_topic_is_remembered_until_it_is_purged() {
     cluster.item(delete(1)).unwrap();
     assert_eq!(Vec::from_iter(cluster.image().deleted_tiers()), [id(1)]);
     let is_replaced = |cluster: &mut Cluster| {
-        let (id, replaces) = (Uuid::from_u128(6), Some(Uuid::from_u128(5)));
+        let id = Uuid::from_u128(6);
+        let replaces = Some(Uuid::from_u128(5));
         cluster.ask(Request::Tier(TierRequest::RegisterStore { id, replaces }));
         cluster.image().tier_store().unwrap().id == id
     };

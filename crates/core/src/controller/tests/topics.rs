@@ -173,7 +173,8 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
     cluster.assign("there", 1, &[&[1], &[2], &[2]]).unwrap();
     let mut ask = |request| {
         cluster.tickets += 1;
-        let (ticket, capacity) = (Ticket(cluster.tickets), LogCapacity { node: NodeId(1), logs_max: 3 });
+        let ticket = Ticket(cluster.tickets);
+        let capacity = LogCapacity { node: NodeId(1), logs_max: 3 };
         let actions =
             cluster.step(Event::Requested(Asked { ticket, header: None, capacity: Some(capacity), request }));
         cluster.run_actions(actions).response
@@ -184,7 +185,8 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
         ..plain(name)
     };
     let three = of("three", 2, &[&[1], &[1], &[1]]);
-    let (one, other) = (of("one", 3, &[&[1]]), of("other", 4, &[&[2], &[2]]));
+    let one = of("one", 3, &[&[1]]);
+    let other = of("other", 4, &[&[2], &[2]]);
     let Response::Topics(topics) = ask(create_all(vec![three, one, other])) else { panic!() };
     let few = |logs, available| failed(ControllerError::TooManyReplicas { node: NodeId(1), logs, available });
     assert_eq!(topics[0], Err(few(3, 2)));
@@ -204,7 +206,8 @@ fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
     };
     let request = create_all((1..=11).map(wide).collect());
     cluster.tickets += 1;
-    let (ticket, capacity) = (Ticket(cluster.tickets), Some(LogCapacity { node: NodeId(1), logs_max: 3 }));
+    let ticket = Ticket(cluster.tickets);
+    let capacity = Some(LogCapacity { node: NodeId(1), logs_max: 3 });
     let actions = cluster.step(Event::Requested(Asked { ticket, header: None, capacity, request }));
     let Response::Topics(topics) = cluster.run_actions(actions).response else { panic!() };
     let full = ControllerError::TooManyReplicas { node: NodeId(1), logs: 10_000, available: 3 };

@@ -72,7 +72,8 @@ fn an_invalid_change_leaves_all_credentials_of_its_user() {
 #[test]
 fn keys_show_neither_in_debug_output_nor_in_a_copy_without_users() {
     let mut cluster = at_level(FeatureLevel::SECURITY);
-    let (request, bytes) = (alter_user(change("a", &[(Sha512, Some(213))])), cluster.image().bytes());
+    let request = alter_user(change("a", &[(Sha512, Some(213))]));
+    let bytes = cluster.image().bytes();
     assert!(!format!("{request:?}").contains("213"));
     cluster.item(request).unwrap();
     assert!(!format!("{:?}", cluster.state).contains("213"));
@@ -88,9 +89,11 @@ proptest! {
         steps in prop::collection::vec((0..2_usize, 0..2_usize, prop::option::of(any::<u8>())), 0..20),
     ) {
         let mut cluster = at_level(FeatureLevel::SECURITY);
-        let (mut live, mut deleted) = (BTreeMap::new(), vec![]);
+        let mut live = BTreeMap::new();
+        let mut deleted = vec![];
         for (user, mechanism, byte) in steps {
-            let (user, mechanism) = (["a", "b"][user], ScramMechanism::ALL[mechanism]);
+            let user = ["a", "b"][user];
+            let mechanism = ScramMechanism::ALL[mechanism];
             let earlier = cluster.image().users().clone();
             let result = cluster.item(alter_user(change(user, &[(mechanism, byte)])));
             prop_assert_eq!(result.is_ok(), byte.is_some() || live.contains_key(&(user, mechanism)));

@@ -97,8 +97,10 @@ impl ConsumerGroup {
 
     /// Returns the static member that the request replaces.
     fn admit_classic(&self, request: &JoinRequest, ctx: &StepContext) -> Result<Option<Arc<str>>, ErrorCode> {
-        let (head, config) = (self.state.head(), &ctx.config.consumer);
-        let (id, instance_id) = (&request.member_id, request.instance_id.as_deref());
+        let head = self.state.head();
+        let config = &ctx.config.consumer;
+        let id = &request.member_id;
+        let instance_id = request.instance_id.as_deref();
         let holder = instance_id.and_then(|instance_id| head.instance(instance_id));
         // A dynamic member with an unknown id may have got it with MEMBER_ID_REQUIRED.
         let existing = match instance_id {
@@ -164,7 +166,8 @@ impl ConsumerGroup {
         request: &HeartbeatRequest,
         ctx: &mut StepContext,
     ) -> Result<(), ErrorCode> {
-        let (head, id) = (self.state.head(), &request.member_id);
+        let head = self.state.head();
+        let id = &request.member_id;
         let member = self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
         self.keep_session(id, member, ctx);
         let must_join = match member.current.state {

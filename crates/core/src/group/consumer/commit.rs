@@ -18,7 +18,8 @@ impl ConsumerGroup {
         }
         // The head of a closing group has only tombstones.
         let state = if self.closing.is_some() { self.state.committed() } else { self.state.head() };
-        let (epoch, in_transaction) = (request.generation, request.transaction.is_some());
+        let epoch = request.generation;
+        let in_transaction = request.transaction.is_some();
         // TxnOffsetCommit names no member before version 3.
         let is_anonymous = in_transaction && request.member_id.is_empty() && request.instance_id.is_none();
         if epoch < 0 && (state.members.is_empty() || is_anonymous) {

@@ -375,7 +375,8 @@ impl ConsumerGroup {
     }
 
     fn interval(&mut self, id: &Arc<str>, member: &Member, ctx: &StepContext) -> Duration {
-        let (head, usual) = (self.state.head(), ctx.settings(&self.id).consumer_heartbeat_interval);
+        let head = self.state.head();
+        let usual = ctx.settings(&self.id).consumer_heartbeat_interval;
         let pattern = member.metadata.pattern.as_deref();
         let awaits_topics = pattern.is_some_and(|pattern| self.planner.patterns.is_unfinished(pattern));
         if head.has_its_target(member) && !head.needs_target() && !awaits_topics {

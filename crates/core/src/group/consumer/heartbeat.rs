@@ -69,14 +69,16 @@ impl ConsumerGroup {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
-        let (head, id) = (self.state.head(), &request.member_id);
+        let head = self.state.head();
+        let id = &request.member_id;
         if request.member_epoch != JOIN_EPOCH {
             let member = self
                 .member(id, request.instance_id.as_deref())
                 .map_err(|code| self.unknown(code, request))?;
             return validate_epoch(&member.current, request).map(|()| None);
         }
-        let (is_member, members_max) = (head.members.contains_key(id), ctx.config.consumer.members_max);
+        let is_member = head.members.contains_key(id);
+        let members_max = ctx.config.consumer.members_max;
         match request.instance_id.as_ref().and_then(|instance| Some((instance, head.instance(instance)?))) {
             Some((instance, (holder, member))) if holder != id => {
                 // A classic member does not tell when it stops.
@@ -99,7 +101,8 @@ impl ConsumerGroup {
     }
 
     fn unknown(&self, code: ErrorCode, request: &ConsumerHeartbeat) -> Refusal {
-        let (group, id) = (&self.id, &request.member_id);
+        let group = &self.id;
+        let id = &request.member_id;
         let text = match &request.instance_id {
             None => format!("Member {id} is not a member of group {group}."),
             Some(instance) if code == ErrorCode::UnknownMemberId => {
@@ -119,7 +122,8 @@ impl ConsumerGroup {
         replaced: Option<Arc<str>>,
         ctx: &mut StepContext,
     ) {
-        let (id, joins) = (request.member_id.clone(), request.member_epoch == JOIN_EPOCH);
+        let id = request.member_id.clone();
+        let joins = request.member_epoch == JOIN_EPOCH;
         // A member that joins sends all fields.
         let known = self.state.head().members.get(&id).filter(|_| !joins);
         let has_missed_epoch = known.is_none_or(|member| member.current.epoch != request.member_epoch);
@@ -148,7 +152,9 @@ impl ConsumerGroup {
         let returns = request.member_epoch == AWAY_EPOCH && request.instance_id.is_some();
         match self.state.head().members.get(id).filter(|_| returns) {
             Some(member) => {
-                let (epoch, state, revoking) = (AWAY_EPOCH, MemberState::Stable, Owned::new());
+                let epoch = AWAY_EPOCH;
+                let state = MemberState::Stable;
+                let revoking = Owned::new();
                 let away = CurrentAssignment { epoch, state, revoking, ..(*member.current).clone() };
                 self.stage(id, [ConsumerRecord::Current(id.clone(), Some(Arc::new(away)))]);
                 self.held.reject(id, ErrorCode::FencedMemberEpoch, ctx.actions);
@@ -188,7 +194,8 @@ pub(super) fn updated(old: &MemberMetadata, request: &mut ConsumerHeartbeat) -> 
 
 /// The previous epoch is accepted from a member that claims only assigned partitions, since a response may have been lost.
 fn validate_epoch(current: &CurrentAssignment, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
-    let (received, known) = (request.member_epoch, current.epoch);
+    let received = request.member_epoch;
+    let known = current.epoch;
     if received < JOIN_EPOCH || received == known {
         return Ok(());
     }

@@ -45,7 +45,8 @@ fn ensure_group(
     request: &ConsumerHeartbeat,
     ctx: &mut StepContext,
 ) -> Result<(), Refusal> {
-    let (id, joins) = (&request.group_id, request.member_epoch == JOIN_EPOCH);
+    let id = &request.group_id;
+    let joins = request.member_epoch == JOIN_EPOCH;
     let classic = match groups.get(id) {
         Some(Group::Consumer(_)) => return Ok(()),
         Some(group) if group.is_dead() => return Err(ErrorCode::CoordinatorNotAvailable.into()),

@@ -102,7 +102,8 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
     let protocol =
         &first.protocols().iter().find(|protocol| state.protocols.count(&protocol.name) == count)?.name;
     let member_value = |(id, member): (&Arc<str>, &Member)| {
-        let (metadata, assigned) = (&member.metadata, partitions_of(&member.current.assigned));
+        let metadata = &member.metadata;
+        let assigned = partitions_of(&member.current.assigned);
         Some(MemberValue {
             member_id: id.clone(),
             instance_id: metadata.instance_id.clone(),

@@ -60,7 +60,8 @@ mod tests {
     fn a_partition_is_owned_until_its_last_owner_releases_it() {
         let partition = |index| (TopicId::NONE, PartitionIndex(index));
         let owned = |indexes: &[i32]| Owned::from_iter(indexes.iter().map(|index| (partition(*index), 1)));
-        let (first, second) = (owned(&[-1, 0, 31, 32, i32::MAX]), owned(&[32, 33]));
+        let first = owned(&[-1, 0, 31, 32, i32::MAX]);
+        let second = owned(&[32, 33]);
         let mut owners = Owners::default();
         owners.acquire(&first);
         owners.acquire(&second);

@@ -133,13 +133,16 @@ impl Patterns {
 /// Each slice compiles its patterns again, since one that has matched may keep megabytes.
 pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> Computed {
     let mut existing: Option<Arc<[Arc<str>]>> = None;
-    let (mut slices, mut has_begun) = (Vec::with_capacity(due.len()), false);
+    let mut slices = Vec::with_capacity(due.len());
+    let mut has_begun = false;
     for Due { pattern, describer, rest } in due {
         let (names, first) = match rest {
             Some(rest) => rest.clone(),
             None => (existing.get_or_insert_with(|| topics.names().into()).clone(), 0),
         };
-        let (mut compiled, mut next, mut matching) = (None, first, BTreeSet::new());
+        let mut compiled = None;
+        let mut next = first;
+        let mut matching = BTreeSet::new();
         while let Some(name) = names.get(next).filter(|_| !has_begun || !is_over()) {
             // The permission is first, since it costs far less than a match may.
             let compile = || Pattern::compile(pattern).ok();

@@ -100,11 +100,13 @@ impl Planner {
             self.last_matched_patterns = false;
             return;
         }
-        let (group, job) = (self.group.clone(), ctx.next_job());
+        let group = self.group.clone();
+        let job = ctx.next_job();
         (self.job, self.last_matched_patterns) = (Some(job), !assigns);
         let done = move |result| Event::Computed { group: group.clone(), job, result };
         if assigns {
-            let (state, assignors) = (head.clone(), ctx.config.consumer.assignors.clone());
+            let state = head.clone();
+            let assignors = ctx.config.consumer.assignors.clone();
             ctx.run(move |topics| done(target::compute(&state, &assignors, topics)));
         } else {
             let (kind, due) = self.patterns.take_due();
@@ -164,7 +166,9 @@ impl Planner {
         state: &mut Staged<State>,
         ctx: &mut StepContext,
     ) {
-        let (head, none, resolved_at) = (state.head(), BTreeSet::new(), ctx.wall);
+        let head = state.head();
+        let none = BTreeSet::new();
+        let resolved_at = ctx.wall;
         if !head.patterns.contains(&pattern) {
             return;
         }

@@ -117,7 +117,8 @@ impl ConsumerRecord {
     /// Decodes a record whose key has one of [`TYPES`]. Returns it with its group.
     pub(super) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<(Arc<str>, Self), RecordError> {
         let mut key = Reader::new(key);
-        let (kind, group) = (key.i16()?, key.string(false)?);
+        let kind = key.i16()?;
+        let group = key.string(false)?;
         let record = match kind {
             EPOCH => {
                 let read = read_value(value, read_epoch)?;
@@ -159,7 +160,8 @@ fn write_epoch(writer: &mut Writer, epoch: i32, tagged: i64) {
 }
 
 fn read_epoch(reader: &mut Reader) -> Result<(i32, i64), RecordError> {
-    let (epoch, mut tagged) = (reader.i32()?, 0);
+    let epoch = reader.i32()?;
+    let mut tagged = 0;
     reader.tags(true, |tag, field| {
         if tag == 0 {
             tagged = field.i64()?;

@@ -157,7 +157,8 @@ impl CurrentAssignment {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<CurrentAssignment, RecordError> {
-        let (epoch, previous_epoch) = (reader.i32()?, reader.i32()?);
+        let epoch = reader.i32()?;
+        let previous_epoch = reader.i32()?;
         let state = reader.i8()?;
         let assigned = read_owned(reader, epoch.max(0))?;
         let revoking = read_owned(reader, epoch.max(0))?;
@@ -183,7 +184,8 @@ impl ResolvedPattern {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<ResolvedPattern, RecordError> {
-        let (topics, _version) = (read_names(reader)?, reader.i64()?);
+        let topics = read_names(reader)?;
+        let _version = reader.i64()?;
         let resolved_at = Millis(reader.i64()?);
         reader.skip_tags(true)?;
         Ok(ResolvedPattern { topics, resolved_at })

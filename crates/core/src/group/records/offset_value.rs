@@ -91,7 +91,8 @@ impl OffsetValue {
         let metadata = reader.string(flexible)?;
         let committed_at = Millis(reader.i64()?);
         let expires_at = if version == 1 { Some(reader.i64()?).filter(|&at| at != NO_EXPIRY) } else { None };
-        let (mut topic_id, mut mark) = (TopicId::NONE, None);
+        let mut topic_id = TopicId::NONE;
+        let mut mark = None;
         reader.tags(flexible, |tag, field| {
             match tag {
                 TOPIC_ID_TAG => topic_id = TopicId(field.uuid()?),

@@ -89,8 +89,10 @@ fn pair(members: usize, partitions: usize, mut former: Vec<(usize, usize)>) -> V
 
 /// The bin of each item. The bins' sizes differ by at most one. `former` has the pairs of an item and a bin that should stay.
 fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
-    let (size, mut larger) = (items / bins, items % bins);
-    let (mut bin_of, mut sizes) = (vec![None; items], vec![0; bins]);
+    let size = items / bins;
+    let mut larger = items % bins;
+    let mut bin_of = vec![None; items];
+    let mut sizes = vec![0; bins];
     for limit in [size, size + 1] {
         for &(item, bin) in former {
             if bin_of[item].is_none() && sizes[bin] < limit && (sizes[bin] < size || larger > 0) {
@@ -101,7 +103,8 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
         }
     }
     // Round by round, so that neighbouring partitions go to different members.
-    let (mut free, mut open): (Vec<usize>, Vec<usize>) = (vec![], (0..bins).collect());
+    let mut free: Vec<usize> = vec![];
+    let mut open: Vec<usize> = (0..bins).collect();
     for round in 0.. {
         open.retain(|bin| sizes[*bin] + round < size);
         if open.is_empty() {

@@ -97,7 +97,8 @@ impl ShareGroup {
 
     /// Continues after a load, or after a rejected append.
     pub(in crate::group) fn resume(&mut self, ctx: &mut StepContext) {
-        let (state, timeout) = (self.staged.head().clone(), ctx.settings(&self.id).share_session_timeout);
+        let state = self.staged.head().clone();
+        let timeout = ctx.settings(&self.id).share_session_timeout;
         for member in state.members.keys() {
             if !ctx.timers.is_set(&Timer::Session { group: self.id.clone(), member: member.clone() }) {
                 ctx.set_session(&self.id, member, timeout);
@@ -228,7 +229,9 @@ impl ShareGroup {
 
     /// Checks a heartbeat against the group, and renews the session. Returns the member, unless it is new.
     fn admit(&self, request: &ShareHeartbeat, ctx: &mut StepContext) -> Result<Option<Member>, Refusal> {
-        let (id, epoch, members) = (&request.member_id, request.member_epoch, &self.staged.head().members);
+        let id = &request.member_id;
+        let epoch = request.member_epoch;
+        let members = &self.staged.head().members;
         let member = members.get(id);
         match member.map(|member| &member.current) {
             Some(current) if epoch > JOIN && epoch != current.epoch && epoch != current.previous_epoch => {
@@ -285,8 +288,9 @@ impl ShareGroup {
         member: Option<Member>,
         ctx: &mut StepContext,
     ) -> HeartbeatAnswer {
-        let (id, sent_epoch, is_full) =
-            (request.member_id.clone(), request.member_epoch, request.topic_names.is_some());
+        let id = request.member_id.clone();
+        let sent_epoch = request.member_epoch;
+        let is_full = request.topic_names.is_some();
         let settings = ctx.settings(&self.id);
         let before = member.clone().unwrap_or_default();
         let metadata = updated(&before.metadata, request);
@@ -323,7 +327,8 @@ impl ShareGroup {
             self.staged.stage(Some(&id), records_of(&self.id, records));
         }
 
-        let (state, mut interval) = (self.staged.head(), settings.share_heartbeat_interval);
+        let state = self.staged.head();
+        let mut interval = settings.share_heartbeat_interval;
         if has_new_topics || current.epoch < state.epoch || !state.stored.initializing.is_empty() {
             let waited = self.changed_at.map_or(interval, |at| ctx.now.saturating_duration_since(at));
             interval = waiting_interval(waited, interval);
@@ -370,8 +375,10 @@ impl ShareGroup {
         if state.members.is_empty() {
             (self.target, self.assigning) = (Arc::default(), None);
         } else if self.target.epoch < state.epoch && self.assigning.is_none() {
-            let (group, job, state, former) =
-                (self.id.clone(), ctx.next_job(), state.clone(), self.target.clone());
+            let group = self.id.clone();
+            let job = ctx.next_job();
+            let state = state.clone();
+            let former = self.target.clone();
             self.assigning = Some(job);
             ctx.run(move |topics: &dyn Topics| {
                 let target = Arc::new(Target::of(&state, &former, topics));

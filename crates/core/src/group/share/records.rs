@@ -107,7 +107,8 @@ impl ShareRecord {
     /// Decodes a record of the log, and the id of its group.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<(Arc<str>, ShareRecord), RecordError> {
         let mut key = Reader::new(key);
-        let (kind, group) = (key.i16()?, key.string(false)?);
+        let kind = key.i16()?;
+        let group = key.string(false)?;
         let record = match kind {
             MEMBER => ShareRecord::Member {
                 id: key.string(false)?,
@@ -166,8 +167,9 @@ fn write_member(writer: &mut Writer, member: &MemberMetadata) {
 }
 
 fn read_member(reader: &mut Reader) -> Result<MemberMetadata, RecordError> {
-    let (rack_id, client_id, client_host) =
-        (reader.nullable_string(true)?, reader.string(true)?, reader.string(true)?);
+    let rack_id = reader.nullable_string(true)?;
+    let client_id = reader.string(true)?;
+    let client_host = reader.string(true)?;
     let names: Result<BTreeSet<_>, _> = (0..reader.array_len(true)?).map(|_| reader.string(true)).collect();
     Ok(MemberMetadata { rack_id, client_id, client_host, topic_names: Arc::new(names?) })
 }
@@ -180,7 +182,9 @@ fn write_current(writer: &mut Writer, member: &MemberAssignment) {
 }
 
 fn read_current(reader: &mut Reader) -> Result<MemberAssignment, RecordError> {
-    let (epoch, previous_epoch, _state) = (reader.i32()?, reader.i32()?, reader.i8()?);
+    let epoch = reader.i32()?;
+    let previous_epoch = reader.i32()?;
+    let _state = reader.i8()?;
     Ok(MemberAssignment { epoch, previous_epoch, partitions: Arc::new(read_assignment(reader)?) })
 }
 
@@ -210,7 +214,8 @@ fn read_stored(reader: &mut Reader) -> Result<StoredPartitions, RecordError> {
     let mut stored = StoredPartitions::default();
     for list in [&mut stored.initializing, &mut stored.initialized] {
         for _ in 0..reader.array_len(true)? {
-            let (topic_id, name) = (TopicId(reader.uuid()?), reader.string(true)?);
+            let topic_id = TopicId(reader.uuid()?);
+            let name = reader.string(true)?;
             for _ in 0..reader.array_len(true)? {
                 list.entry(topic_id).or_default().insert(PartitionIndex(reader.i32()?));
                 stored.names.entry(topic_id).or_insert_with(|| name.clone());
@@ -224,7 +229,8 @@ fn read_stored(reader: &mut Reader) -> Result<StoredPartitions, RecordError> {
         }
     }
     for _ in 0..reader.array_len(true)? {
-        let (topic_id, name) = (TopicId(reader.uuid()?), reader.string(true)?);
+        let topic_id = TopicId(reader.uuid()?);
+        let name = reader.string(true)?;
         stored.names.entry(topic_id).or_insert(name);
         stored.begin_deletion(topic_id);
         reader.skip_tags(true)?;

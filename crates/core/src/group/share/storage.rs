@@ -142,7 +142,9 @@ impl Storage {
         if let Some(running) =
             self.running.as_mut().filter(|running| running.call.is_none()).filter(is_committed)
         {
-            let (group, job, changes) = (self.group.clone(), ctx.next_job(), running.changes.clone());
+            let group = self.group.clone();
+            let job = ctx.next_job();
+            let changes = running.changes.clone();
             running.call = Some(job);
             ctx.actions.push(Action::Share(ShareAction::ChangeStates { group, job, changes }));
         }
@@ -161,7 +163,8 @@ impl Storage {
     /// Creates the state of new subscribed partitions, and repeats what has failed.
     fn plan_upkeep(&mut self, state: &ShareState, ctx: &mut StepContext) -> Plan {
         let mut intent = without_deleted_topics(&state.stored, ctx.topics);
-        let (mut space, mut fits) = (STORED_BYTES_MAX.saturating_sub(intent.bytes()), true);
+        let mut space = STORED_BYTES_MAX.saturating_sub(intent.bytes());
+        let mut fits = true;
         for name in state.subscribed.names() {
             let Some((topic_id, count)) = ctx.topics.partitions_of(name) else { continue };
             if !intent.deleting.contains(&topic_id) {
@@ -222,8 +225,9 @@ impl Storage {
         ctx: &StepContext,
     ) {
         let state = staged.head();
-        let (mut stored, mut has_more, mut deleted) =
-            (StoredPartitions::clone(&state.stored), false, BTreeSet::new());
+        let mut stored = StoredPartitions::clone(&state.stored);
+        let mut has_more = false;
+        let mut deleted = BTreeSet::new();
         for (key, change) in changes {
             if *change == StateChange::Delete {
                 deleted.insert(key.0);

@@ -21,7 +21,8 @@ fn world() -> World {
 }
 
 fn topics(offset: u64) -> Vec<TopicCommits> {
-    let (partition, offset) = (PartitionIndex(0), Offset(offset as i64));
+    let partition = PartitionIndex(0);
+    let offset = Offset(offset as i64);
     let commit = PartitionCommit { partition, offset, leader_epoch: LeaderEpoch(9), metadata: None };
     vec![TopicCommits { topic: "t".into(), topic_id: TOPIC, partitions: vec![commit] }]
 }

@@ -165,7 +165,9 @@ impl Model {
 
     fn sync(&mut self, member: usize) -> Vec<Action> {
         let Some(client) = self.client(member) else { return vec![] };
-        let (group, member_id, generation) = (client.group, client.member_id, client.generation);
+        let group = client.group;
+        let member_id = client.member_id;
+        let generation = client.generation;
         let asked = Asked::Sync { group: group.clone(), member_id: member_id.clone(), generation };
         let slot = self.ask(asked);
         // Each leader's sync has a different assignment, so that a mixture of two would be found.
@@ -314,7 +316,8 @@ impl Model {
             assert!(!leads || join.leader == join.member_id, "only the leader hears of all members");
         }
         let others = join.members.into_iter().map(|member| member.member_id).collect();
-        let (member_id, generation) = (join.member_id, join.generation);
+        let member_id = join.member_id;
+        let generation = join.generation;
         self.clients.push(Client { group, member_id, instance_id, generation, leads, others });
     }
 

@@ -32,7 +32,8 @@ use super::world::{ending, transaction, World};
 /// Fails if any block has another output, and prints the script with the actual output.
 pub(super) fn run(name: &str, script: &str) {
     let mut world = World::new(config(&Args::parse("config")));
-    let (mut actual, mut failed) = (String::new(), Vec::new());
+    let mut actual = String::new();
+    let mut failed = Vec::new();
     for block in script.split("\n\n").filter(|block| !block.trim().is_empty()) {
         let (input, expected) = block.split_once("----").unwrap_or((block, ""));
         let mut output = String::new();
@@ -176,8 +177,10 @@ fn event(args: &Args) -> Event {
         "join" => Event::Join { slot: args.slot(), request: join(args) },
         "sync" => Event::Sync { slot: args.slot(), request: sync(args) },
         "heartbeat" => {
-            let (group_id, member_id) = (args.group(), id(args.word(3)));
-            let (generation, instance_id) = (args.number(4), args.instance());
+            let group_id = args.group();
+            let member_id = id(args.word(3));
+            let generation = args.number(4);
+            let instance_id = args.instance();
             let request = HeartbeatRequest { group_id, member_id, instance_id, generation };
             Event::Heartbeat { slot: args.slot(), request }
         }
@@ -328,8 +331,10 @@ fn describe(world: &World, group: &str) -> String {
         format!("{} {} [{}/{}]\n", group.group_id, group.state, group.protocol_type, group.protocol);
     for member in group.members {
         let instance = member.instance_id.map_or(String::new(), |instance| format!(" ({instance})"));
-        let (metadata, assignment) = (text(&member.metadata), text(&member.assignment));
-        let (id, host) = (shorten(&member.member_id), member.client_host);
+        let metadata = text(&member.metadata);
+        let assignment = text(&member.assignment);
+        let id = shorten(&member.member_id);
+        let host = member.client_host;
         writeln!(
             output,
             "  {id}{instance} {}{host} metadata={metadata} assignment={assignment}",
@@ -421,7 +426,8 @@ fn show_response(response: &Response) -> String {
             let members: Vec<_> = join.members.iter().map(member).collect();
             let skip = if join.skip_assignment { " skip" } else { "" };
             let protocol = join.protocol_name.as_deref().unwrap_or("none");
-            let (me, leader) = (shorten(&join.member_id), shorten(&join.leader));
+            let me = shorten(&join.member_id);
+            let leader = shorten(&join.leader);
             format!(
                 "join: {me} in {} by {protocol}, led by {leader}{skip} [{}]",
                 join.generation,

@@ -168,7 +168,8 @@ impl Model {
 
     /// What counts of a key, and whether a transaction has written it since its last tombstone and is still open.
     fn in_log(&self, wanted: PartitionIndex) -> (Option<OffsetValue>, bool) {
-        let (mut counting, mut is_pending) = (None, false);
+        let mut counting = None;
+        let mut is_pending = false;
         for (at, outcome) in self.outcomes() {
             for value in values_of(&self.world.log[&at], wanted) {
                 match (outcome, value) {

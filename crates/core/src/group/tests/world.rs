@@ -74,7 +74,8 @@ pub(super) fn transaction(producer: i64) -> Transaction {
 }
 
 pub(super) fn ending(producer: i64, is_commit: bool) -> Ending {
-    let (producer_id, producer_epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let producer_id = ProducerId(producer);
+    let producer_epoch = ProducerEpoch(0);
     let marker = EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch(0) };
     Ending { marker, cause: Cause::Operator }
 }
@@ -110,7 +111,8 @@ impl World {
     /// Passes an event to the coordinator. Returns its actions.
     pub(super) fn step(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
-        let (now, wall) = (self.instant(), self.wall());
+        let now = self.instant();
+        let wall = self.wall();
         self.coordinator.step(event, now, wall, &self.topics, &mut actions);
         self.remember_appends(&actions);
         actions

@@ -98,7 +98,9 @@ fn take_record(input: &mut &[u8]) -> Result<Record, RecordError> {
         }
         u32::try_from(number).map_err(|_| malformed(format!("{number} is out of bounds")))
     };
-    let (kind, version, len) = (number()?, number()?, number()?);
+    let kind = number()?;
+    let version = number()?;
+    let len = number()?;
     let Some((body, rest)) = input.split_at_checked(len as usize) else {
         return Err(malformed(format!("{} bytes are missing", len as usize - input.len())));
     };

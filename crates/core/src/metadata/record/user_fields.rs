@@ -29,7 +29,9 @@ impl From<&Record> for CredentialFields {
             unreachable!("{} has other fields", record.name())
         };
         let ScramCredential { salt, stored_key, server_key, iterations } = credential.clone();
-        let (user, mechanism, serial) = (id.user.clone(), id.mechanism.code().into(), id.serial);
+        let user = id.user.clone();
+        let mechanism = id.mechanism.code().into();
+        let serial = id.serial;
         CredentialFields { user, mechanism, serial, salt, stored_key, server_key, iterations }
     }
 }

@@ -102,7 +102,8 @@ proptest! {
             log.apply(records).unwrap();
             images.push(log.image().clone());
         }
-        let (old, new) = (&images[from.index(images.len())], &images[to.index(images.len())]);
+        let old = &images[from.index(images.len())];
+        let new = &images[to.index(images.len())];
         prop_assert_eq!(ImageDelta::between(old, new), compared(old, new));
         // As after a snapshot that was installed: nothing is shared.
         let restored = State::restore(log.state.snapshot(1 << 20)).unwrap();

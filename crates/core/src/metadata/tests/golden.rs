@@ -41,7 +41,8 @@ fn story() -> Vec<Batch> {
         epoch: BrokerEpoch(epoch),
         fenced,
     };
-    let (own, all) = (ConfigResource::Broker(NodeId(2)), ConfigResource::ClusterDefault);
+    let own = ConfigResource::Broker(NodeId(2));
+    let all = ConfigResource::ClusterDefault;
     let of_topic = |n| ConfigResource::Topic(id(n));
     let batches = [
         vec![Record::Cluster { cluster_id: "norns".to_owned() }, Record::FeatureLevel { level: 1 }],
@@ -97,7 +98,8 @@ fn offline_partition(n: u128, index: i32) -> Record {
 /// or broker, since only the final state has a digest.
 fn failover_story() -> Vec<Batch> {
     let fence = Record::BrokerRegistrationChange { node: NodeId(1), epoch: BrokerEpoch(2), fenced: true };
-    let (own, all) = (ConfigResource::Broker(NodeId(0)), ConfigResource::ClusterDefault);
+    let own = ConfigResource::Broker(NodeId(0));
+    let all = ConfigResource::ClusterDefault;
     let emptied = ConfigResource::Broker(NodeId(1));
     let none = LeaderEpoch::NONE.0;
     let batches = [
@@ -188,7 +190,8 @@ fn each_golden_log_makes_the_state_that_it_made_when_it_was_written() {
 #[test]
 fn each_golden_snapshot_holds_the_state_of_its_log() {
     for golden in GOLDEN {
-        let (name, restored) = (golden.name, State::restore(split(golden.snapshot)).unwrap());
+        let name = golden.name;
+        let restored = State::restore(split(golden.snapshot)).unwrap();
         assert_eq!(text(&restored), golden.digest, "a record of {name}.snapshot has another meaning");
         assert_eq!(restored, golden.state(), "{name}");
         assert_eq!(joined(restored.snapshot(CHUNK_BYTES)), golden.snapshot, "{name}");

@@ -51,8 +51,8 @@ fn any_broker() -> impl Strategy<Value = Record> {
         (prop::option::of(text()), features, prop::option::of(any::<u32>()), any::<(u32, bool, bool)>());
     (node(), epoch(), any::<u128>(), directory_ids(), addresses, rest).prop_map(
         |(node, epoch, incarnation, directories, (endpoints, replication, rpc), rest)| {
-            let (incarnation, (rack, features, logs_max, (min_insync_replicas, fenced, shutting_down))) =
-                (Uuid::from_u128(incarnation), rest);
+            let incarnation = Uuid::from_u128(incarnation);
+            let (rack, features, logs_max, (min_insync_replicas, fenced, shutting_down)) = rest;
             Record::RegisterBroker(Broker {
                 node,
                 epoch,
@@ -90,7 +90,8 @@ fn any_partition() -> impl Strategy<Value = Record> {
     let replicas = prop::collection::vec(node(), 0..4);
     let kind = (prop::bool::weighted(0.7), 0..4_usize);
     (topic_id(), 0..4_i32, replicas, any_change(), kind).prop_map(|(topic, index, replicas, change, kind)| {
-        let (index, (is_new, added)) = (PartitionIndex(index), kind);
+        let index = PartitionIndex(index);
+        let (is_new, added) = kind;
         let reassignment = (1..replicas.len()).contains(&added).then(|| {
             let (target, original) = replicas.split_at(added);
             Box::new(crate::metadata::Reassignment { original: original.to_vec(), target: target.to_vec() })
@@ -132,7 +133,8 @@ fn any_outcome() -> impl Strategy<Value = Record> {
     let response = prop::collection::vec(any::<u8>(), 0..20);
     (node(), epoch(), 0..9_u64, 0..9_u64, response).prop_map(
         |(node, broker_epoch, counter, lowest, response)| {
-            let (request, response) = (RequestId { node, broker_epoch, counter }, Bytes::from(response));
+            let request = RequestId { node, broker_epoch, counter };
+            let response = Bytes::from(response);
             Record::RequestOutcome { request, lowest_unanswered: lowest, response }
         },
     )
@@ -176,8 +178,10 @@ fn any_acl() -> impl Strategy<Value = Record> {
     use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
     let kinds = (prop::sample::select(PatternType::VALUES), prop::sample::select(Permission::VALUES));
     ("[ab]", kinds, prop::bool::weighted(0.3)).prop_map(|(name, (pattern, permission), is_removed)| {
-        let (principal, host) = ("User:a".to_owned(), "*".to_owned());
-        let (resource_type, operation) = (ResourceType::Group, Operation::Read);
+        let principal = "User:a".to_owned();
+        let host = "*".to_owned();
+        let resource_type = ResourceType::Group;
+        let operation = Operation::Read;
         Record::Acl {
             acl: Acl { principal, resource_type, pattern, name, host, operation, permission },
             is_removed,

@@ -92,7 +92,8 @@ fn replicas_are_counted_where_they_are() {
 #[test]
 fn settings_of_brokers_are_kept_by_node_and_for_all() {
     let mut log = Log::of(1);
-    let (own, all) = (ConfigResource::Broker(NodeId(1)), ConfigResource::ClusterDefault);
+    let own = ConfigResource::Broker(NodeId(1));
+    let all = ConfigResource::ClusterDefault;
     log.apply([config(own, "message.max.bytes", Some("1")), config(all, "message.max.bytes", Some("2"))])
         .unwrap();
     assert_eq!(log.image().broker_configs(NodeId(1)).unwrap()["message.max.bytes"], "1");

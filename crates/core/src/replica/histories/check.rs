@@ -74,7 +74,8 @@ impl Check {
         }
         // Of a leader that learns of its epoch late, only what was committed before the first later one led: nothing is
         // committed in its epoch any more.
-        let (mut committed, mut deleted) = (lead.committed, lead.deleted);
+        let mut committed = lead.committed;
+        let mut deleted = lead.deleted;
         for (_, later) in self.leaders.range(epoch..).skip(1) {
             (committed, deleted) = (committed.min(later.committed), deleted.min(later.deleted));
         }

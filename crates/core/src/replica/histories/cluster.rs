@@ -131,7 +131,8 @@ impl Cluster {
         while at < actions.len() {
             match &actions[at] {
                 Action::Propose { batch, entry, .. } => {
-                    let (batch, entry) = (*batch, Batch::decode(entry).expect("the controller's own batch"));
+                    let batch = *batch;
+                    let entry = Batch::decode(entry).expect("the controller's own batch");
                     self.index += 1;
                     self.state.apply(self.index, &entry).expect("the controller decides on this image");
                     self.note();
@@ -140,7 +141,8 @@ impl Cluster {
                 Action::Answer { response, .. } => answer = Some(response.clone()),
                 // A process registers only after the one before it has died.
                 Action::Probe { node, broker_epoch, .. } => {
-                    let (node, broker_epoch) = (*node, *broker_epoch);
+                    let node = *node;
+                    let broker_epoch = *broker_epoch;
                     let event = SessionEvent::Probed { answered: false };
                     self.controller.step(Event::Session { node, broker_epoch, event }, &mut actions);
                 }

@@ -171,7 +171,8 @@ impl Disk {
     /// A start makes durable what is there, and stores a high watermark within the log.
     pub fn open(&mut self) -> OpenedLog {
         (self.durable, self.submitted) = (self.end(), self.end());
-        let (start, end) = (Offset(self.start), Offset(self.end()));
+        let start = Offset(self.start);
+        let end = Offset(self.end());
         let high_watermark = Offset(self.high_watermark);
         self.high_watermark = self.high_watermark.min(end.0);
         OpenedLog { start, end, high_watermark, epochs: self.epochs() }

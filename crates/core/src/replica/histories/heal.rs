@@ -40,7 +40,8 @@ impl World {
                 return Ok(());
             }
         }
-        let (difference, partition) = (self.difference(absent), self.cluster.partition());
+        let difference = self.difference(absent);
+        let partition = self.cluster.partition();
         let has_acked = self.check.acked > acked;
         Err(format!("liveness: acknowledged a new record: {has_acked}; {difference:?}; {partition:?}"))
     }
@@ -126,7 +127,8 @@ impl World {
         let (Some(own), Some(led)) = (&self.nodes[at].replica, &self.nodes[leader].replica) else {
             return false;
         };
-        let (own, led) = (own.bounds(), led.bounds());
+        let own = own.bounds();
+        let led = led.bounds();
         let is_start_explained =
             own.start == led.start || own.start > led.start && own.start.0 <= self.check.deleting;
         let records = |at: usize| self.nodes[at].disk.read(own.start.0, own.end.0);

@@ -84,14 +84,17 @@ impl World {
 
     /// Delivers or loses the oldest message of one connection, if there is any message.
     pub fn deliver(&mut self) -> Result<(), String> {
-        let (count, links) = (self.nodes.len(), self.links.len());
+        let count = self.nodes.len();
+        let links = self.links.len();
         let first = self.dice.index(links);
-        let (is_lost, to_follower) = (self.dice.below(100) < self.loss, self.dice.one_in(2));
+        let is_lost = self.dice.below(100) < self.loss;
+        let to_follower = self.dice.one_in(2);
         for link in (first..first + links).map(|link| link % links) {
             if self.links[link].is_slow && !self.dice.one_in(16) {
                 continue;
             }
-            let (leader, follower) = (link / count, link % count);
+            let leader = link / count;
+            let follower = link % count;
             let is_done = match to_follower {
                 true => self.deliver_to_follower(leader, follower, is_lost)?,
                 false => self.deliver_to_leader(leader, follower, is_lost)?,

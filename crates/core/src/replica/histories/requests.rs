@@ -33,7 +33,8 @@ impl World {
         match self.dice.below(10) {
             // It stays on its way.
             0 | 1 => {
-                let (from, incarnation) = (self.requests[which].from, self.requests[which].incarnation);
+                let from = self.requests[which].from;
+                let incarnation = self.requests[which].incarnation;
                 let number = self.requests[which].number.take();
                 self.answer(from, incarnation, number, AlterOutcome::Unknown)
             }
@@ -122,7 +123,8 @@ impl World {
         let node = &mut self.nodes[at];
         node.incarnation += 1;
         let registration = self.cluster.registration(node.id, node.incarnation, node.disk_number);
-        let (request, incarnation) = (Request::RegisterBroker(registration), node.incarnation);
+        let request = Request::RegisterBroker(registration);
+        let incarnation = node.incarnation;
         self.requests.push(Pending { from: at, incarnation, request, number: None });
     }
 

@@ -335,7 +335,8 @@ impl World {
         let deadline = self.now() + Duration::from_secs(5);
         for (offset, value) in (first..).zip(values) {
             let slot = self.slot(at, Asked::Record { offset, value });
-            let (first, last) = (Offset(offset), Offset(offset));
+            let first = Offset(offset);
+            let last = Offset(offset);
             self.event(at, Event::Await { slot, acks: Acks::All, first, last, deadline })?;
         }
         Ok(())
@@ -385,7 +386,8 @@ impl World {
 
     /// A replica has done all that follows from what it knows: nobody waits for the next event.
     fn check_complete(&mut self, at: usize) -> Result<(), String> {
-        let (now, unchanged) = (self.now(), Event::Configured(self.settings));
+        let now = self.now();
+        let unchanged = Event::Configured(self.settings);
         let Some(replica) = &mut self.nodes[at].replica else { return Ok(()) };
         let mut actions = vec![];
         replica.step(unchanged, now, &mut actions);

@@ -24,7 +24,8 @@ fn leader_of_three() -> Node {
 }
 
 fn report(node: &mut Node, follower: i32, cleaned: i64) {
-    let (from, cleaned) = (NodeId(follower), Offset(cleaned));
+    let from = NodeId(follower);
+    let cleaned = Offset(cleaned);
     let body = Body::Ack { flushed: Offset(100), log_start: Offset(0), cleaned, disk: DiskReport::default() };
     node.step(Event::Received { from, message: Message { id: node.opened[&from], body } });
 }
@@ -152,7 +153,9 @@ proptest! {
     fn the_minimum_is_the_highest_that_all_replicas_have_reported_at_once(
         steps in prop::collection::vec((1..=3_i32, prop::option::weighted(0.8, 0..=100_i64)), 0..30),
     ) {
-        let (mut node, mut reported, mut expected) = (leader_of_three(), [0; 3], 0);
+        let mut node = leader_of_three();
+        let mut reported = [0; 3];
+        let mut expected = 0;
         for (replica, offset) in steps {
             match (replica, offset) {
                 (1, offset) => clean(&mut node, offset.unwrap_or(0)),

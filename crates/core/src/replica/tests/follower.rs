@@ -171,7 +171,8 @@ fn empty_log_begins_anew_with(
     let from = NodeId(2);
     node.step(Event::Connected { node: from, broker_epoch: BrokerEpoch(7) });
     let body = Body::Ready { last: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(9) } };
-    let (id, mut actions) = (node.opened[&from], vec![]);
+    let id = node.opened[&from];
+    let mut actions = vec![];
     node.replica.step(Event::Received { from, message: Message { id, body } }, node.now, &mut actions);
     let body = Body::Diverged { common: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) } };
     actions.contains(&Action::Send { to: from, message: Message { id, body } })

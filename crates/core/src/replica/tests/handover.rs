@@ -116,7 +116,8 @@ fn an_isolated_leader_serves_only_if_no_other_replica_can_have_been_elected() {
 fn a_follower_in_a_later_epoch_shows_an_isolated_leader_that_it_was_replaced() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
     node.acked(2, 5, 0);
-    let (from, body) = (NodeId(2), Body::Stale { leader_epoch: LeaderEpoch(6) });
+    let from = NodeId(2);
+    let body = Body::Stale { leader_epoch: LeaderEpoch(6) };
     node.step(Event::Received { from, message: Message { id: node.opened[&from], body } });
     assert_eq!(node.replica.isolated_service(false, &BTreeSet::new()), Service::Redirect(from));
 }
@@ -125,7 +126,8 @@ fn a_follower_in_a_later_epoch_shows_an_isolated_leader_that_it_was_replaced() {
 fn so_does_an_open_of_its_successor() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
     node.acked(2, 5, 0);
-    let (from, id) = (NodeId(2), OpenId { leader_epoch: LeaderEpoch(6), attempt: 1 });
+    let from = NodeId(2);
+    let id = OpenId { leader_epoch: LeaderEpoch(6), attempt: 1 };
     let body = Body::Open { partition_epoch: PartitionEpoch(9) };
     node.step(Event::Received { from, message: Message { id, body } });
     assert_eq!(node.replica.isolated_service(false, &BTreeSet::new()), Service::Redirect(from));
@@ -170,7 +172,10 @@ proptest! {
         min_isr in 1..4usize,
     ) {
         let mut node = Node::leading(settings(FlushMode::Sync, min_isr), &[1, 2, 3], &[1, 2, 3]);
-        let (mut end, mut acknowledged, mut is_stopping, mut was_drained) = (0, 0, false, false);
+        let mut end = 0;
+        let mut acknowledged = 0;
+        let mut is_stopping = false;
+        let mut was_drained = false;
         let mut ends = [0; 2];
         for (kind, count) in steps {
             let actions = match kind {

@@ -266,7 +266,8 @@ fn a_member_leaves_the_isr_though_the_controller_refuses_a_joiner() {
     node.joiners.clear();
     node.append(3);
     node.now = node.at(600);
-    let (from, id) = (NodeId(2), node.opened[&NodeId(2)]);
+    let from = NodeId(2);
+    let id = node.opened[&NodeId(2)];
     node.step(Event::Received { from, message: Message { id, body: Body::Stalled } });
     assert_eq!(node.joiners, []);
 }
@@ -399,7 +400,8 @@ fn an_exchange_is_opened_again_if_the_next_records_are_deleted() {
         node.flush(end);
     }
     let follower = NodeId(2);
-    let (opened, sent) = (node.opened[&follower], node.sent[&follower]);
+    let opened = node.opened[&follower];
+    let sent = node.sent[&follower];
     assert!(sent < Offset(20), "only so many records are sent without an acknowledgement");
     node.step(Event::LogStartMoved { start: Offset(20) });
     assert_eq!((node.opened[&follower].attempt, node.sent[&follower]), (opened.attempt + 1, sent));
@@ -411,7 +413,8 @@ fn a_follower_leaves_the_isr_when_it_reports_that_its_disk_does_not_respond() {
     node.acked(2, 5, 0);
     node.append(3);
     node.flush(3);
-    let (from, id) = (NodeId(2), node.opened[&NodeId(2)]);
+    let from = NodeId(2);
+    let id = node.opened[&NodeId(2)];
     let message = Message { id, body: Body::Stalled };
     let mut actions = vec![];
     node.replica.step(Event::Received { from, message }, node.now, &mut actions);

@@ -166,7 +166,9 @@ impl History {
                 let first = (last - length).max(0);
                 let deadline = node.now + Duration::from_millis(timeout_ms);
                 model.waiting.insert(slot, (acks, first, last, deadline));
-                let (slot, first, last) = (Slot(slot), Offset(first), Offset(last));
+                let slot = Slot(slot);
+                let first = Offset(first);
+                let last = Offset(last);
                 node.step(Event::Await { slot, acks, first, last, deadline })
             }
             Step::DeleteTo(back) => {

@@ -102,7 +102,8 @@ fn without_syncs_an_added_replica_still_acknowledges_only_what_it_has_synced() {
     let from_leader = |body| Event::Received { from: NodeId(2), message: Message { id, body } };
     node.step(moving(2, &[2], &[2], &[1]));
     node.step(from_leader(Body::Open { partition_epoch: PartitionEpoch(1) }));
-    let (prev, zero) = (node.replica.state().last, Offset(0));
+    let prev = node.replica.state().last;
+    let zero = Offset(0);
     let append = Append {
         prev,
         end: Offset(10),

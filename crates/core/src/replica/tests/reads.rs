@@ -18,9 +18,12 @@ fn a_leader_names_only_connected_members_of_the_isr() {
 
 #[test]
 fn a_follower_serves_in_the_isr_once_its_log_matches_the_leaders_of_this_epoch() {
-    let (mut node, leader, epoch) = (Node::new(sync(), 0), NodeId(2), LeaderEpoch(5));
+    let mut node = Node::new(sync(), 0);
+    let leader = NodeId(2);
+    let epoch = LeaderEpoch(5);
     node.step(partition(Some(2), 5, 0, &[1, 2], &[1, 2]));
-    let (end, prev) = (Offset(0), node.replica.state().last);
+    let end = Offset(0);
+    let prev = node.replica.state().last;
     let append = Append {
         prev,
         end,

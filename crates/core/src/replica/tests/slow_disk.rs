@@ -24,7 +24,8 @@ impl Replicas {
         let Node { now, .. } = Node::new(settings, 0);
         let log = OpenedLog { start: Offset(0), end: Offset(0), high_watermark: Offset(0), epochs: vec![] };
         let nodes = (1..=3).map(|id| Replica::new(NodeId(id), settings, log.clone())).collect();
-        let (isr, reported) = (vec![1, 2, 3], vec![]);
+        let isr = vec![1, 2, 3];
+        let reported = vec![];
         let mut all = Replicas {
             nodes,
             now,
@@ -83,7 +84,8 @@ impl Replicas {
     fn produce(&mut self, seconds: u64, times: [Duration; 3]) {
         let until = self.now + Duration::from_secs(seconds);
         while self.now < until {
-            let (began, end) = (self.now, self.nodes[self.leader as usize - 1].bounds().end.plus(1));
+            let began = self.now;
+            let end = self.nodes[self.leader as usize - 1].bounds().end.plus(1);
             self.step(self.leader, Event::WriteStarted);
             self.step(self.leader, Event::Appended { end });
             (1..=3).for_each(|node| self.step(node, Event::FlushStarted));

@@ -142,7 +142,8 @@ impl World {
 
     /// Reads as the broker does: the batches within the plan's ranges, until they have enough records.
     fn read(&self, plan: &Plan) -> Vec<Span> {
-        let (mut spans, mut records) = (vec![], 0);
+        let mut spans = vec![];
+        let mut records = 0;
         for span in &self.log {
             let overlap = |range: &Offsets| {
                 count(&(range.start.max(span.offsets.start)..range.end.min(span.offsets.end)))

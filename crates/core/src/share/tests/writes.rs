@@ -25,7 +25,8 @@ fn a_change_waits_for_a_write_that_begins_after_it() {
     assert!(writes.is_idle(now) && !writes.begin(now));
     let first = writes.require();
     assert!(writes.begin(now));
-    let (second, third) = (writes.require(), writes.require());
+    let second = writes.require();
+    let third = writes.require();
     assert!(!writes.begin(now) && !writes.permits_confirmation(first, now));
     writes.succeeded(now);
     assert!(writes.permits_confirmation(first, now) && !writes.permits_confirmation(second, now));
@@ -37,7 +38,8 @@ fn a_change_waits_for_a_write_that_begins_after_it() {
 #[test]
 fn a_deposed_leader_delivers_nothing_once_its_successor_confirms() {
     let now = some_instant();
-    let (mut deposed, mut successor) = (serving(false, now), serving(true, now));
+    let mut deposed = serving(false, now);
+    let mut successor = serving(true, now);
     let acknowledged = successor.require();
     assert!(successor.begin(now));
     successor.succeeded(now);
@@ -51,7 +53,8 @@ fn a_deposed_leader_delivers_nothing_once_its_successor_confirms() {
 #[test]
 fn a_write_that_outlasts_the_lease_still_serves_those_who_asked_before_it() {
     let now = some_instant();
-    let (mut writes, asked) = (serving(false, now), now + ms(5000));
+    let mut writes = serving(false, now);
+    let asked = now + ms(5000);
     assert!(!writes.permits_delivery(WriteNumber::default(), asked) && writes.begin(asked));
     writes.succeeded(asked + ms(2000));
     assert!(writes.permits_delivery(WriteNumber::default(), asked));

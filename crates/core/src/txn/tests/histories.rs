@@ -71,7 +71,8 @@ impl World {
 
     fn run_client(&mut self, index: usize, choice: usize) {
         let client = &mut self.clients[index];
-        let (timeout_ms, is_version_2) = (TIMEOUT.as_millis() as i32, client.is_version_2);
+        let timeout_ms = TIMEOUT.as_millis() as i32;
+        let is_version_2 = client.is_version_2;
         let request = match client.producer {
             _ if client.pending.is_some() => return,
             // The second client rarely takes over, so that the first gets far.

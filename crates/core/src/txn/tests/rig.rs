@@ -44,7 +44,9 @@ impl Rig {
             first_epoch: ProducerEpoch(first_epoch),
             ..TxnConfig::default()
         };
-        let (now, wall, epoch) = (Instant::now(), Millis(1_000_000), LeaderEpoch(0));
+        let now = Instant::now();
+        let wall = Millis(1_000_000);
+        let epoch = LeaderEpoch(0);
         Rig {
             coordinator: Loader::new(config, epoch).finish_loading(now, wall),
             config,

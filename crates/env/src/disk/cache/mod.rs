@@ -270,7 +270,8 @@ impl CachedFile {
 
     /// The descriptor for a change. The file counts as dirty from now on, and the change ends with the guard.
     pub async fn begin_change(&self) -> io::Result<(Descriptor, impl Sized + Send + '_)> {
-        let (cache, id) = (&*self.cache, self.id);
+        let cache = &*self.cache;
+        let id = self.id;
         if !cache.table().begin_change(id, cache.write_backs.in_flight() > 0) {
             Box::pin(cache.make_space(id)).await;
         }

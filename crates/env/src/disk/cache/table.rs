@@ -275,7 +275,8 @@ mod tests {
             let mut ids = [(); FILES].map(|()| table.add("file".into()));
             let mut unsynced = BTreeSet::new();
             for (file, step) in steps {
-                let (id, is_write) = (ids[file], step < 4);
+                let id = ids[file];
+                let is_write = step < 4;
                 while is_write && !table.begin_change(id, false) {
                     let (other, _, changes) = table.begin_write_back().expect("no change is in progress");
                     prop_assert!(unsynced.remove(&other));

@@ -338,12 +338,15 @@ mod tests {
     #[test]
     fn rules_and_limits_end_one_by_one_and_of_limits_the_lowest_holds() {
         simulate(1, Options::default(), || async {
-            let (ctl, key) = (DiskCtl::current(), node::current());
+            let ctl = DiskCtl::current();
+            let key = node::current();
             let write = || write_x(Disk::open(Path::new("/data")).unwrap(), 1);
             let rule =
                 || Failure { op: DiskOp::Write, path: "x".into(), when: When::Next(1), errno: libc::EIO };
-            let (first, second) = (ctl.fail(key, rule()), ctl.fail(key, rule()));
-            let (low, _high) = (ctl.limit(key, "/data", 8 << 10), ctl.limit(key, "/data", 64 << 10));
+            let first = ctl.fail(key, rule());
+            let second = ctl.fail(key, rule());
+            let low = ctl.limit(key, "/data", 8 << 10);
+            let _high = ctl.limit(key, "/data", 64 << 10);
             assert_eq!(write().await, Err(Some(libc::EIO)));
             assert_eq!((ctl.end_failure(key, first), ctl.stats(key).no_space), (1, 0));
             assert_eq!(write().await, Err(Some(libc::EIO)));

@@ -70,7 +70,8 @@ impl Disk {
     // An effect returns what it opens or locks as an owned value, which is released if the caller is gone.
 
     pub(crate) async fn lock(&self, name: &str) -> io::Result<DirLock> {
-        let (process, file) = (self.process.clone(), name.to_owned());
+        let process = self.process.clone();
+        let file = name.to_owned();
         self.run(DiskOp::Meta, name, move |node, root| {
             let token = node.next_token();
             let volume = node.volume(root);
@@ -90,7 +91,8 @@ impl Disk {
     }
 
     pub(crate) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
-        let (process, name) = (self.process.clone(), path.to_owned());
+        let process = self.process.clone();
+        let name = path.to_owned();
         let full: Arc<str> = self.full(path).into();
         self.run(DiskOp::Meta, path, move |node, root| {
             let ino = node.volume(root).tree.open(&name, how)?;
@@ -134,7 +136,8 @@ impl Disk {
     }
 
     pub(crate) async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let (old, new) = (from.to_owned(), to.to_owned());
+        let old = from.to_owned();
+        let new = to.to_owned();
         self.run(DiskOp::Meta, from, move |node, root| {
             node.trace("rename", &old, 0, new.as_bytes());
             node.volume(root).tree.rename(&old, &new)
@@ -242,7 +245,9 @@ impl File {
 
     pub(crate) async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.writable(libc::EBADF)?;
-        let (ino, root, full) = (self.0.ino, self.0.root.clone(), self.0.full.clone());
+        let ino = self.0.ino;
+        let root = self.0.root.clone();
+        let full = self.0.full.clone();
         let len = length(&bufs);
         pos.checked_add(len).filter(|end| i64::try_from(*end).is_ok()).ok_or_else(|| errno(libc::EINVAL))?;
         let underway = Underway { root: root.clone(), full: full.clone(), ino, pos, bufs: bufs.clone() };
@@ -290,7 +295,9 @@ impl File {
     }
 
     pub(crate) async fn sync_data(&self) -> io::Result<()> {
-        let (ino, root, full) = (self.0.ino, self.0.root.clone(), self.0.full.clone());
+        let ino = self.0.ino;
+        let root = self.0.root.clone();
+        let full = self.0.full.clone();
         let sync_failed = self.0.sync_failed.clone();
         let changes = self.on_cache(|content| content.changes())?;
         self.submit(DiskOp::Sync, None, move |node, failure| {
@@ -327,7 +334,9 @@ impl File {
 
     pub(crate) async fn allocate(&self, len: u64) -> io::Result<()> {
         self.writable(libc::EBADF)?;
-        let (ino, root, full) = (self.0.ino, self.0.root.clone(), self.0.full.clone());
+        let ino = self.0.ino;
+        let root = self.0.root.clone();
+        let full = self.0.full.clone();
         self.submit(DiskOp::Write, None, move |node, failure| {
             let free = node.free(&root);
             let content = node.volume(&root).tree.content(ino)?;

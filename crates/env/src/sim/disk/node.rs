@@ -140,7 +140,8 @@ impl Node {
     /// Folds a change into the trace hash.
     pub(super) fn trace(&self, what: &str, path: &str, pos: u64, bytes: &[u8]) {
         let what = digest(what.as_bytes()).rotate_left(1) ^ digest(path.as_bytes());
-        let (len, digest) = (bytes.len() as u64, digest(bytes));
+        let len = bytes.len() as u64;
+        let digest = digest(bytes);
         self.world.trace().fold(Event::Disk { node: self.key, what, pos, len, digest });
     }
 

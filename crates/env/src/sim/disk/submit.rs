@@ -130,7 +130,9 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
 
     fn record(&self, ended: DiskEnd) {
         let trace = self.process.trace();
-        let (node, op, took) = (self.process.node, self.op, trace.now().saturating_sub(self.began));
+        let node = self.process.node;
+        let op = self.op;
+        let took = trace.now().saturating_sub(self.began);
         trace.record(|| Recorded::Disk { node, op, path: self.path.clone(), took, ended });
     }
 

@@ -98,7 +98,10 @@ fn pattern(len: usize, salt: usize) -> Bytes {
 fn synced_data_survives_power_losses_and_the_rest_is_lost_in_every_way() {
     simulate(1, || async {
         let host = Host::new();
-        let (mut all, mut nothing, mut torn, mut holes) = (0, 0, 0, 0);
+        let mut all = 0;
+        let mut nothing = 0;
+        let mut torn = 0;
+        let mut holes = 0;
         for round in 0..300 {
             let content = pattern(9000, round);
             let data = content.clone();
@@ -372,7 +375,8 @@ fn after_a_failed_sync_that_of_a_new_handle_succeeds_without_the_data() {
     simulate(11, || async {
         let host = Host::new();
         let ctl = DiskCtl::current();
-        let (mut lost, mut shown) = (0, 0);
+        let mut lost = 0;
+        let mut shown = 0;
         for _ in 0..60 {
             let fail = Failure { op: DiskOp::Sync, path: "/f".into(), when: When::Next(1), errno: libc::EIO };
             let before = |disk: Disk| async move { drop(put_durably(&disk, "f", vec![b'a'; 4096]).await) };

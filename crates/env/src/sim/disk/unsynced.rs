@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn each_change_of_a_name_is_shown_until_its_own_directory_is_synced() {
         simulate(1, Options::default(), || async {
-            let (ctl, disk) = (DiskCtl::current(), Disk::open(Path::new("/data")).unwrap());
+            let ctl = DiskCtl::current();
+            let disk = Disk::open(Path::new("/data")).unwrap();
             disk.create_dir_all("log").await.unwrap();
             let mut watch = ctl.watch_names(&[node::current()]);
             disk.open_file("log/a", Open::Create).await.unwrap();

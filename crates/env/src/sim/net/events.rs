@@ -56,7 +56,8 @@ impl State {
             return self.break_both(id);
         }
         let conn = self.conns.get_mut(&id).expect("looked up above");
-        let (pipe, end) = (&mut conn.pipes[side], &mut conn.ends[1 - side]);
+        let pipe = &mut conn.pipes[side];
+        let end = &mut conn.ends[1 - side];
         let has_data = pipe.flight.iter().any(|(_, item)| matches!(item, Item::Data(_)));
         if !end.open || (!end.held && has_data) {
             return self.answer_with_reset(id, side);
@@ -64,7 +65,8 @@ impl State {
         while pipe.flight.front().is_some_and(|(at, _)| *at <= self.now) {
             match pipe.flight.pop_front().expect("seen above").1 {
                 Item::Data(bytes) => {
-                    let (len, digest) = (bytes.len() as u64, trace::digest(&bytes));
+                    let len = bytes.len() as u64;
+                    let digest = trace::digest(&bytes);
                     self.trace.fold(TraceEvent::Chunk { src, dst, conn: id, len, digest });
                     self.trace.record(|| Recorded::Arrived { conn: id, side, len });
                     self.stats.chunks += 1;
@@ -122,7 +124,8 @@ impl State {
     /// The kernel closes the end at `side`: unsent bytes are lost, received ones can still be read.
     fn fail(&mut self, id: u64, side: Side, error: io::ErrorKind) {
         let conn = self.conns.get_mut(&id).expect("the caller has it");
-        let (end, pipe) = (&mut conn.ends[side], &mut conn.pipes[side]);
+        let end = &mut conn.ends[side];
+        let pipe = &mut conn.pipes[side];
         end.open = false;
         end.error = Some(error);
         pipe.flight.clear();

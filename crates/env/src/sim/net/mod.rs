@@ -119,7 +119,8 @@ impl Net {
         let mut state = self.state.lock();
         state.now = self.time.now_instant();
         let result = f(&mut state);
-        let (woken, dropped) = (std::mem::take(&mut state.woken), std::mem::take(&mut state.dropped));
+        let woken = std::mem::take(&mut state.woken);
+        let dropped = std::mem::take(&mut state.dropped);
         let next = state.next_event();
         drop(state);
         woken.into_iter().for_each(std::task::Waker::wake);

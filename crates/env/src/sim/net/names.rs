@@ -22,7 +22,8 @@ pub(crate) async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     if host == "localhost" {
         return Ok(vec![(Ipv4Addr::LOCALHOST, 0).into()]);
     }
-    let (world, asking) = (world(), node::current());
+    let world = world();
+    let asking = node::current();
     if let Some((delay, until)) = world.net.with(|state| state.hosts[&asking].slow_lookups) {
         clock::sleep_until(until.min(clock::now() + delay)).await;
     }

@@ -31,7 +31,8 @@ pub(crate) struct Port(Listener);
 
 impl Port {
     pub(crate) fn bind(addr: SocketAddr) -> io::Result<Self> {
-        let (world, node) = (world(), node::current());
+        let world = world();
+        let node = node::current();
         let (id, addr) = world.net.with(|state| state.bind(node, addr))?;
         Ok(Self(Listener { world, node, id, addr }))
     }
@@ -96,7 +97,8 @@ pub(crate) struct Stream {
 impl Stream {
     /// Connects. This never gives up, since the caller has a deadline.
     pub(crate) async fn connect(addr: SocketAddr) -> io::Result<Self> {
-        let (world, src) = (world(), node::current());
+        let world = world();
+        let src = node::current();
         let net = &world.net;
         let local = net.with(|state| state.local_addr_for(src, addr))?;
         let mut retry = SYN_RETRY;
@@ -200,7 +202,8 @@ impl WriteHalf {
     }
 
     pub(crate) async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
-        let (mut at, end) = (pos, pos + len);
+        let mut at = pos;
+        let end = pos + len;
         while at < end {
             let chunk = file.read_at(at, (end - at).min(SEND_FILE_CHUNK) as usize).await?;
             if chunk.is_empty() {

@@ -141,7 +141,8 @@ impl State {
         let Some(conn) = self.conns.get_mut(&id) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
-        let (end, pipe) = (&mut conn.ends[side], &mut conn.pipes[side]);
+        let end = &mut conn.ends[side];
+        let pipe = &mut conn.pipes[side];
         if let Some(error) = end.error.take() {
             return Poll::Ready(Err(error.into()));
         }

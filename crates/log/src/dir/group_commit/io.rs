@@ -56,7 +56,8 @@ impl InFlight {
     }
 
     fn writes_journal(&self, file: &File, position: u64, buffers: &[Bytes]) -> Observation {
-        let (root, path) = (self.disk.root().to_owned(), file.path().to_owned());
+        let root = self.disk.root().to_owned();
+        let path = file.path().to_owned();
         Observation::WritesJournal { root, path, position, bytes: buffers.concat() }
     }
 
@@ -81,7 +82,8 @@ impl InFlight {
 
     /// Describes the present operations, for the wait-for report.
     pub fn description(&self) -> impl Fn() -> String {
-        let (syncs, writes) = (self.syncs.len(), self.journal.is_some());
+        let syncs = self.syncs.len();
+        let writes = self.journal.is_some();
         move || format!("group commit: {syncs} syncs, journal write: {writes}")
     }
 }

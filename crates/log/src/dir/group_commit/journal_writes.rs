@@ -87,7 +87,8 @@ impl Planner {
 
     /// The entries of the next frame, and the logs that they belong to.
     fn copied_entries(&self, ready: &BTreeMap<LogKey, LogCommit>) -> (Vec<Entry>, Vec<LogKey>) {
-        let (mut entries, mut logs) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut logs = Vec::new();
         // Further file changes wait for the next frame.
         let entries_max = (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
         for (log, commit) in ready {
@@ -103,7 +104,9 @@ impl Planner {
 
     fn begin_write(&mut self, mut journal: JournalWrite, now: Instant, actions: &mut Vec<Action>) {
         let PlannedWrite { file, position, buffers, .. } = &mut journal.write;
-        let (file, position, buffers) = (file.clone(), *position, std::mem::take(buffers));
+        let file = file.clone();
+        let position = *position;
+        let buffers = std::mem::take(buffers);
         self.copies_wait_until = Some(now + COPY_TIMEOUT);
         actions.push(Action::WriteJournal { file, position, buffers, synced: journal.synced });
         self.journal = Some(journal);
@@ -138,7 +141,8 @@ impl Planner {
             true => self.unrecorded.sync_begun(&recorded),
             false => self.unrecorded.write_begun(),
         }
-        let (files, logs) = (BTreeMap::new(), Vec::new());
+        let files = BTreeMap::new();
+        let logs = Vec::new();
         self.begin_write(JournalWrite { write, entries, files, logs, synced }, now, actions);
     }
 

@@ -123,7 +123,8 @@ impl LogCommit {
                 dirty.copyable &= copyable;
             }
             None => {
-                let (file, dirty) = (range.file.clone(), DirtyBytes { bytes: range.len, copyable });
+                let file = range.file.clone();
+                let dirty = DirtyBytes { bytes: range.len, copyable };
                 self.files.push(DirtyFile { segment: range.segment, file, dirty, is_copied: false });
             }
         }
@@ -170,7 +171,8 @@ impl LogCommit {
     /// The journal's entries for this log: the ranges of the copied files; the file changes, if the journal must
     /// record them or they revoke a part of these ranges; and the flushed offset, if all ranges are copied.
     pub fn add_entries(&self, entries: &mut Vec<Entry>) {
-        let (all_copied, must_record) = (self.is_all_copied(), self.must_record || self.has_copies());
+        let all_copied = self.is_all_copied();
+        let must_record = self.must_record || self.has_copies();
         let copied = |segment| self.files.iter().any(|file| file.segment == segment && file.is_copied);
         let mut push = |change| entries.push(Entry { log: self.log.clone(), change });
         for operation in &self.operations {

@@ -157,8 +157,10 @@ impl World {
                 failed: false,
             });
         }
-        let (cached, synced) = (BTreeMap::new(), BTreeMap::new());
-        let (under_way, now) = (Vec::new(), clock::now());
+        let cached = BTreeMap::new();
+        let synced = BTreeMap::new();
+        let under_way = Vec::new();
+        let now = clock::now();
         World { planner, queue, logs, under_way, cached, synced, now, next_byte: 0, is_offline: false }
     }
 
@@ -297,7 +299,8 @@ impl World {
                 }
                 Action::Background(BackgroundTask::Prepare(..)) => panic!("all files are there"),
                 Action::WriteJournal { file, position, buffers, synced } => {
-                    let (path, bytes) = (file.path().to_owned(), buffers.concat());
+                    let path = file.path().to_owned();
+                    let bytes = buffers.concat();
                     Io::Journal { path, position: position as usize, bytes, synced }
                 }
             };

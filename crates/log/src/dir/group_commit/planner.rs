@@ -259,7 +259,8 @@ impl Planner {
         }
         let logs = ready.len();
         self.begin_copy(&mut ready, now, actions);
-        let (mut has_space, mut copied) = (Ok(()), 0);
+        let mut has_space = Ok(());
+        let mut copied = 0;
         for (log, mut commit) in ready {
             if (commit.must_record || commit.has_epochs()) && commit.pending_io == 0 {
                 has_space = has_space.and(self.postpone(log, commit));

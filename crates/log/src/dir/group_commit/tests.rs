@@ -33,7 +33,8 @@ impl Driven {
         let config = JournalConfig { files: 2, file_bytes: 64 << 10 };
         let ring = Ring::new(config, vec![Some(file.clone()), None], 0, 1);
         let planner = Planner::new("data".into(), config, ring, LogStates::new(), BTreeSet::new());
-        let (queue, actions) = (Arc::new(Queue::default()), Vec::new());
+        let queue = Arc::new(Queue::default());
+        let actions = Vec::new();
         Driven { planner, queue, actions, file, name: "t-0".into(), _root: root }
     }
 

@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn frequent_group_commits_do_not_cancel_the_record_of_high_watermarks() {
-        let (mut unrecorded, start) = (Unrecorded::default(), clock::now());
+        let mut unrecorded = Unrecorded::default();
+        let start = clock::now();
         unrecorded.expect(start);
         unrecorded.sync_begun(&[]);
         assert_eq!(unrecorded.due(start + WRITE_AFTER), Some(Record::Write));

@@ -211,7 +211,8 @@ pub(in crate::dir) mod tests {
     pub fn entry() -> impl Strategy<Value = Entry> {
         let change = (0..11u8, 0..3i64, 0..60u64, prop::collection::vec(any::<u8>(), 1..30), 0..90i64)
             .prop_map(|(kind, segment, position, bytes, end)| {
-                let (segment, end) = (Offset(segment * 100), Offset(end));
+                let segment = Offset(segment * 100);
+                let end = Offset(end);
                 match kind {
                     0 | 1 => Change::Range { segment, position, bytes: vec![bytes.into()] },
                     2 => Change::Flushed(RecoveryPoint { segment, position, end }),

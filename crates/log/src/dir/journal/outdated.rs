@@ -54,7 +54,8 @@ async fn remove_writes(
     operations: &mut Vec<FileOperation>,
     had_power: bool,
 ) -> io::Result<bool> {
-    let (mut outdated_end, mut has_outdated) = (None, false);
+    let mut outdated_end = None;
+    let mut has_outdated = false;
     for operation in std::mem::take(operations) {
         let FileOperation::Write { position, bytes } = &operation else { continue };
         let present = file.read_at(*position, bytes.len()).await?;

@@ -180,7 +180,8 @@ impl Ring {
         let sequence = self.next_sequence;
         let mut buffers = vec![frames::header(sequence, pieces)];
         buffers.extend(pieces.iter().cloned());
-        let (file, position) = (active.file.clone()?, active.position);
+        let file = active.file.clone()?;
+        let position = active.position;
         Some(PlannedWrite { file, position, buffers, index, len, sequence, checkpoint: None })
     }
 
@@ -196,7 +197,8 @@ impl Ring {
         if !next.dirty.is_empty() || self.is_preparing {
             return None;
         }
-        let (file, file_len) = (next.file.clone()?, next.len);
+        let file = next.file.clone()?;
+        let file_len = next.len;
         // An unsynced frame at the end of the active file keeps its sequence.
         let sequence = self.next_sequence + u64::from(self.unsynced_tail);
         let others =

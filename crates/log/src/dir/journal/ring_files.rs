@@ -133,7 +133,8 @@ async fn open_files(
     // The last process may have died before it synced the names of a log's directory or of a journal file. From now on
     // this process writes there what must survive a loss of power.
     disk.sync_dir("").await.map_err(files.error("syncing the directory of", DIR))?;
-    let (mut found, mut outgrown): (Vec<Option<(File, u64)>>, _) = (vec![None; config.files], None);
+    let mut found: Vec<Option<(File, u64)>> = vec![None; config.files];
+    let mut outgrown = None;
     for (index, slot) in found.iter_mut().enumerate() {
         let path = path(index);
         *slot = Some((disk.open_file(&path, Open::Create).await.map_err(files.error("opening", &path))?, 0));
@@ -196,7 +197,8 @@ async fn fill(disk: &norn_env::disk::Disk, index: usize, bytes: Range<u64>) -> s
     let file = disk.open_file(&path(index), Open::Create).await?;
     file.allocate(file_bytes).await?;
     let zeros = Bytes::from(vec![0; PREPARE_CHUNK_BYTES.min(file_bytes as usize)]);
-    let (mut position, mut is_slow) = (bytes.start, false);
+    let mut position = bytes.start;
+    let mut is_slow = false;
     while position < file_bytes {
         let length = zeros.len().min((file_bytes - position) as usize);
         file.write_at(position, vec![zeros.slice(..length)]).await?;

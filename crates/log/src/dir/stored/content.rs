@@ -55,7 +55,8 @@ fn overlay(window: &mut [u8], at: u64, operations: &[FileOperation]) {
     for operation in operations {
         match operation {
             FileOperation::Write { position, bytes } => {
-                let (from, to) = (index(*position), index(position + bytes.len() as u64));
+                let from = index(*position);
+                let to = index(position + bytes.len() as u64);
                 if from < to {
                     let skipped = at.saturating_sub(*position) as usize;
                     window[from..to].copy_from_slice(&bytes[skipped..skipped + to - from]);
@@ -92,7 +93,8 @@ mod tests {
             for operation in &operations {
                 match operation {
                     FileOperation::Write { position, bytes } => {
-                        let (from, to) = (*position as usize, *position as usize + bytes.len());
+                        let from = *position as usize;
+                        let to = *position as usize + bytes.len();
                         replayed.resize(replayed.len().max(to), 0);
                         replayed[from..to].copy_from_slice(bytes);
                     }

@@ -47,7 +47,8 @@ impl<'a> StoredLog<'a> {
         name: &str,
         has_epochs: bool,
     ) -> io::Result<StoredLog<'a>> {
-        let (disk, state) = (&files.disk, plan.logs.get(name).cloned().unwrap_or_default());
+        let disk = &files.disk;
+        let state = plan.logs.get(name).cloned().unwrap_or_default();
         let entries = disk.list(name).await?;
         let mut small = SmallFiles { disk, dir: name, corrupt: Vec::new() };
         if read_topic_id(disk, name).await?.is_none() && !is_unfinished(&entries) {

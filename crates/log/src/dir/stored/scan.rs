@@ -39,7 +39,9 @@ pub(super) struct SegmentScan<'a> {
 impl SegmentScan<'_> {
     /// Scans from the segment's start, which has offset `base`. Returns the offset after its last record, readable or lost.
     pub async fn run(mut self, base: Offset, visit: Visitor<'_>) -> io::Result<ControlFlow<Offset, Offset>> {
-        let (mut position, mut expected, file) = (0, base, self.file);
+        let mut position = 0;
+        let mut expected = base;
+        let file = self.file;
         while position < self.content.len || expected < self.flushed {
             let at = position;
             let found = match self.batch_at(at, expected).await? {

@@ -86,7 +86,8 @@ async fn rewrite(
 }
 
 async fn clean(log: &mut PartitionLog, keeps: impl Fn(i64) -> bool) {
-    let (view, mut at) = (begin(log).await, 0);
+    let view = begin(log).await;
+    let mut at = 0;
     while at + 1 < view.segments.len() {
         let (step, next) = rewrite(&view, at, &keeps).await.unwrap();
         apply(log, step).await.unwrap();
@@ -99,7 +100,8 @@ async fn clean(log: &mut PartitionLog, keeps: impl Fn(i64) -> bool) {
 fn cleaned_segments_merge_and_old_views_keep_their_records() {
     run(|root| async move {
         let mut log = filled(&root).await;
-        let (old, old_limit) = (log.view(), limit(&log));
+        let old = log.view();
+        let old_limit = limit(&log);
         clean(&mut log, |offset| offset % 20 == 19).await;
         clean(&mut log, |_| true).await;
         assert_eq!(fetch(&old, 4, 1, old_limit).await.unwrap()[0].header.record_count, 3);
@@ -133,7 +135,8 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
                 model.extend(first..log.end().0);
             }
             log.roll().await.unwrap();
-            let (view, end) = (begin(&mut log).await, log.end());
+            let view = begin(&mut log).await;
+            let end = log.end();
             let removed = BTreeSet::from_iter(model.iter().copied().filter(|_| random.chance(0.6)));
             let first = random.below(view.segments.len() as u64 - 1) as usize;
             let (step, next) = rewrite(&view, first, &|offset| !removed.contains(&offset)).await.unwrap();

@@ -262,7 +262,8 @@ fn the_visitor_learns_of_corrupt_batches() {
     run(|root| async move {
         let end = closed_log(&root, &LogConfig::default()).await;
         let mut bytes = read_raw(&root, &segment_name(0)).await;
-        let (places, last) = (places(&bytes), BATCHES as usize - 1);
+        let places = places(&bytes);
+        let last = BATCHES as usize - 1;
         for batch in [2, last] {
             bytes[places[batch].1.start + 70] ^= 1;
         }
@@ -275,7 +276,8 @@ fn the_visitor_learns_of_corrupt_batches() {
 #[test]
 fn the_visitor_learns_nothing_of_corrupt_batches_that_its_snapshot_covers() {
     run(|root| async move {
-        let (config, end) = (LogConfig::default(), closed_log(&root, &LogConfig::default()).await);
+        let config = LogConfig::default();
+        let end = closed_log(&root, &LogConfig::default()).await;
         let (mut log, _) = open(&root, &config, None).await;
         log.store_producer_snapshot(Bytes::new()).await.unwrap();
         append_synced(&mut log, 2, 60, 5).await;
@@ -320,7 +322,8 @@ fn a_verified_read_returns_no_batch_whose_header_has_changed_since_it_was_writte
             append_synced(&mut log, 10, 500, 2).await;
         }
         let original = read_raw(&root, &segment_name(0)).await;
-        let (file, middle) = (open_raw(&root, &segment_name(0)).await, places(&original)[1].1.clone());
+        let file = open_raw(&root, &segment_name(0)).await;
+        let middle = places(&original)[1].1.clone();
         // These bytes have the base offset, the length and the leader epoch.
         for (at, bit) in (middle.start..middle.start + 16).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
             file.write_at(at as u64, vec![vec![original[at] ^ (1 << bit)].into()]).await.unwrap();

@@ -124,23 +124,27 @@ impl World {
     async fn apply(&mut self, op: Op) {
         match op {
             Op::Append { log } => {
-                let (model, log) = (&mut self.models[log], &mut self.logs[log]);
+                let model = &mut self.models[log];
+                let log = &mut self.logs[log];
                 model.epochs.assign(LeaderEpoch(model.epoch), log.end());
                 append_synced(log, 1, 30, model.epoch).await;
             }
             Op::Epoch { log } => {
-                let (model, log) = (&mut self.models[log], &mut self.logs[log]);
+                let model = &mut self.models[log];
+                let log = &mut self.logs[log];
                 model.epoch += 1;
                 model.epochs.assign(LeaderEpoch(model.epoch), log.end());
                 log.assign_epoch(LeaderEpoch(model.epoch), log.end()).await.unwrap();
             }
             Op::HighWatermark { log } => {
-                let (model, log) = (&mut self.models[log], &mut self.logs[log]);
+                let model = &mut self.models[log];
+                let log = &mut self.logs[log];
                 model.high_watermark = log.flushed_offset().0;
                 log.record_high_watermark(log.flushed_offset());
             }
             Op::Truncate { log, part } => {
-                let (model, log) = (&mut self.models[log], &mut self.logs[log]);
+                let model = &mut self.models[log];
+                let log = &mut self.logs[log];
                 let end = log.truncate_to(Offset(log.end().0 * i64::from(part) / 255)).await.unwrap();
                 model.epochs.truncate_from_end(end);
                 model.high_watermark = model.high_watermark.min(end.0);

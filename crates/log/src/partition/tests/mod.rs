@@ -134,7 +134,8 @@ async fn fetch(view: &LogView, offset: i64, max: u64, limit: FilePosition) -> Re
 /// All records from `from` on, read batch by batch with fetches of `max` bytes.
 async fn read_from(log: &PartitionLog, from: i64, max: u64) -> Vec<Record> {
     let view = log.view();
-    let (mut records, mut at) = (Vec::new(), from);
+    let mut records = Vec::new();
+    let mut at = from;
     while at < log.end().0 {
         let batches = fetch(&view, at, max, limit(log)).await.unwrap();
         assert!(!batches.is_empty(), "nothing at {at} below the end {}", log.end());

@@ -228,7 +228,8 @@ impl World {
             Op::Roll => self.log().roll().await.unwrap(),
             Op::NewEpoch => {
                 self.epoch += 1;
-                let (epoch, end) = (LeaderEpoch(self.epoch), Offset(self.end));
+                let epoch = LeaderEpoch(self.epoch);
+                let end = Offset(self.end);
                 self.epochs.assign(epoch, end);
                 self.log().assign_epoch(epoch, end).await.unwrap();
             }
@@ -326,7 +327,8 @@ impl World {
     }
 
     async fn check(&mut self, max: u64) {
-        let (start, end) = (self.start, self.end);
+        let start = self.start;
+        let end = self.end;
         let log = self.log.as_ref().unwrap();
         assert_eq!((log.start().0, log.end().0, log.flushed_offset().0), (start, end, self.durable));
         let mut epochs = self.epochs.clone();

@@ -222,7 +222,8 @@ fn missing_first_segments_are_a_loss_and_no_deletion() {
             while log.segments.len() < 4 {
                 append_synced(&mut log, 2, 60, 0).await;
             }
-            let (start, end) = (log.start().0, log.end().0);
+            let start = log.start().0;
+            let end = log.end().0;
             let bases: Vec<i64> = log.segments.iter().map(|s| s.base().0).collect();
             let point = match is_clean {
                 true => log.close().await.map(|_| None).unwrap(),
@@ -365,7 +366,8 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
         assert_eq!(files(&root, ".snapshot").await.len(), 2);
         let end = log.close().await.unwrap();
         for lost in 0..3 {
-            let (mut at, mut batches) = (None, Vec::new());
+            let mut at = None;
+            let mut batches = Vec::new();
             let mut visit = |visit: Visit<'_>| match visit {
                 Visit::Snapshot { at: offset, .. } => at = Some(offset),
                 Visit::Batch(header) => batches.push(header.base_offset.0),

@@ -125,7 +125,8 @@ fn records_that_are_appended_meanwhile_stay() {
                 append_synced(&mut log, 2, 60, 0).await;
             }
             let whole = read_raw(&root, &segment_name(0)).await;
-            let (len, mut bytes) = (whole.len() / 5, whole.clone());
+            let len = whole.len() / 5;
+            let mut bytes = whole.clone();
             // The last batch of the segment that is written.
             bytes[4 * len + 70] ^= 1;
             write_raw(&root, &segment_name(0), bytes).await;
@@ -198,7 +199,8 @@ fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
 async fn corrupt_second_segment(root: &Path, batches: std::ops::Range<usize>) -> (i64, Bytes) {
     let whole = Bytes::from(closed_log(root).await);
     let name = &files(root, ".log").await[1];
-    let (base, mut bytes) = (parse_base(name), read_raw(root, name).await);
+    let base = parse_base(name);
+    let mut bytes = read_raw(root, name).await;
     let len = whole.len() / BATCHES as usize;
     batches.clone().for_each(|batch| bytes[batch * len + 70] ^= 1);
     write_raw(root, name, bytes).await;

@@ -48,7 +48,8 @@ fn a_truncated_log_ends_at_a_batch_boundary_and_continues_there() {
 fn other_records_at_the_place_of_truncated_ones_are_not_corrupt() {
     run(|root| async move {
         let mut log = filled(&root, &small()).await;
-        let (before, limit) = (log.view(), log.position_of(log.end()));
+        let before = log.view();
+        let limit = log.position_of(log.end());
         log.truncate_to(Offset(40)).await.unwrap();
         for n in 0..50 {
             append_synced(&mut log, 1, 33 + n, 20).await;
@@ -203,7 +204,8 @@ fn deleted_records_do_not_return_after_a_restart() {
 fn a_view_from_before_retention_is_still_readable() {
     run(|root| async move {
         let mut log = filled(&root, &small()).await;
-        let (view, end) = (log.view(), limit(&log));
+        let view = log.view();
+        let end = limit(&log);
         log.delete_before(Offset(80)).await.unwrap();
         for at in 0..80 {
             assert!(!fetch(&view, at, 500, end).await.unwrap().is_empty());

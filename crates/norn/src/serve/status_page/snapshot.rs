@@ -74,7 +74,8 @@ impl Snapshot {
     }
 
     fn add(&mut self, sample: &Sample) {
-        let (summary, value) = (&mut self.summary, sample.value);
+        let summary = &mut self.summary;
+        let value = sample.value;
         let counter = Some(Counter { total: value, per_second: 0.0 });
         let node_id = || sample.label("node_id").parse::<u64>().unwrap_or_default();
         match sample.name {

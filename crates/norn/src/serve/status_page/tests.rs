@@ -71,8 +71,10 @@ impl Monitor for Counting {
 
 #[tokio::test]
 async fn viewers_share_measurements_and_get_problems_as_text() {
-    let (page, monitor) = (StatusPage::new(), Arc::new(Counting::default()));
-    let (selection, began) = (Selection::parse("", "").unwrap(), clock::now());
+    let page = StatusPage::new();
+    let monitor = Arc::new(Counting::default());
+    let selection = Selection::parse("", "").unwrap();
+    let began = clock::now();
     let requests = (0..30).map(|_| page.respond(Stage::Serving(monitor.clone()), &selection));
     for response in futures::future::join_all(requests).await {
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();

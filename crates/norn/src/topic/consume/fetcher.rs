@@ -41,7 +41,8 @@ impl Fetcher {
         read_committed: bool,
         timeout: Duration,
     ) -> Fetcher {
-        let (refresh_at, retry) = (clock::now() + METADATA_AGE_MAX, Retry::new(timeout));
+        let refresh_at = clock::now() + METADATA_AGE_MAX;
+        let retry = Retry::new(timeout);
         Fetcher {
             client,
             leaders,
@@ -108,8 +109,9 @@ impl Fetcher {
             let asked = FetchPartition::default().with_partition(partition.1).with_fetch_offset(*offset);
             (partition, asked.with_partition_max_bytes(PARTITION_BYTES_MAX))
         });
-        let (round, isolation, wait_ms) =
-            (self.round, i8::from(self.read_committed), if self.is_behind { 0 } else { WAIT_MS });
+        let round = self.round;
+        let isolation = i8::from(self.read_committed);
+        let wait_ms = if self.is_behind { 0 } else { WAIT_MS };
         let request = |topics: ByTopic<FetchPartition>| {
             let turn = round / topics.len();
             let topic =

@@ -55,7 +55,8 @@ impl Member {
             let joined = self.join_once(&retry).await;
             match joined {
                 Ok(partitions) => {
-                    let (group, member_id) = (self.group.clone(), self.id.to_string());
+                    let group = self.group.clone();
+                    let member_id = self.id.to_string();
                     return Ok((Committer { group, member_id, generation: self.generation }, partitions));
                 }
                 Err(error) => match error.code() {
@@ -157,7 +158,8 @@ impl Member {
         if self.id.is_empty() {
             return;
         }
-        let (request, id) = (LeaveGroupRequest::default().with_group_id(self.group_id()), self.id.clone());
+        let request = LeaveGroupRequest::default().with_group_id(self.group_id());
+        let id = self.id.clone();
         let leave = async {
             let coordinator = self.coordinator().await?;
             let request = match coordinator.version_of::<LeaveGroupRequest>()? {

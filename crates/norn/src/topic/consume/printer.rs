@@ -34,8 +34,8 @@ pub struct Printer {
 
 impl Printer {
     pub fn new(layout: Layout, records_max: Option<u64>) -> Printer {
-        let (records_max, meter) =
-            (records_max.unwrap_or(u64::MAX), (!io::stdout().is_terminal()).then(Meter::start));
+        let records_max = records_max.unwrap_or(u64::MAX);
+        let meter = (!io::stdout().is_terminal()).then(Meter::start);
         Printer { layout, buffer: Vec::new(), records: 0, records_max, bytes: 0, is_closed: false, meter }
     }
 

@@ -191,8 +191,8 @@ impl Reader {
                     .map_err(RecordError::from)
                     .and_then(|(batch, is_visible)| self.print(&partition, batch, is_visible));
                 if let Err(error) = printed {
-                    let ((topic, index), offset) =
-                        (&partition, self.next.get(&partition).copied().unwrap_or_default());
+                    let (topic, index) = &partition;
+                    let offset = self.next.get(&partition).copied().unwrap_or_default();
                     return Err(Failed::because(format!(
                         "could not decode {topic}-{index} at offset {offset}: {error}"
                     )));
@@ -238,7 +238,8 @@ impl Reader {
         let Some((at, next)) = located.get(&partition).zip(self.next.get_mut(&partition)) else {
             return Ok(());
         };
-        let ((topic, index), nearest) = (&partition, at.nearest(*next));
+        let (topic, index) = &partition;
+        let nearest = at.nearest(*next);
         if nearest != *next {
             warn(&format!(
                 "{topic}-{index} has the offsets {} to {}, so reading goes on at {nearest} instead of {next}",

@@ -68,7 +68,8 @@ impl Lines {
 
     async fn next_raw(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         loop {
-            let (searched, mut chunks) = (self.rest.len(), Vec::new());
+            let searched = self.rest.len();
+            let mut chunks = Vec::new();
             if self.chunks.recv_many(&mut chunks, CHUNKS_AHEAD).await == 0 {
                 let last = self.rest.split().freeze();
                 // An empty file may still have a byte order mark.

@@ -78,7 +78,8 @@ pub(crate) struct ProduceArgs {
 }
 
 pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
-    let (topic, timeout) = (&asked.topic, Duration::from_secs(asked.timeout.into()));
+    let topic = &asked.topic;
+    let timeout = Duration::from_secs(asked.timeout.into());
     let transaction = asked
         .transactional_id
         .as_deref()
@@ -124,12 +125,15 @@ async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> 
 /// Sends all lines. Those before an invalid one are sent, and none after it.
 async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
-    let (mut input, mut meter, mut number, mut bytes) =
-        (Lines::of_standard_input(asked.raw), Meter::start(), 0_u64, 0);
+    let mut input = Lines::of_standard_input(asked.raw);
+    let mut meter = Meter::start();
+    let mut number = 0_u64;
+    let mut bytes = 0;
     while let Some(lines) =
         input.next().await.map_err(|error| format!("could not read line {}: {error}", number + 1))?
     {
-        let (now_ms, mut invalid) = (clock::wall_ms(), None);
+        let now_ms = clock::wall_ms();
+        let mut invalid = None;
         for line in lines {
             (number, bytes) = (number + 1, bytes + line.len() as u64);
             if asked.skips(&line) {

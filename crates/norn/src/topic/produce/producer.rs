@@ -53,7 +53,8 @@ impl Producer {
             base_sequence: Sequence(0),
             ..BatchOptions::default()
         };
-        let (topic, queues) = (topic.to_owned(), BTreeMap::new());
+        let topic = topic.to_owned();
+        let queues = BTreeMap::new();
         let mut producer =
             Producer { client, topic, leaders, options, transaction, timeout, queues, acknowledged: 0 };
         retrying(timeout, async || producer.take_new_id().await).await?;
@@ -75,7 +76,8 @@ impl Producer {
 
     /// Returns when all records are acknowledged.
     pub async fn flush(&mut self) -> Result<(), ClientError> {
-        let (mut retry, mut is_stale) = (Retry::new(self.timeout), false);
+        let mut retry = Retry::new(self.timeout);
+        let mut is_stale = false;
         while self.queues.values().any(|queue| !queue.is_empty()) {
             let before = self.acknowledged;
             let sent = retry.attempt(self.send(is_stale)).await;
@@ -150,7 +152,8 @@ impl Producer {
     }
 
     async fn take_answer(&mut self, answer: &PartitionProduceResponse) -> Result<(), ClientError> {
-        let (partition, code) = ((self.topic.clone(), answer.index), answer.error_code);
+        let partition = (self.topic.clone(), answer.index);
+        let code = answer.error_code;
         let name = || format!("{}-{}", partition.0, partition.1);
         match self.queues.get_mut(&partition).map(|queue| queue.answered(ErrorCode::try_from_code(code))) {
             Some(Outcome::Acknowledged(records)) => self.acknowledged += records as u64,
@@ -205,7 +208,8 @@ async fn find_or_create(client: &mut Client, topic: &str, timeout: Duration) -> 
         Err(error) if is_unknown(&error) || error.is_temporary() => {}
         found => return found,
     }
-    let (mut retry, deadline) = (Retry::new(timeout), clock::now() + CREATION_TIMEOUT);
+    let mut retry = Retry::new(timeout);
+    let deadline = clock::now() + CREATION_TIMEOUT;
     loop {
         let created = retry.attempt(Leaders::create(client, topic)).await;
         match created {

@@ -149,7 +149,8 @@ impl SetWriter {
     ) -> Result<Option<Stop>, PlainReaderError> {
         let end = plain.length()? + plain.position();
         plain.byte()?; // attributes: none are defined
-        let (timestamp_delta, offset_delta) = (plain.varlong()?, plain.varint()?);
+        let timestamp_delta = plain.varlong()?;
+        let offset_delta = plain.varint()?;
         // Only a batch that was trusted without validation can have a record outside its offsets.
         let offset = header.base_offset.plus(i64::from(offset_delta.clamp(0, header.last_offset_delta)));
         if offset < self.next {
@@ -210,7 +211,8 @@ fn skip_to(plain: &mut PlainReader, end: u64) -> Result<(), PlainReaderError> {
 
 /// Fills in the size and the CRC of a message.
 fn seal(message: &mut [u8]) {
-    let (size, mut crc) = ((message.len() - SIZE_END) as u32, Crc::new());
+    let size = (message.len() - SIZE_END) as u32;
+    let mut crc = Crc::new();
     crc.update(&message[MAGIC_AT..]);
     message[SIZE_END - 4..SIZE_END].copy_from_slice(&size.to_be_bytes());
     message[SIZE_END..MAGIC_AT].copy_from_slice(&crc.sum().to_be_bytes());

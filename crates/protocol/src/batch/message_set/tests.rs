@@ -189,7 +189,8 @@ fn only_format_v0_may_have_a_wrong_checksum_in_its_lz4_header() {
 fn control_batches_and_an_incomplete_last_batch_give_no_messages() {
     let data = BatchOptions::default();
     let marker = stored(&[record(5, "commit")], BatchOptions { control: true, ..data });
-    let (next, last) = (stored(&[record(6, "a")], data), stored(&[record(7, "b")], data));
+    let next = stored(&[record(6, "a")], data);
+    let last = stored(&[record(7, "b")], data);
     let alone = down_convert(&marker.clone().into(), Format::V1, Offset(5), 1000);
     assert!(matches!((alone.count, alone.next, alone.stop), (0, Offset(6), Stop::End)));
     let all = [&marker[..], &next, &last[..last.len() - 1]].concat();

@@ -168,7 +168,8 @@ fn wrapped(message: &Bytes) -> Result<Option<(Compression, Bytes)>, BatchError> 
 
 /// Checks the CRC of a wrapper, and returns its value as the decompressor needs it.
 fn open_wrapper(message: &[u8], codec: Compression, compressed: Bytes) -> Result<Bytes, BatchError> {
-    let (prefix, mut crc) = (Prefix::of(message)?, Crc::new());
+    let prefix = Prefix::of(message)?;
+    let mut crc = Crc::new();
     crc.update(message.get(MAGIC_AT..).unwrap_or_default());
     prefix.check_crc(&crc)?;
     Ok(match (prefix.format, codec) {

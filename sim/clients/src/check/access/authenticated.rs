@@ -23,7 +23,8 @@ struct Credentials<'a> {
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
-    let (held, provider) = (Held::of(log), ProviderPlan::default());
+    let held = Held::of(log);
+    let provider = ProviderPlan::default();
     let mut credentials = Credentials { ctx, held, provider, known_keys: BTreeMap::new() };
     let mut found = vec![];
     for event in events(log) {
@@ -46,14 +47,16 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 (client, broker, span, wrong)
             }
             AccessEvent::UserServed { client, broker, user, span } => {
-                let (rule, sent) = (Rule::Password(user.clone()), span.sent.saturating_sub(CLOSED_WITHIN));
+                let rule = Rule::Password(user.clone());
+                let sent = span.sent.saturating_sub(CLOSED_WITHIN);
                 let versions = credentials.held.during(*broker, Span { sent, ..*span });
                 let exists = versions.iter().any(|version| version.rules.get(&rule).is_some());
                 (client, broker, span, (!exists).then(|| format!("served the deleted user {user}")))
             }
             _ => continue,
         };
-        let (broker, sent) = (broker_name(*broker), span.sent.as_secs_f64());
+        let broker = broker_name(*broker);
+        let sent = span.sent.as_secs_f64();
         found
             .extend(wrong.map(|wrong| format!("client {client}: {broker} has {wrong}, sent at {sent:.3} s")));
     }
@@ -67,8 +70,8 @@ impl Credentials<'_> {
             Claim::Valid(_) => is_accepted,
             Claim::Invalid(_) => !is_accepted,
             Claim::Stored { user, password } => {
-                let (rule, is_current) =
-                    (Rule::Password(user.clone()), !is_accepted && is_confirmed(self.ctx, span));
+                let rule = Rule::Password(user.clone());
+                let is_current = !is_accepted && is_confirmed(self.ctx, span);
                 let permitted = self.held.permitted(self.ctx, broker, span, is_current);
                 permitted.iter().any(|rules| (rules.get(&rule) == Some(*password)) == is_accepted)
             }
@@ -146,11 +149,11 @@ mod tests {
     #[test]
     fn a_key_counts_from_its_publication_to_its_retirement_and_through_outages() {
         // Key 1 is published from second 10 to 100.
-        let (rotations_ms, outages_ms) =
-            (vec![10_000, 20_000, 100_000], vec![50_000..60_000, 200_000..210_000]);
+        let rotations_ms = vec![10_000, 20_000, 100_000];
+        let outages_ms = vec![50_000..60_000, 200_000..210_000];
         let provider = ProviderPlan { rotations_ms, outages_ms, refresh_ms: 1_000 };
-        let (world, token) =
-            (AccessEvent::World { allows_without_acl: false, provider }, Claim::Token { key: 1 });
+        let world = AccessEvent::World { allows_without_acl: false, provider };
+        let token = Claim::Token { key: 1 };
         let at = |at| outcomes(&calm(), std::slice::from_ref(&world), &token, at);
         assert_eq!([11, 45, 55, 101, 150, 205].map(at), [[0, 0], [0, 1], [0, 0], [0, 0], [1, 0], [0, 0]]);
         let before = [world.clone(), login(token.clone(), true, 45)];

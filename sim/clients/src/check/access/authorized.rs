@@ -19,7 +19,8 @@ struct Change<'a> {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let held = Held::of(log);
-    let (mut found, mut by_default) = (vec![], false);
+    let mut found = vec![];
+    let mut by_default = false;
     for event in events(log) {
         match event {
             AccessEvent::World { allows_without_acl, .. } => by_default = *allows_without_acl,
@@ -57,13 +58,15 @@ fn of_changes(log: &Log<'_>, held: &Held<'_>) -> Vec<String> {
             AccessEvent::ChangeAcked { change, broker, span } => {
                 let Some(Change { rule, value, acked, .. }) = changes.get_mut(change) else { continue };
                 *acked = Some(span.done);
-                let (rule, value) = (*rule, *value);
+                let rule = *rule;
+                let value = *value;
                 let is_rival =
                     |other: &Change<'_>| other.rule == rule && other.value != value && other.acked.is_none();
                 let is_held =
                     held.during(*broker, *span).iter().any(|version| version.rules.get(rule) == value);
                 if !is_held && !changes.values().any(is_rival) {
-                    let (broker, at) = (broker_name(*broker), span.done.as_secs_f64());
+                    let broker = broker_name(*broker);
+                    let at = span.done.as_secs_f64();
                     found.push(format!("{broker} lacks a change that it acknowledged at {at:.3} s: {rule:?} is not {value:?}"));
                 }
             }
@@ -104,7 +107,10 @@ mod tests {
     }
 
     fn decided(ctx: &CheckContext, is_allowed: bool, sent: u64, done: u64) -> usize {
-        let (what, question, span, is_in_session) = ("Fetch".to_owned(), question(), span(sent, done), false);
+        let what = "Fetch".to_owned();
+        let question = question();
+        let span = span(sent, done);
+        let is_in_session = false;
         let event =
             AccessEvent::Decided { client: 1, broker: 0, what, question, is_allowed, is_in_session, span };
         verdict(check, ctx, [granted(), vec![event]].concat())

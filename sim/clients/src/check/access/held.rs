@@ -43,7 +43,8 @@ pub(super) fn is_confirmed(ctx: &CheckContext, span: Span) -> bool {
 
 impl<'a> Held<'a> {
     pub fn of(log: &Log<'a>) -> Self {
-        let (mut held, mut newest) = (Self::default(), 0);
+        let mut held = Self::default();
+        let mut newest = 0;
         for event in events(log) {
             let AccessEvent::Holds { broker, index, rules, at } = event else { continue };
             let version = Version { index: *index, rules, at: *at };

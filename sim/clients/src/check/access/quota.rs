@@ -20,11 +20,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             let first = rates.next()??;
             // A change of the rate ends all debts.
             let rate = rates.all(|rate| rate == Some(first)).then_some(first as f64 / 1_000.0)?;
-            let (took, since) = (span.done - span.sent, span.sent.as_secs_f64());
+            let took = span.done - span.sent;
+            let since = span.sent.as_secs_f64();
             // As in Kafka, no pause follows a strict request, and one of an old version is carried out in spite of its debt.
             let excess = if *quota == Quota::Mutations { 1.0 + rate * CONTROLLER_TICK_S } else { 0.0 };
             (*amount as f64 > rate * (took + *burst).as_secs_f64() * TOLERANCE + excess).then(|| {
-                let (broker, key) = (broker_name(*broker), quota.key());
+                let broker = broker_name(*broker);
+                let key = quota.key();
                 format!("client {client}: {broker} has taken {amount} within {took:?} from {since:.3} s, and {key} is {rate}")
             })
         }
@@ -50,7 +52,9 @@ mod tests {
     #[test]
     fn a_client_gets_its_rate_and_one_burst_while_the_rate_stays() {
         let found = |amount, changed_at| {
-            let (quota, burst, span) = (Quota::Produce, secs(2), span(10, 18));
+            let quota = Quota::Produce;
+            let burst = secs(2);
+            let span = span(10, 18);
             let used = AccessEvent::Used { client: 1, broker: 0, quota, amount, burst, span };
             let limited = holds(0, 1, Some((Rule::Quota(quota), 100_000)), 0);
             verdict(check, &ctx(), vec![limited, holds(0, 2, None, changed_at), used])

@@ -6,12 +6,15 @@ use crate::check::{AccessEvent, Acl, CheckContext, Event, Log, Operation, Questi
 /// Allows what [`question`] asks.
 pub fn grant() -> Acl {
     let Question { operation, resource, name, .. } = question();
-    let (principal, host) = ("User:alice".into(), "*".into());
+    let principal = "User:alice".into();
+    let host = "*".into();
     Acl { resource, name, is_prefix: false, principal, host, operation, allows: true }
 }
 
 pub fn question() -> Question {
-    let (user, host, name) = ("alice".into(), "10.0.0.1".into(), "ab".into());
+    let user = "alice".into();
+    let host = "10.0.0.1".into();
+    let name = "ab".into();
     Question { user, host, operation: Operation::Read, resource: Resource::Topic, name }
 }
 

@@ -26,7 +26,8 @@ fn returned(
     first: &Lock,
 ) -> Option<String> {
     let kind = first.ack.map(|ack| ack.kind).filter(|kind| *kind != AckType::Release)?;
-    let (offset, answer) = (first.delivery.offset, ledger.answered(first.ack, 0)?);
+    let offset = first.delivery.offset;
+    let answer = ledger.answered(first.ack, 0)?;
     let later = ledger.locks[&offset].iter().find(|again| {
         again.call.span.sent > answer.span.done
             && !may_be_reset(log, ctx, ledger, answer, again)
@@ -58,7 +59,8 @@ fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &L
     // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
     let is_same_record =
         ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
-    let (from, to) = (first.call.span.sent, again.call.span.done);
+    let from = first.call.span.sent;
+    let to = again.call.span.done;
     (!is_same_record || log.was_deleted(tp)) && log.lost_from(ctx, tp, from, to).is_some()
         || ctx.has_given_up(STATE_TOPIC, from)
 }

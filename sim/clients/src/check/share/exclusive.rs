@@ -30,7 +30,8 @@ fn two_locks(ledger: &Ledger<'_>) -> Option<String> {
 }
 
 fn conflict(ledger: &Ledger<'_>, one: &Lock, other: &Lock) -> Option<&'static str> {
-    let (a, b) = (one.call, other.call);
+    let a = one.call;
+    let b = other.call;
     let both = Span { sent: a.span.sent.min(b.span.sent), done: a.span.done.max(b.span.done) };
     if a.broker != b.broker || !ledger.is_kept(a.broker, both) {
         return None;

@@ -138,8 +138,10 @@ impl<'a> Ledger<'a> {
 impl fmt::Display for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ShareCall { client, broker, span, .. } = self.call;
-        let (count, broker) = (self.delivery.count, crate::broker_name(broker));
-        let (sent, done) = (span.sent.as_secs_f64(), span.done.as_secs_f64());
+        let count = self.delivery.count;
+        let broker = crate::broker_name(broker);
+        let sent = span.sent.as_secs_f64();
+        let done = span.done.as_secs_f64();
         write!(f, "delivery {count} (client {client}, from {broker}, {sent:.3} to {done:.3} s)")
     }
 }

@@ -127,7 +127,8 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
     let (offset, _) = missed.next()?;
     let last = ledger.locks.get(offset).and_then(|locks| locks.last());
     let last = last.map_or("it was never delivered".to_owned(), |lock| format!("its last was {lock}"));
-    let (others, since) = (missed.count(), since.as_secs_f64());
+    let others = missed.count();
+    let since = since.as_secs_f64();
     Some(format!("offset {offset} and {others} more were skipped since {since:.3} s: {last}"))
 }
 

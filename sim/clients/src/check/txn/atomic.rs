@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn all_records_have_the_outcome_that_the_client_got() {
-        let (sent, done) = (commit_sent(1), |is_committed| commit_done(1, is_committed));
+        let sent = commit_sent(1);
+        let done = |is_committed| commit_done(1, is_committed);
         let verdicts = |ending: &[TxnEvent]| [WHOLE, &WHOLE[..1], &[]].map(|found| problems(ending, found));
         assert_eq!(verdicts(&[sent.clone(), done(true)]), [0, 1, 1]);
         assert_eq!(verdicts(&[sent.clone(), done(false)]), [2, 1, 0]);

@@ -22,7 +22,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -
     let mut all: BTreeMap<(&str, &TopicPartition), Vec<Written<'_>>> = BTreeMap::new();
     for event in events(log) {
         if let TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span } = event {
-            let (number, consumed) = (*txn, consumed.clone());
+            let number = *txn;
+            let consumed = consumed.clone();
             let written = Written { number, txn: judged(txn), consumed, lookup: *lookup, span: *span };
             all.entry((group, tp)).or_default().push(written);
         }
@@ -73,7 +74,8 @@ fn outdated(
 /// The committed transactions that do not go on where the previous one has ended. A coordinator that has not heard of its successor may
 /// have given them an old position.
 fn breaks(ctx: &CheckContext, written: &[Written<'_>]) -> Vec<String> {
-    let (mut problems, mut previous) = (vec![], None);
+    let mut problems = vec![];
+    let mut previous = None;
     for Written { txn, consumed, lookup, .. } in written {
         let Some(txn) = txn else {
             previous = None;
@@ -106,7 +108,9 @@ mod tests {
 
     /// A transaction that writes its offset at second `txn`, and commits or aborts.
     fn copy(txn: u64, consumed: Range<i64>, commits: bool) -> Vec<TxnEvent> {
-        let (group, lookup, span) = ("g".into(), lookup(1), span(txn, txn));
+        let group = "g".into();
+        let lookup = lookup(1);
+        let span = span(txn, txn);
         let written = TxnEvent::OffsetWritten { txn, group, tp: tp(), consumed, lookup, span };
         let ending = [commit_sent(txn), commit_done(txn, true)].into_iter().filter(|_| commits);
         [began(txn, false), written].into_iter().chain(ending).collect()

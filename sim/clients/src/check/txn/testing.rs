@@ -30,6 +30,7 @@ pub fn commit_done(txn: u64, is_committed: bool) -> TxnEvent {
 /// A read up to the last stable offset. Each record is an offset, a transaction and an index.
 pub fn read(client: u32, offsets: Range<i64>, records: &[(i64, u64, u32)], at: u64) -> TxnEvent {
     let records = records.iter().map(|&(offset, txn, index)| TxnRecord { offset, txn, index }).collect();
-    let (last_base, last_stable) = (Some(offsets.end - 1), offsets.end);
+    let last_base = Some(offsets.end - 1);
+    let last_stable = offsets.end;
     TxnEvent::Read { client, tp: tp(), offsets, records, last_base, last_stable, hw: 100, span: span(at, at) }
 }

@@ -69,7 +69,8 @@ impl Scram {
             Nonce::Other => format!("{own}{}", "x".repeat(servers.len())),
             Nonce::Prefixed => format!("x{own}{servers}"),
         };
-        let (hash, salt) = (self.hash, BASE64_STANDARD.decode(field("s=")?).ok()?);
+        let hash = self.hash;
+        let salt = BASE64_STANDARD.decode(field("s=")?).ok()?;
         let salted = salted.get(hash, &self.password, &salt, field("i=")?.parse().ok()?);
         let unproven = format!("c={},r={nonce}", BASE64_STANDARD.encode(HEADER));
         let signed = format!("{},{challenge},{unproven}", self.first_bare());
@@ -90,7 +91,9 @@ mod tests {
 
     #[test]
     fn the_messages_are_those_of_rfc_7677() {
-        let (user, password, own_nonce) = ("user".into(), "pencil".into(), "rOprNGfwEbeRWgbNEkqO".into());
+        let user = "user".into();
+        let password = "pencil".into();
+        let own_nonce = "rOprNGfwEbeRWgbNEkqO".into();
         let scram = Scram { hash: Hash::Sha256, user, password, own_nonce, final_nonce: Nonce::Servers };
         assert_eq!(scram.first(), "n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";

@@ -44,7 +44,8 @@ struct Attempt {
 pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
     let mut attempts = Tasks::new();
     while actor.goes_on().await {
-        let (rng, client) = (actor.cluster.rng().clone(), actor.cluster.client());
+        let rng = actor.cluster.rng().clone();
+        let client = actor.cluster.client();
         let broker = rng.below(actor.cluster.bootstrap().len() as u64) as usize;
         if attempts.len() < ATTEMPTS_MAX {
             let addr = actor.cluster.bootstrap()[broker];
@@ -61,7 +62,8 @@ async fn attempt(
     client: u32,
     (broker, addr): (usize, SocketAddr),
 ) -> Option<()> {
-    let (began, deadline) = (realm.history.now(), clock::now() + ATTEMPT_LASTS_MAX);
+    let began = realm.history.now();
+    let deadline = clock::now() + ATTEMPT_LASTS_MAX;
     let connection = BareConnection::new(Access::of(addr).connect(deadline).await.ok()?);
     let attempt = Attempt { realm, rng, client, broker, connection, began };
     clock::timeout_at(deadline, attempt.make()).await.ok()?
@@ -99,7 +101,9 @@ impl Attempt {
             Err(CallError::LoginRefused(_)) => false,
             Err(_) => return None,
         };
-        let (client, broker, span) = (self.client, self.broker, self.realm.history.since(self.began));
+        let client = self.client;
+        let broker = self.broker;
+        let span = self.realm.history.since(self.began);
         self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
         Some(is_accepted)
     }
@@ -108,7 +112,9 @@ impl Attempt {
     async fn ask(&mut self, session_end: Option<Duration>) -> Option<()> {
         let sent = self.realm.history.now();
         self.connection.call(1, MetadataRequest::default().with_topics(Some(vec![]))).await.ok()?;
-        let (client, broker, span) = (self.client, self.broker, self.realm.history.since(sent));
+        let client = self.client;
+        let broker = self.broker;
+        let span = self.realm.history.since(sent);
         self.realm.record(AccessEvent::Served { client, broker, session_end, span });
         Some(())
     }
@@ -124,7 +130,8 @@ impl Attempt {
     }
 
     async fn show_wrong_credentials(&mut self) -> Option<()> {
-        let (framing, flaw) = (self.framing(), *self.rng.pick(&FLAWS));
+        let framing = self.framing();
+        let flaw = *self.rng.pick(&FLAWS);
         let mechanism = if self.rng.chance(0.3) { Mechanism::Plain } else { *self.rng.pick(&SCRAMS) };
         let user = *self.rng.pick(&[FIRST_USER, TOOLS_USER, "nobody"]);
         let (login, what) = match self.rng.chance(0.5) {
@@ -165,8 +172,8 @@ impl Attempt {
     /// A broker that says why it rejects the token has read all of it.
     async fn send_large_token(&mut self) -> Option<()> {
         let limit = self.realm.plan.login_frame_bytes;
-        let (mechanism, secret) =
-            (Mechanism::Oauthbearer, "x".repeat(limit + self.rng.range(1..20_000) as usize));
+        let mechanism = Mechanism::Oauthbearer;
+        let secret = "x".repeat(limit + self.rng.range(1..20_000) as usize);
         let len = secret.len() as u64;
         let mut exchange =
             Exchange::new(Login { mechanism, secret, ..self.plain(TOOLS_USER, self.framing()) });
@@ -201,8 +208,8 @@ impl Attempt {
 
     /// Uses a token that expires about now, by the broker's clock and within its tolerance.
     async fn outstay_token(&mut self) -> Option<()> {
-        let (error_ms, skew_ms) =
-            (self.realm.issuer.clock_error_ms(self.broker), self.realm.plan.skew_s as i64 * 1_000);
+        let error_ms = self.realm.issuer.clock_error_ms(self.broker);
+        let skew_ms = self.realm.plan.skew_s as i64 * 1_000;
         let now_ms = clock::wall_ms() + error_ms;
         let expires_s = (now_ms - skew_ms - 2_000 + self.rng.below(skew_ms as u64 + 6_000) as i64) / 1_000;
         let left_ms = expires_s * 1_000 + skew_ms - now_ms + DRIFT_MS;
@@ -213,7 +220,9 @@ impl Attempt {
             return None;
         }
         if left_ms < 0 {
-            let (client, broker, span) = (self.client, self.broker, self.realm.history.since(self.began));
+            let client = self.client;
+            let broker = self.broker;
+            let span = self.realm.history.since(self.began);
             let claim = Claim::Invalid("an expired token".to_owned());
             self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted: true, span });
         }

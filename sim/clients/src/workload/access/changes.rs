@@ -28,7 +28,8 @@ pub async fn make(
     rule: Rule,
     value: Option<u64>,
 ) -> bool {
-    let (change, sent) = (realm.history.next_id(), realm.history.now());
+    let change = realm.history.next_id();
+    let sent = realm.history.now();
     realm.record(AccessEvent::ChangeSent { change, rule: rule.clone(), value, at: sent });
     let error = send(realm, cluster, connection, &rule, value).await;
     let span = realm.history.since(sent);

@@ -62,7 +62,8 @@ fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
             (realm.login_with(&Token::lasting(CONFIGURED_GUEST, key), framing), Claim::Token { key })
         }
         _ => {
-            let ((user, scram), password) = (*rng.pick(&STORED_GUESTS), rng.below(2));
+            let (user, scram) = *rng.pick(&STORED_GUESTS);
+            let password = rng.below(2);
             // With PLAIN the broker derives the key, which takes time.
             let login = realm.login(user, if rng.chance(0.15) { Mechanism::Plain } else { scram }, framing);
             let secret = Realm::password(user, password);
@@ -75,11 +76,15 @@ impl<'a> Visit<'a> {
     /// Logs in at the broker with this index, and records the outcome.
     async fn begin(own: &Cluster, realm: &'a Realm, broker: usize) -> Option<Self> {
         let (login, claim) = draw_login(own, realm);
-        let (user, is_stored) = (login.user.clone(), matches!(claim, Claim::Stored { .. }));
-        let (mut cluster, sent) = (own.logged_in_as(login, realm.history.clone()), realm.history.now());
+        let user = login.user.clone();
+        let is_stored = matches!(claim, Claim::Stored { .. });
+        let mut cluster = own.logged_in_as(login, realm.history.clone());
+        let sent = realm.history.now();
         let connected = cluster.connect(*own.bootstrap().get(broker)?).await;
         if matches!(connected, Ok(_) | Err(CallError::LoginRefused(_))) {
-            let (client, is_accepted, span) = (own.client(), connected.is_ok(), realm.history.since(sent));
+            let client = own.client();
+            let is_accepted = connected.is_ok();
+            let span = realm.history.since(sent);
             realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
         }
         Some(Self { realm, cluster, connection: connected.ok()?, user, is_stored })
@@ -107,7 +112,8 @@ impl<'a> Visit<'a> {
         let from = |topic: &str| FetchFrom { topic_id: topic_id(actor, topic), offset: 0, leader_epoch: -1 };
         let known = GUEST_TOPICS.into_iter().filter(|topic| !from(topic).topic_id.is_nil());
         let mut want = BTreeMap::from_iter(known.map(|topic| ((topic.to_owned(), 0), from(topic))));
-        let (mut fetcher, skips_to_end) = (Fetcher::new(version, true), rng.chance(0.5));
+        let mut fetcher = Fetcher::new(version, true);
+        let skips_to_end = rng.chance(0.5);
         for _ in 0..rng.range(4..20) {
             let request = fetcher.request(&want, FetchLimits { max_wait_ms: 400, ..LIMITS });
             let pending = self.connection.send_at(version, &request).await.ok()?;
@@ -131,12 +137,15 @@ impl<'a> Visit<'a> {
     }
 
     fn record(&self, ask: Ask, name: &str, code: i16, is_in_session: bool, span: Span) {
-        let (client, broker, user) = (self.cluster.client(), self.connection.broker(), self.user.clone());
+        let client = self.cluster.client();
+        let broker = self.connection.broker();
+        let user = self.user.clone();
         if self.is_stored {
             self.realm.record(AccessEvent::UserServed { client, broker, user: user.clone(), span });
         }
         let Some(is_allowed) = ask.is_allowed(code) else { return };
-        let ((operation, resource), host) = (ask.needs(), (self.realm.host_of)(client as usize).to_string());
+        let (operation, resource) = ask.needs();
+        let host = (self.realm.host_of)(client as usize).to_string();
         let question = Question { user, host, operation, resource, name: name.to_owned() };
         let what = format!("{ask:?}");
         let decided =

@@ -59,7 +59,8 @@ impl<'a> SetUp<'a> {
         }
         for resource in Resource::ALL {
             let name = if resource == Resource::Cluster { CLUSTER_NAME } else { WILDCARD }.to_owned();
-            let (principal, host) = (format!("User:{WORKLOAD_USER}"), WILDCARD.to_owned());
+            let principal = format!("User:{WORKLOAD_USER}");
+            let host = WILDCARD.to_owned();
             let operation = Operation::All;
             let acl = Acl { resource, name, is_prefix: false, principal, host, operation, allows: true };
             self.set(Rule::Acl(acl), 1).await;

@@ -117,12 +117,14 @@ impl Realm {
             Mechanism::Oauthbearer => self.issuer.issue(&Token::lasting(user, 0)),
             _ => Self::password(user, 0),
         };
-        let (user, salted) = (user.to_owned(), self.salted.clone());
+        let user = user.to_owned();
+        let salted = self.salted.clone();
         Login { user, secret, mechanism, framing, renews: true, nonce: Nonce::Servers, salted }
     }
 
     pub(super) fn login_with(&self, token: &Token<'_>, framing: Framing) -> Login {
-        let (mechanism, secret) = (Mechanism::Oauthbearer, self.issuer.issue(token));
+        let mechanism = Mechanism::Oauthbearer;
+        let secret = self.issuer.issue(token);
         Login { mechanism, secret, ..self.login(token.user, Mechanism::Plain, framing) }
     }
 }

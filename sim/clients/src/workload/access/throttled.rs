@@ -60,7 +60,8 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
     // A broker has each rate that it acknowledges.
     let (leader, id) = actor.cluster.leader(TOPIC, 0).await;
     actor.cluster.forget(TOPIC);
-    let (bytes_per_s, changes_topics) = (rng.range(2_000..12_000), rng.chance(0.25));
+    let bytes_per_s = rng.range(2_000..12_000);
+    let changes_topics = rng.chance(0.25);
     let mut rates = vec![(Quota::Requests, rng.chance(0.25).then(|| rng.range(1..100)))];
     match changes_topics {
         true => rates.push((Quota::Mutations, Some(rng.range(300..900)))),
@@ -127,7 +128,8 @@ impl<'a> Meter<'a> {
     /// Removes from `unread` what it reads, or all if that has been lost. Returns early if another connection has to go on.
     async fn read(mut self, topic_id: Uuid, unread: &mut Range<i64>) -> Option<()> {
         let version = self.cluster.version::<FetchRequest>(&self.connection, STORAGE_ERRORS).ok()?;
-        let (mut fetcher, mut empty) = (Fetcher::new(version, self.cluster.rng().chance(0.5)), 0);
+        let mut fetcher = Fetcher::new(version, self.cluster.rng().chance(0.5));
+        let mut empty = 0;
         while unread.start < unread.end && empty < EMPTY_FETCHES_MAX {
             let from = FetchFrom { topic_id, offset: unread.start, leader_epoch: -1 };
             let request = fetcher.request(&BTreeMap::from([((TOPIC.to_owned(), 0), from)]), APPETITE);
@@ -151,7 +153,9 @@ impl<'a> Meter<'a> {
             }
         }
         if empty == EMPTY_FETCHES_MAX {
-            let (client, broker, topic) = (self.cluster.client(), self.connection.broker(), TOPIC.to_owned());
+            let client = self.cluster.client();
+            let broker = self.connection.broker();
+            let topic = TOPIC.to_owned();
             let starved = AccessEvent::Starved { client, broker, topic, fetches: empty, at: self.answered };
             self.realm.record(starved);
         }
@@ -186,8 +190,10 @@ impl<'a> Meter<'a> {
 
 impl Drop for Meter<'_> {
     fn drop(&mut self) {
-        let (client, broker, quota, amount) =
-            (self.cluster.client(), self.connection.broker(), self.quota, self.before_last);
+        let client = self.cluster.client();
+        let broker = self.connection.broker();
+        let quota = self.quota;
+        let amount = self.before_last;
         let burst = Duration::from_secs(self.realm.plan.quota_windows);
         let span = Span { sent: self.began, done: self.answered };
         self.realm.record(AccessEvent::Used { client, broker, quota, amount, burst, span });

@@ -23,7 +23,8 @@ const SLOW_PEER_STAYS: std::ops::Range<Duration> = Duration::from_millis(4_500).
 pub async fn limit(session: &mut Session) -> Result<(), Stop> {
     session.set(CLUSTER, "max.connections.per.ip", Some("3")).await?;
     // The session has the first connection.
-    let (_second, third) = (session.other_client().await?, session.other_client().await?);
+    let _second = session.other_client().await?;
+    let third = session.other_client().await?;
     ensure(
         session.other_client().await.is_err(),
         "a fourth connection is served with max.connections.per.ip=3",
@@ -36,9 +37,10 @@ pub async fn limit(session: &mut Session) -> Result<(), Stop> {
 /// A broker closes a connection after `connections.max.idle.ms`, and keeps one that is used.
 pub async fn idle(session: &mut Session) -> Result<(), Stop> {
     let idle_max = session.duration(IDLE_MAX).await?;
-    let (used, mut other) =
-        (session.cluster.connect(session.address()).await?, session.other_client().await?);
-    let (idle, began) = (other.any().await, clock::now());
+    let used = session.cluster.connect(session.address()).await?;
+    let mut other = session.other_client().await?;
+    let idle = other.any().await;
+    let began = clock::now();
     while idle.is_open() && clock::now() - began < idle_max + KNOWN_WITHIN {
         session.call(0, &ApiVersionsRequest::default()).await?;
         clock::sleep(Duration::from_secs(1)).await;
@@ -54,7 +56,8 @@ pub async fn idle(session: &mut Session) -> Result<(), Stop> {
 /// Peers reserve all memory for large requests, and send nothing. Small requests are served meanwhile, a peer is disconnected in time,
 /// and the memory is free afterwards.
 pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
-    let (mut peers, began) = (Tasks::new(), clock::now());
+    let mut peers = Tasks::new();
+    let began = clock::now();
     for _ in 0..SLOW_REQUESTS {
         peers.spawn("slow peer", begin_large_request(session.address()));
     }

@@ -37,7 +37,8 @@ fn expires_in_time(what: &str, is_there: bool, used: Instant, interval: Duration
 
 /// An idle producer is forgotten after `producer.id.expiration.ms`, and an active one is not, although its records are old.
 pub async fn producers(session: &mut Session) -> Result<(), Stop> {
-    let (idle, active) = (1, 2);
+    let idle = 1;
+    let active = 2;
     let interval = session.duration("log.retention.check.interval.ms").await?;
     session.set(CLUSTER, "producer.id.expiration.ms", Some(&LIFETIME.as_millis().to_string())).await?;
     let asked = TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
@@ -65,7 +66,8 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
 pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     session.use_coordinator().await;
     let interval = session.duration(CHECK_INTERVAL).await?;
-    let (expiring, staying) = (commit_request(&session.name, 0), commit_request(&session.name, 1));
+    let expiring = commit_request(&session.name, 0);
+    let staying = commit_request(&session.name, 1);
     commit(session, None, (4, staying)).await?;
     commit(session, None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
     let used = clock::now();
@@ -89,7 +91,9 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
 
 /// `retention.bytes` leaves exactly the segments that have so many bytes. After a fault, nobody knows which those are.
 pub async fn segments(session: &mut Session) -> Result<(), Stop> {
-    let (name, written, kept) = (session.name.clone(), 9, 4);
+    let name = session.name.clone();
+    let written = 9;
+    let kept = 4;
     let batch = BatchSpec { padding: 1_000, ..plain() };
     let len = encode_batch(&batch).len() as i64;
     session.set((TOPIC, &name), "internal.segment.bytes", Some(&len.to_string())).await?;

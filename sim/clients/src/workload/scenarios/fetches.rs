@@ -57,7 +57,8 @@ pub async fn shares(session: &mut Session) -> Result<(), Stop> {
         positions == [written; 2],
         format!("a fetch with room brings {positions:?} of {written} records each"),
     )?;
-    let (mut fetcher, mut positions) = (Fetcher::new(VERSION, true), [0, 0]);
+    let mut fetcher = Fetcher::new(VERSION, true);
+    let mut positions = [0, 0];
     for _ in 0..written {
         if !fetch(session, &mut fetcher, &mut positions, 1).await? {
             return Ok(());

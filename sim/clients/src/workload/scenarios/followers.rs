@@ -50,8 +50,8 @@ async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), St
         |node: BrokerId| metadata.brokers.iter().find(|broker| broker.node_id == node)?.rack.clone();
     let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
     let partition = partitions.find(|partition| partition.partition_index == 0).ok_or(Stop::LeaderMoved)?;
-    let (leader, mut racks) =
-        (partition.leader_id, partition.isr_nodes.iter().filter_map(|node| rack_of(*node)));
+    let leader = partition.leader_id;
+    let mut racks = partition.isr_nodes.iter().filter_map(|node| rack_of(*node));
     let Some(rack) = racks.find(|rack| Some(rack) != rack_of(leader).as_ref()) else { return Ok(()) };
     let follower = fetch(session, leader, &rack, offset).await?.preferred_read_replica;
     let is_right = partition.isr_nodes.contains(&follower) && rack_of(follower).as_ref() == Some(&rack);
@@ -76,7 +76,8 @@ async fn fetch(
     offset: i64,
 ) -> Result<PartitionData, Stop> {
     let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
-    let (max_wait_ms, max_bytes) = (WAIT.as_millis() as i32, 1 << 20);
+    let max_wait_ms = WAIT.as_millis() as i32;
+    let max_bytes = 1 << 20;
     let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
     let wanted = BTreeMap::from([((session.name.clone(), 0), from)]);
     let request = Fetcher::new(VERSION, false).request(&wanted, limits).with_rack_id(rack.clone());

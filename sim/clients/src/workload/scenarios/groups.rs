@@ -67,7 +67,8 @@ async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
     ] {
         commit(session, Some(error), request).await?;
     }
-    let (unknown, id) = (Some(UnknownMemberId), || group_id(name));
+    let unknown = Some(UnknownMemberId);
+    let id = || group_id(name);
     session.expect(unknown, (2, HeartbeatRequest::default().with_group_id(id())), |r| r.error_code).await?;
     session.expect(unknown, (2, SyncGroupRequest::default().with_group_id(id())), |r| r.error_code).await?;
     session.expect(unknown, (2, LeaveGroupRequest::default().with_group_id(id())), |r| r.error_code).await?;
@@ -82,7 +83,9 @@ async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
 
 async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     let joined = session.expect(None, (3, join(name)), |r| r.error_code).await?;
-    let (generation, member, id) = (joined.generation_id, || joined.member_id.clone(), || group_id(name));
+    let generation = joined.generation_id;
+    let member = || joined.member_id.clone();
+    let id = || group_id(name);
     let again = session.expect(None, (3, join(name).with_member_id(member())), |r| r.error_code).await?;
     ensure(again.generation_id == generation, "a repeated JoinGroup begins another generation")?;
     let of_member = |generation| {

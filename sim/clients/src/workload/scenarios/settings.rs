@@ -8,11 +8,13 @@ use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, SUBTR
 
 /// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
-    let (name, node) = (session.name.clone(), (session.broker + 1).to_string());
-    let (topic, broker) = ((TOPIC, name.as_str()), (BROKER, node.as_str()));
+    let name = session.name.clone();
+    let node = (session.broker + 1).to_string();
+    let topic = (TOPIC, name.as_str());
+    let broker = (BROKER, node.as_str());
     let set = |name, value| (SET, name, Some(value));
-    let (valid, never_synced) =
-        (set("retention.bytes", "777777"), [set("flush.mode", "async"), set("log.flush.interval.ms", "5")]);
+    let valid = set("retention.bytes", "777777");
+    let never_synced = [set("flush.mode", "async"), set("log.flush.interval.ms", "5")];
     let cases: [(ResponseError, Resource<'_>, &[Edit<'_>]); 22] = [
         (InvalidConfig, topic, &[valid, set("segment.bytes", "1")]),
         (InvalidConfig, topic, &[valid, set("segment.bytes", "99999999999")]),
@@ -62,9 +64,12 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
 /// The topic's value hides the broker's, which hides the cluster's. Each appears again when the one above it is removed.
 /// An edit of a list begins with the value that the topic inherits.
 pub async fn layered(session: &mut Session) -> Result<(), Stop> {
-    let (name, node) = (session.name.clone(), (session.broker + 1).to_string());
-    let (topic, broker) = ((TOPIC, name.as_str()), (BROKER, node.as_str()));
-    let (of_topic, of_broker) = ("max.message.bytes", "message.max.bytes");
+    let name = session.name.clone();
+    let node = (session.broker + 1).to_string();
+    let topic = (TOPIC, name.as_str());
+    let broker = (BROKER, node.as_str());
+    let of_topic = "max.message.bytes";
+    let of_broker = "message.max.bytes";
     for (resource, setting, value, effective) in [
         (broker, of_broker, Some("900002"), "900002"),
         (CLUSTER, of_broker, Some("900001"), "900002"),

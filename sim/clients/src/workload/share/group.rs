@@ -54,7 +54,8 @@ impl Group {
         }
         let mut id = [0; 16];
         actor.cluster.rng().fill(&mut id);
-        let (member_id, next_heartbeat) = (BASE64_URL_SAFE_NO_PAD.encode(id).into(), Duration::ZERO);
+        let member_id = BASE64_URL_SAFE_NO_PAD.encode(id).into();
+        let next_heartbeat = Duration::ZERO;
         Self {
             plan,
             member_id,

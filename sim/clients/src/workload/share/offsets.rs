@@ -44,7 +44,8 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
         return;
     };
     let mut partitions = actor.plan.shared_partitions(&group.plan);
-    let (kind, reset) = (rng.below(6), actor.history().next_id());
+    let kind = rng.below(6);
+    let reset = actor.history().next_id();
     let to = if kind < 2 { 0 } else { (position + 1 - rng.below(REWOUND_MAX) as i64).max(0) };
     partitions.retain(|other| kind == 0 || kind == 1 && other.topic == tp.topic || other == tp);
     for tp in &partitions {

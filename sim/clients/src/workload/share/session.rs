@@ -74,7 +74,8 @@ impl Session {
             actor.unexpected(format!("a ShareFetch has acquired more than its limit of {most} records"));
         }
         let call = self.answered(actor, group, (ShareFetchRequest::KEY, response.error_code), span)?;
-        let (mut acquired, mut quiet) = (vec![], self.partitions.clone());
+        let mut acquired = vec![];
+        let mut quiet = self.partitions.clone();
         for topic in response.responses {
             for part in topic.partitions {
                 let tp = group.partition(topic.topic_id, part.partition_index);
@@ -157,7 +158,8 @@ impl Session {
         part: PartitionData,
         call: ShareCall,
     ) -> Option<RangeInclusive<i64>> {
-        let (client, at) = (call.client, call.span.done);
+        let client = call.client;
+        let at = call.span.done;
         let mut batches = decode_shared(part.records.unwrap_or_default());
         let corrupt = (part.error_code == CORRUPT_MESSAGE).then(|| "CORRUPT_MESSAGE".to_owned());
         if let Some(detail) = batches.bad.clone().or(corrupt) {
@@ -169,7 +171,8 @@ impl Session {
         }
         let mut deliveries = vec![];
         for range in part.acquired_records {
-            let (offsets, count) = (range.first_offset..=range.last_offset, range.delivery_count);
+            let offsets = range.first_offset..=range.last_offset;
+            let count = range.delivery_count;
             let is_valid = 0 <= range.first_offset && range.last_offset < ACQUIRED_MAX && !offsets.is_empty();
             if !is_valid || !(1..=plan.group.delivery_limit).contains(&count) {
                 actor.unexpected(format!("{tp}: a ShareFetch has acquired {range:?}"));
@@ -249,7 +252,8 @@ impl Session {
 
     /// Records the acknowledgements that are due as sent, and returns them.
     fn take_due(&mut self, actor: &Actor, group: &Group) -> Sent {
-        let (session, at) = (self.number, actor.history().now());
+        let session = self.number;
+        let at = actor.history().now();
         let mut sent = Sent::new();
         for (tp, acks) in &mut self.acks {
             let types = acks.take_due(at, Duration::from_millis(group.plan.lock_ms));
@@ -272,7 +276,8 @@ impl Session {
     ) -> Option<ShareCall> {
         group.judge(actor, key, error, &OF_SESSION);
         self.epoch += 1;
-        let (client, broker) = (actor.cluster.client(), self.connection.broker());
+        let client = actor.cluster.client();
+        let broker = self.connection.broker();
         (error == 0).then_some(ShareCall { client, session: self.number, broker, span })
     }
 }

@@ -39,8 +39,8 @@ async fn change(
     match rng.below(8) {
         0 | 1 => {
             let index = rng.below(LASTING.len() as u64) as usize;
-            let (topic, count) =
-                (LASTING[index], plan.partitions[index] + 1 + rng.below(GROWTH_MAX as u64) as i32);
+            let topic = LASTING[index];
+            let count = plan.partitions[index] + 1 + rng.below(GROWTH_MAX as u64) as i32;
             actor.record(Event::PartitionsAsked { topic: topic.into(), id: Uuid::nil(), count });
             actor.cluster.call(&connection, 0, |_| requests::grow(topic, count)).await.map(drop)
         }

@@ -41,7 +41,8 @@ struct Classic {
 }
 
 pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
-    let (group, instance) = (seat.group.clone(), seat.instance.clone());
+    let group = seat.group.clone();
+    let instance = seat.instance.clone();
     // Nobody would assign what the leader has withheld because of a static member's former process.
     let is_cooperative = instance.is_none() && actor.cluster.rng().chance(0.5);
     let mut classic = Classic {
@@ -90,7 +91,8 @@ impl Classic {
         let topics = decode::<ConsumerProtocolAssignment>(actor, bytes).assigned_partitions;
         let assigned = lasting(topics.iter().map(|topic| (topic.topic.as_str(), &topic.partitions)));
         let membership = actor.begin_membership(&seat.group);
-        let (listed, broker) = (Some(assigned.iter().cloned().collect()), connection.broker());
+        let listed = Some(assigned.iter().cloned().collect());
+        let broker = connection.broker();
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: listed, broker, span }));
         // The next generation gives away what a cooperative member has revoked.
         self.number = self.owned.is_subset(&assigned).then_some(membership);
@@ -165,7 +167,8 @@ impl Classic {
             actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
         }
         if seat.wants_commit(actor).await {
-            let (by, owned) = (self.membership.committer(), Vec::from_iter(self.owned.iter().cloned()));
+            let by = self.membership.committer();
+            let owned = Vec::from_iter(self.owned.iter().cloned());
             match seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
                 Some(0) => self.synced_on = connection.opened(),
                 Some(error @ 1..) => return Err(JoinError::Error(error)),

@@ -98,8 +98,8 @@ impl Consumer {
     /// Commits all owned partitions. Or one of them, with the epoch in which the member got it, as a request that a rebalance has
     /// overtaken (KIP-1251).
     async fn commit(&self, actor: &Actor, seat: &Seat, connection: &Connection) -> Result<(), CallError> {
-        let (mut by, mut owned) =
-            (self.member.committer(), Vec::from_iter(self.member.owned().keys().cloned()));
+        let mut by = self.member.committer();
+        let mut owned = Vec::from_iter(self.member.owned().keys().cloned());
         if !owned.is_empty() && actor.works() && actor.cluster.rng().chance(0.3) {
             owned = vec![actor.cluster.rng().pick(&owned).clone()];
             by.generation = self.member.owned()[&owned[0]];
@@ -122,7 +122,8 @@ impl Consumer {
             return Ok(());
         }
         if seat.commit(actor, connection, (number, &by, WITH_MEMBER_EPOCH), &partitions).await? == Some(0) {
-            let (member, epoch) = (&by.member, by.generation);
+            let member = &by.member;
+            let epoch = by.generation;
             actor.unexpected(format!(
                 "{member} has committed partitions that it had released in epoch {epoch}"
             ));
@@ -139,7 +140,8 @@ impl Consumer {
         by: Committer,
         partitions: &[TopicPartition],
     ) -> Result<(), CallError> {
-        let (of, sent) = ((self.member.number(), &by, WITH_MEMBER_EPOCH), actor.history().now());
+        let of = (self.member.number(), &by, WITH_MEMBER_EPOCH);
+        let sent = actor.history().now();
         let Some(error) = seat.commit(actor, connection, of, partitions).await? else { return Ok(()) };
         let refusal = ResponseError::try_from_code(error);
         if let Some(StaleMemberEpoch | UnknownMemberId | IllegalGeneration | GroupIdNotFound) = refusal {
@@ -151,7 +153,8 @@ impl Consumer {
 
 /// Mostly none, sometimes a good part of the rebalance timeout, and rarely more than that.
 fn revocation_time(actor: &Actor) -> Duration {
-    let (rng, timeout_ms) = (actor.cluster.rng(), REBALANCE_MS as u64);
+    let rng = actor.cluster.rng();
+    let timeout_ms = REBALANCE_MS as u64;
     Duration::from_millis(match rng.below(20) {
         _ if !actor.works() => 0,
         0 => rng.range(timeout_ms..2 * timeout_ms),

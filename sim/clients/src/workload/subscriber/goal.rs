@@ -27,7 +27,8 @@ pub struct Goal {
 
 impl Goal {
     pub fn set(actor: &Actor, group: Arc<str>, partitions: Vec<TopicPartition>, session: Duration) -> Self {
-        let (offset, at) = (actor.history().next_id() as i64, actor.history().now());
+        let offset = actor.history().next_id() as i64;
+        let at = actor.history().now();
         let ends = partitions.iter().map(|tp| (tp.clone(), offset)).collect();
         actor.record(Event::GroupGoal { group: group.clone(), ends, session, at });
         Self { group, has_commits: partitions.is_empty(), partitions, offset }
@@ -70,7 +71,8 @@ impl Goal {
 
 /// What keeps a group from being stable, with one subscriber as the owner of each partition that has any.
 fn lack(group: &DescribedGroup, topics: &[ListedTopic]) -> Option<String> {
-    let (mut owned, mut wanted) = (BTreeSet::new(), BTreeSet::new());
+    let mut owned = BTreeSet::new();
+    let mut wanted = BTreeSet::new();
     for member in &group.members {
         let subscription = Subscription {
             names: member.subscribed_topic_names.iter().map(|name| name.to_string()).collect(),

@@ -27,7 +27,8 @@ pub async fn run(actor: &mut Actor, role: GroupRole) {
     actor.cluster.expect_success();
     let topics = TopicIds::of(actor, &LASTING).await;
     let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
-    let (mut seat, mut end) = (Seat::new(group.into(), instance, plan), End::Left);
+    let mut seat = Seat::new(group.into(), instance, plan);
+    let mut end = End::Left;
     while end != End::AtGoal {
         seat.draw_stay(actor);
         end = match end == End::Unsupported || actor.cluster.rng().below(100) < classic_percent {

@@ -111,7 +111,8 @@ impl Seat {
         (membership, by, floor): (u64, &Committer, i16),
         partitions: &[TopicPartition],
     ) -> Result<Option<i16>, CallError> {
-        let (offset, sent) = (actor.history().next_id() as i64, actor.history().now());
+        let offset = actor.history().next_id() as i64;
+        let sent = actor.history().now();
         let committed = self.committed_partitions().into_iter().filter(|tp| partitions.contains(tp));
         let offsets = Vec::from_iter(committed.map(|tp| (tp, offset)));
         if offsets.is_empty() {
@@ -120,7 +121,8 @@ impl Seat {
         let error =
             send_commit_from(floor, actor, connection, by, &offsets).await?.record_response(actor).await?;
         if error == 0 {
-            let (broker, span) = (connection.broker(), actor.history().since(sent));
+            let broker = connection.broker();
+            let span = actor.history().since(sent);
             actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: None, broker, span }));
         }
         Ok(Some(error))

@@ -20,10 +20,12 @@ pub async fn fetch(
     is_stable: bool,
 ) -> Option<(BTreeMap<TopicPartition, i64>, Lookup)> {
     let topics = by_topic(partitions);
-    let (to, floor) = (To::Group(GROUP.into()), if is_stable { WITH_STABLE } else { 1 });
+    let to = To::Group(GROUP.into());
+    let floor = if is_stable { WITH_STABLE } else { 1 };
     let build = |version, _| fetch_request(version, GROUP, Some(&topics), is_stable);
     let answer = caller.ask(actor, (&to, ALWAYS), floor..=WITH_NAMES, build).await.ok()?;
-    let (lookup, all) = (Lookup { broker: answer.broker, span: answer.span }, offsets_in(&answer.response)?);
+    let lookup = Lookup { broker: answer.broker, span: answer.span };
+    let all = offsets_in(&answer.response)?;
     let mut positions = BTreeMap::new();
     for tp in partitions {
         let entry =

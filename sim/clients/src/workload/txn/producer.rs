@@ -113,8 +113,9 @@ impl Producer {
         if !self.needs_epoch {
             return Ok(false);
         }
-        let (to, request, sent) =
-            (self.coordinator(), self.me.init(self.plan.timeout_ms), actor.history().now());
+        let to = self.coordinator();
+        let request = self.me.init(self.plan.timeout_ms);
+        let sent = actor.history().now();
         let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
         let answer = self.caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, |_, _| request.clone()).await?;
         if !self.me.is_known() {
@@ -138,14 +139,17 @@ impl Producer {
 
     /// Begins a transaction. `may_be_exposed`: it may meet a request that the protocol cannot tell from its own.
     pub fn begin(&mut self, actor: &Actor, may_be_exposed: bool) -> Txn {
-        let (rng, is_v1) = (actor.cluster.rng(), self.protocol == Protocol::V1);
+        let rng = actor.cluster.rng();
+        let is_v1 = self.protocol == Protocol::V1;
         let mut sent = std::mem::take(&mut self.sent);
         sent.retain(|request| !is_v1 || may_be_exposed || matches!(request, Delayed::Batch { .. }));
         let meets = !sent.is_empty() && rng.chance(if is_v1 { MEETS_DELAYED_IN_V1 } else { MEETS_DELAYED });
         let delayed = meets.then(|| sent.swap_remove(rng.below(sent.len() as u64) as usize));
         let is_exposed =
             self.is_exposed() || is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_)));
-        let (txn, client, at) = (actor.history().next_id(), actor.cluster.client(), actor.history().now());
+        let txn = actor.history().next_id();
+        let client = actor.cluster.client();
+        let at = actor.history().now();
         actor.record_txn(TxnEvent::Began { txn, client, id: self.me.id.clone(), is_exposed, at });
         Txn { number: txn, began: at, records: 0, added: BTreeSet::new(), delayed, is_exposed }
     }
@@ -155,7 +159,8 @@ impl Producer {
         self.add_partition(actor, txn, tp).await?;
         let count = if actor.cluster.rng().chance(0.15) { 2 } else { 1 };
         let batches = Vec::from_iter((0..count).map(|_| self.next_batch(actor, txn, tp)));
-        let (to, versions) = (To::Leader(tp.clone()), self.protocol.produce_versions());
+        let to = To::Leader(tp.clone());
+        let versions = self.protocol.produce_versions();
         if count > 1 {
             // The responses are dropped. The requests below repeat these, and learn the offsets.
             let (connection, topic_id) = self.caller.connect(actor, &to).await?;
@@ -218,13 +223,15 @@ impl Producer {
         let versions = self.protocol.end_versions();
         match delayed {
             Delayed::Batch { by, tp, batch } => {
-                let (to, versions) = (To::Leader(tp.clone()), self.protocol.produce_versions());
+                let to = To::Leader(tp.clone());
+                let versions = self.protocol.produce_versions();
                 let build = |version, topic_id| by.produce(version, (&tp, topic_id), &batch);
                 let _ = self.caller.ask(actor, (&to, 1), versions, build).await;
                 return;
             }
             Delayed::Offsets(request) => {
-                let (to, last) = (To::Group(request.group_id.as_str().into()), *versions.end());
+                let to = To::Group(request.group_id.as_str().into());
+                let last = *versions.end();
                 let _ = self.caller.ask(actor, (&to, 1), last..=last, |_, _| (*request).clone()).await;
             }
             Delayed::End(request) => {
@@ -244,20 +251,25 @@ impl Producer {
         consumed: &[(TopicPartition, Range<i64>)],
     ) -> Result<(), i16> {
         if self.protocol == Protocol::V1 {
-            let (to, request) = (self.coordinator(), self.me.add_offsets(&by.group));
+            let to = self.coordinator();
+            let request = self.me.add_offsets(&by.group);
             let added = self.caller.ask(actor, (&to, ALWAYS), 0..=i16::MAX, |_, _| request.clone()).await;
             self.has_strays |= self.caller.was_uncertain;
             added?;
         }
         let ends = Vec::from_iter(consumed.iter().map(|(tp, offsets)| (tp.clone(), offsets.end)));
-        let (request, sent) = (self.me.commit_offsets(txn.number, by, &ends), actor.history().now());
-        let (to, versions) = (To::Group(by.group.clone()), self.protocol.offset_versions(by));
+        let request = self.me.commit_offsets(txn.number, by, &ends);
+        let sent = actor.history().now();
+        let to = To::Group(by.group.clone());
+        let versions = self.protocol.offset_versions(by);
         let written = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
         self.has_strays |= self.caller.was_uncertain;
         self.sent.push(Delayed::Offsets(Box::new(request)));
         written?;
         for (tp, consumed) in consumed.iter().cloned() {
-            let (txn, group, span) = (txn.number, by.group.clone(), actor.history().since(sent));
+            let txn = txn.number;
+            let group = by.group.clone();
+            let span = actor.history().since(sent);
             actor.record_txn(TxnEvent::OffsetWritten { txn, group, tp, consumed, lookup, span });
         }
         Ok(())
@@ -265,14 +277,17 @@ impl Producer {
 
     /// Commits or aborts. All batches and offsets of a commit must be acknowledged.
     pub async fn end(&mut self, actor: &mut Actor, txn: &Txn, commits: bool) -> Result<(), i16> {
-        let (to, request, sent) = (self.coordinator(), self.me.end(commits), actor.history().now());
+        let to = self.coordinator();
+        let request = self.me.end(commits);
+        let sent = actor.history().now();
         if commits {
             actor.record_txn(TxnEvent::CommitSent { txn: txn.number, at: sent });
         }
         let versions = self.protocol.end_versions();
         let ended = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
         if commits && (ended.is_ok() || !self.caller.was_uncertain) {
-            let (is_committed, at) = (ended.is_ok(), actor.history().now());
+            let is_committed = ended.is_ok();
+            let at = actor.history().now();
             actor.record_txn(TxnEvent::CommitDone { txn: txn.number, is_committed, at });
         }
         self.has_strays |= self.caller.was_uncertain;
@@ -322,7 +337,8 @@ impl Producer {
             } else {
                 self.succeeded
             };
-            let (client, span) = (actor.cluster.client(), actor.history().since(since));
+            let client = actor.cluster.client();
+            let span = actor.history().since(since);
             actor.record_txn(TxnEvent::Failed { txn: txn.number, client, error, span });
         }
         let is_aborted = actor.cluster.rng().chance(0.7) && self.end(actor, txn, false).await.is_ok();

@@ -31,7 +31,8 @@ pub async fn run(actor: &mut Actor) {
     if ids.is_empty() {
         return;
     }
-    let (mut caller, deadline) = (Caller::default(), clock::now() + ENDED_WITHIN);
+    let mut caller = Caller::default();
+    let deadline = clock::now() + ENDED_WITHIN;
     for id in ids {
         wait_for_end(actor, &mut caller, id, deadline).await;
     }
@@ -70,8 +71,8 @@ async fn read(actor: &mut Actor, tp: TopicPartition, deadline: Instant) {
     loop {
         let before = reader.positions[&tp];
         reader.poll(actor, POLL_INTERVAL.as_millis() as i32).await;
-        let (position, (last_stable, hw)) =
-            (reader.positions[&tp], reader.ends.get(&tp).copied().unwrap_or((-1, -1)));
+        let position = reader.positions[&tp];
+        let (last_stable, hw) = reader.ends.get(&tp).copied().unwrap_or((-1, -1));
         if hw >= 0 && last_stable == hw && position >= hw {
             actor.record_txn(TxnEvent::ReadBack { tp: tp.clone() });
             return Reader::read_followers(actor, &tp, hw).await;

@@ -84,9 +84,11 @@ impl Reader {
 
     /// Reads each follower's copy of a partition. What it has derived from its log would otherwise show only after an election.
     pub async fn read_followers(actor: &mut Actor, tp: &TopicPartition, end: i64) {
-        let (start, leader) = (earliest(actor, tp).await, actor.cluster.leader_of(&tp.topic, tp.partition));
+        let start = earliest(actor, tp).await;
+        let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
         for node in actor.cluster.nodes().into_iter().filter(|node| Some(*node) != leader) {
-            let (mut reader, mut failures) = (Self::new(false), 0);
+            let mut reader = Self::new(false);
+            let mut failures = 0;
             reader.positions.insert(tp.clone(), start);
             // The first read of corrupt records starts their repair.
             while reader.positions[tp] < end && failures < 2 {
@@ -150,8 +152,8 @@ impl Reader {
 
     /// Returns whether the partition was served.
     fn take(&mut self, actor: &mut Actor, part: Fetched, span: Span) -> bool {
-        let (client, tp) =
-            (actor.cluster.client(), TopicPartition::new(&part.topic.as_str().into(), part.partition));
+        let client = actor.cluster.client();
+        let tp = TopicPartition::new(&part.topic.as_str().into(), part.partition);
         let Some(position) = self.positions.get_mut(&tp) else {
             actor.unexpected(format!("a fetch brought {tp}, which was not asked for"));
             return false;
@@ -160,7 +162,9 @@ impl Reader {
             0 => {
                 let Filtered { records, next, last_base, bad } =
                     filter_committed(&part.records, *position, &part.aborted);
-                let (tp, last_stable, hw) = (tp.clone(), part.last_stable, part.high_watermark);
+                let tp = tp.clone();
+                let last_stable = part.last_stable;
+                let hw = part.high_watermark;
                 let offsets = std::mem::replace(position, next)..next;
                 self.ends.insert(tp.clone(), (last_stable, hw));
                 let read = TxnEvent::Read { client, tp, offsets, records, last_base, last_stable, hw, span };

@@ -56,7 +56,8 @@ impl Ending {
 pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     let partitions =
         actor.plan.transactions.as_ref().map(|all| all.partitions_of(&TOPICS)).unwrap_or_default();
-    let (mut producer, mut op) = (Producer::new(actor, &plan, current_id(actor, &plan)), None);
+    let mut producer = Producer::new(actor, &plan, current_id(actor, &plan));
+    let mut op = None;
     while !partitions.is_empty() {
         let is_last = !actor.goes_on().await;
         if is_last && op.is_none() {
@@ -77,7 +78,8 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
                 continue;
             }
         }
-        let (ending, mut txn) = (Ending::draw(actor, &producer), producer.begin(actor, true));
+        let ending = Ending::draw(actor, &producer);
+        let mut txn = producer.begin(actor, true);
         match transact(actor, (&mut producer, &plan), &mut txn, &partitions, ending).await {
             Ok(()) if is_last => break,
             Ok(()) if ending == Ending::Restart => {

@@ -38,7 +38,8 @@ pub fn start(tape: &Tape, hosts: &Arc<Vec<BrokerHost>>, history: &History, tasks
     tasks.spawn("identity provider", async move { _ = served.await });
     let world =
         AccessEvent::World { allows_without_acl: plan.allows_without_acl, provider: plan.provider.clone() };
-    let (history, issuer) = (history.clone(), Box::new(provider));
+    let history = history.clone();
+    let issuer = Box::new(provider);
     provide(Applied::watch(hosts.clone(), history.clone()));
     let realm =
         Realm { seed: tape.seed, plan, history, issuer, host_of: client_ip, salted: Default::default() };
@@ -53,8 +54,10 @@ pub(super) fn is_administrator() -> bool {
 
 /// The login of the calling client.
 pub(super) fn login() -> Option<Login> {
-    let (realm, host) = (Realm::current()?, node::name(node::current()));
-    let (logins, newest) = (&realm.plan.logins, Framing::Requests(2));
+    let realm = Realm::current()?;
+    let host = node::name(node::current());
+    let logins = &realm.plan.logins;
+    let newest = Framing::Requests(2);
     Some(match host.strip_prefix("client-").and_then(|number| number.parse::<usize>().ok()) {
         Some(number) if !logins.is_empty() => {
             let (mechanism, framing) = logins[number % logins.len()];

@@ -53,7 +53,8 @@ impl Provider {
     /// Never returns.
     pub async fn serve(self, seed: u64) {
         let listener = Listener::bind(SocketAddr::new(IP, PORT)).await.expect("the host is new");
-        let (rng, mut connections) = (Rng::traced(seed, "provider"), Tasks::new());
+        let rng = Rng::traced(seed, "provider");
+        let mut connections = Tasks::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else { continue };
             let answer = clock::timeout_at(
@@ -66,9 +67,11 @@ impl Provider {
     }
 
     async fn answer(self, stream: Stream, rng: Rng) -> std::io::Result<()> {
-        let ((mut reader, mut writer), mut request) = (stream.split(), BytesMut::new());
+        let (mut reader, mut writer) = stream.split();
+        let mut request = BytesMut::new();
         while !request.ends_with(b"\r\n\r\n") && reader.read_buf(&mut request).await? > 0 {}
-        let (keys, now) = (self.key_set(), self.history.since(self.history.now()));
+        let keys = self.key_set();
+        let now = self.history.since(self.history.now());
         let (status, body) = match rng.below(4) {
             _ if self.plan.is_up(now) => ("200 OK", keys.as_str()),
             0 => ("503 Service Unavailable", "{\"keys\":[]}"),
@@ -99,8 +102,8 @@ impl Issuer for Provider {
         let unless = |flaw, right: &'static str, wrong| if token.flaw == Some(flaw) { wrong } else { right };
         let key = if token.flaw == Some(Flaw::UnknownKey) { self.keys.len() - 1 } else { token.key };
         let header = json!({ "alg": unless(Flaw::Unsigned, "ES256", "none"), "kid": format!("key-{key}") });
-        let (issuer, audience) =
-            (unless(Flaw::OtherIssuer, ISSUER, "other"), unless(Flaw::OtherAudience, AUDIENCE, "other"));
+        let issuer = unless(Flaw::OtherIssuer, ISSUER, "other");
+        let audience = unless(Flaw::OtherAudience, AUDIENCE, "other");
         let claims = json!({ "iss": issuer, "aud": audience, "sub": token.user, "exp": token.expires_s });
         let text = format!("{}.{}", encoded(header.to_string()), encoded(claims.to_string()));
         let signed = if token.flaw == Some(Flaw::WrongSignature) { &text[1..] } else { &text[..] };

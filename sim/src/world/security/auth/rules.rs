@@ -36,7 +36,8 @@ impl Applied {
         probes::add_observer(move |value| {
             let Some(Observation::Image(image)) = value.downcast_ref() else { return };
             let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
-            let (index, rules) = (image.applied(), rules_of(image));
+            let index = image.applied();
+            let rules = rules_of(image);
             if observer.lock().is_news(broker, index, &rules) {
                 history.record(Event::Access(AccessEvent::Holds { broker, index, rules, at: history.now() }));
             }

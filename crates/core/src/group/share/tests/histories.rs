@@ -37,7 +37,8 @@ struct World {
 
 impl World {
     fn act(&mut self, kind: u8, choice: usize) {
-        let (member, topic) = (choice % 3, TOPICS[choice % 2]);
+        let member = choice % 3;
+        let topic = TOPICS[choice % 2];
         let topic_id = self.rig.topics.id_of(topic).unwrap_or_default();
         match kind {
             0..=4 => self.send(member, false),

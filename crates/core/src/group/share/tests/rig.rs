@@ -180,7 +180,8 @@ impl Rig {
 
     /// Passes the first `arriving` changes of a call to the share coordinator.
     fn deliver(&mut self, call: &Call, arriving: usize) -> Failures {
-        let (fence, mut failures) = (call.fence, Failures::new());
+        let fence = call.fence;
+        let mut failures = Failures::new();
         for (at, (key, change)) in call.changes.iter().enumerate() {
             let request = match *change {
                 StateChange::Ensure(start_offset) => Request::Ensure { fence, start_offset },
@@ -224,7 +225,8 @@ impl Rig {
         }
         self.jobs.clear();
         self.calls.clear();
-        let (mut loader, mut actions) = (Loader::new(config()), vec![]);
+        let mut loader = Loader::new(config());
+        let mut actions = vec![];
         for (key, value) in &self.log {
             loader.apply_record(key, value.as_deref()).unwrap();
         }

@@ -41,9 +41,13 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn request(&mut self, slot: Slot) -> Event {
-        let (group_id, member_id, instance_id) = (GROUP.into(), self.id.clone(), self.instance_id.clone());
-        let (sends_all, has_news) = (std::mem::take(&mut self.sends_all), std::mem::take(&mut self.has_news));
-        let (sends_all, generation) = (sends_all || self.epoch == 0, self.epoch);
+        let group_id = GROUP.into();
+        let member_id = self.id.clone();
+        let instance_id = self.instance_id.clone();
+        let sends_all = std::mem::take(&mut self.sends_all);
+        let has_news = std::mem::take(&mut self.has_news);
+        let sends_all = sends_all || self.epoch == 0;
+        let generation = self.epoch;
         if !self.is_classic {
             self.has_sent_all = sends_all;
             let request = Box::new(self.heartbeat(sends_all, has_news));
@@ -52,7 +56,8 @@ impl Client {
             self.syncs_with = None;
             Event::Join { slot, request: self.join(slot) }
         } else if let Some(assignments) = self.syncs_with.take() {
-            let (protocol_type, protocol_name) = (None, None);
+            let protocol_type = None;
+            let protocol_name = None;
             let request = SyncRequest {
                 group_id,
                 member_id,

@@ -18,7 +18,8 @@ fn world() -> World {
 }
 
 fn heartbeat(member: &str, member_epoch: i32) -> ConsumerHeartbeat {
-    let (group_id, member_id) = ("g".into(), member.into());
+    let group_id = "g".into();
+    let member_id = member.into();
     ConsumerHeartbeat {
         group_id,
         member_id,

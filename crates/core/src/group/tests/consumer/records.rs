@@ -20,7 +20,8 @@ fn unhex(text: &str) -> Bytes {
 
 #[track_caller]
 fn assert_golden(record: ConsumerRecord, key: &str, value: &str) {
-    let (key, value) = (unhex(key), unhex(value));
+    let key = unhex(key);
+    let value = unhex(value);
     let tombstone = Record::Consumer { group: "g".into(), record: record.clone().into_tombstone() };
     let record = Record::Consumer { group: "g".into(), record };
     assert_eq!(record.encode(), (key.clone(), Some(value.clone())));

@@ -52,7 +52,8 @@ pub(in crate::group::tests) fn command(world: &mut World, args: &Args) -> Option
 }
 
 fn heartbeat(args: &Args) -> ConsumerHeartbeat {
-    let (member_epoch, denied) = (args.number(4), args.get("deny").map(str::to_owned));
+    let member_epoch = args.number(4);
+    let denied = args.get("deny").map(str::to_owned);
     let is_full = member_epoch == 0 || args.has("full");
     ConsumerHeartbeat {
         group_id: args.group(),
@@ -112,12 +113,14 @@ pub(in crate::group::tests) fn describe(world: &World, args: &Args) -> String {
         Ok(group) => group,
         Err(refusal) => return format!("{}\n", refusal.message.unwrap_or_default()),
     };
-    let (state, assignor) = (group.state, group.assignor.name());
+    let state = group.state;
+    let assignor = group.assignor.name();
     let mut lines =
         vec![format!("{state} in {}, target of {} by {assignor}\n", group.epoch, group.assignment_epoch)];
     for member in group.members {
-        let (id, assigned, target) =
-            (shorten(&member.member_id), show(&member.assigned), show(&member.target));
+        let id = shorten(&member.member_id);
+        let assigned = show(&member.assigned);
+        let target = show(&member.target);
         lines.push(format!("  {id} in {} has {assigned} of {target}\n", member.epoch));
     }
     lines.concat()
@@ -156,8 +159,8 @@ pub(in crate::group::tests) fn show_record(record: &ConsumerRecord) -> String {
         ConsumerRecord::Target(id, value) => (format!("target {}", shorten(id)), value.as_deref().map(show)),
         ConsumerRecord::Current(id, value) => {
             let show_current = |it: &CurrentAssignment| {
-                let (assigned, revoking) =
-                    (show(&partitions_of(&it.assigned)), show(&partitions_of(&it.revoking)));
+                let assigned = show(&partitions_of(&it.assigned));
+                let revoking = show(&partitions_of(&it.revoking));
                 format!("{:?} in {} {assigned} revoking {revoking}", it.state, it.epoch)
             };
             (format!("current {}", shorten(id)), value.as_deref().map(show_current))

@@ -26,7 +26,8 @@ fn names(count: usize) -> BTreeSet<Arc<str>> {
 }
 
 fn join(member: &str) -> ConsumerHeartbeat {
-    let (group_id, member_id) = ("g".into(), member.into());
+    let group_id = "g".into();
+    let member_id = member.into();
     ConsumerHeartbeat { group_id, member_id, topic_names: Some(names(1)), ..ConsumerHeartbeat::default() }
 }
 

@@ -13,9 +13,11 @@ use crate::sim::{node, simulate};
 #[test]
 fn connecting_times_out_where_nothing_answers() {
     simulate(1, net(quiet()), || async {
-        let (a, b) = (new_node(), new_node());
+        let a = new_node();
+        let b = new_node();
         let listener = on(&b, async { Listener::bind(any(PORT)).await.unwrap() }).await;
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         let ctl = NetCtl::current();
         let fails = |to| {
             let start = now();
@@ -42,9 +44,11 @@ fn connecting_times_out_where_nothing_answers() {
 #[test]
 fn a_link_that_heals_lets_a_waiting_connect_through() {
     simulate(1, net(quiet()), || async {
-        let (a, b) = (new_node(), new_node());
+        let a = new_node();
+        let b = new_node();
         let listener = on(&b, async { Listener::bind(any(PORT)).await.unwrap() }).await;
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         NetCtl::current().cut_both(ka, kb);
         let connecting = a.spawn(async move { connect(addr(kb)).await.map(|_| ()) });
         sleep(ms(1500)).await;
@@ -136,7 +140,8 @@ fn an_error_is_returned_once_and_then_the_connection_is_closed() {
 fn data_on_a_cut_link_arrives_after_healing() {
     simulate(1, net(quiet()), || async {
         let (a, b, (mut ar, mut aw), (mut br, mut bw)) = pair().await;
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         let ctl = NetCtl::current();
         write(&mut aw, "under way").await.unwrap();
         ctl.cut(ka, kb);
@@ -160,7 +165,8 @@ fn data_on_a_cut_link_arrives_after_healing() {
 fn a_cut_on_the_way_back_fills_the_window() {
     simulate(1, net(quiet()), || async {
         let (a, b, (_ar, mut aw), (mut br, _bw)) = pair().await;
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         NetCtl::current().cut(kb, ka);
         let reader = madsim::task::spawn(async move { read_all(&mut br).await.0.len() });
         let mut bufs = VecDeque::from([Bytes::from(vec![7; 300_000])]);
@@ -177,7 +183,8 @@ fn a_sender_gives_up_after_a_long_cut() {
     let config = NetConfig { abort_after: ms(5000)..ms(6000), ..quiet() };
     simulate(1, net(config), || async {
         let (a, b, (mut ar, mut aw), (mut br, mut bw)) = pair().await;
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         NetCtl::current().cut_both(ka, kb);
         write(&mut aw, "hello").await.unwrap();
         let start = now();
@@ -227,7 +234,8 @@ fn a_lossy_link_never_lowers_the_networks_loss_and_healing_ends_both() {
     simulate(1, net(quiet()), || async {
         let (a, b, (_ar, mut aw), (mut br, _bw)) = pair().await;
         NetCtl::current().configure(|config| config.loss = 1.0);
-        let (ka, kb) = (node::key(a.id()), node::key(b.id()));
+        let ka = node::key(a.id());
+        let kb = node::key(b.id());
         for loss in [0.0, 0.1] {
             NetCtl::current().lose(ka, kb, loss);
             let start = now();

@@ -31,7 +31,8 @@ fn bytes_arrive_in_order_however_they_are_cut() {
                     assert!(bufs.is_empty());
                 }
             });
-            let (mut got, mut sizes) = (BytesMut::new(), std::collections::BTreeSet::new());
+            let mut got = BytesMut::new();
+            let mut sizes = std::collections::BTreeSet::new();
             loop {
                 match br.read_buf(&mut got).await.unwrap() {
                     0 => break,
@@ -58,7 +59,8 @@ fn connecting_takes_a_round_trip() {
 #[test]
 fn a_closed_port_refuses_after_a_round_trip() {
     simulate(1, net(quiet()), || async {
-        let (a, b) = (new_node(), new_node());
+        let a = new_node();
+        let b = new_node();
         let to = addr(node::key(b.id()));
         let start = now();
         let error = on(&a, async move { connect(to).await.err().unwrap() }).await;
@@ -86,7 +88,8 @@ fn half_close_ends_one_direction_only() {
 #[test]
 fn closing_with_unread_data_resets() {
     simulate(1, net(quiet()), || async {
-        let (a, b) = (new_node(), new_node());
+        let a = new_node();
+        let b = new_node();
         let listener = on(&b, async { Listener::bind(any(PORT)).await.unwrap() }).await;
         let to = addr(node::key(b.id()));
         let (mut ar, mut aw) = on(&a, async move { connect(to).await.unwrap().split() }).await;
@@ -174,7 +177,8 @@ fn ports_are_taken_given_and_freed() {
 #[test]
 fn dropping_a_listener_resets_what_it_did_not_accept() {
     simulate(1, net(quiet()), || async {
-        let (a, b) = (new_node(), new_node());
+        let a = new_node();
+        let b = new_node();
         let listener = on(&b, async { Listener::bind(any(PORT)).await.unwrap() }).await;
         let to = addr(node::key(b.id()));
         let (mut reader, _writer) = on(&a, async move { connect(to).await.unwrap().split() }).await;

@@ -56,7 +56,8 @@ async fn connect(to: SocketAddr) -> std::io::Result<Stream> {
 
 /// A connection from node 1 to node 2.
 async fn pair() -> (NodeHandle, NodeHandle, (ReadHalf, WriteHalf), (ReadHalf, WriteHalf)) {
-    let (a, b) = (new_node(), new_node());
+    let a = new_node();
+    let b = new_node();
     let listener = on(&b, async { Listener::bind(any(PORT)).await.unwrap() }).await;
     let to = addr(node::key(b.id()));
     let accepted = b.spawn(async move { listener.accept().await.unwrap().0.split() });
