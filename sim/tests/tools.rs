@@ -232,7 +232,8 @@ fn tracing_a_replay_shows_the_brokers_steps_and_changes_nothing() {
 fn an_exported_history_passes_as_its_run_did() {
     let dir = Dir::new("export");
     let tape = dir.tape("tape.json", |tape| {
-        (tape["faults"], tape["world"]["phases"]["chaos_ms"]) = (json!([]), json!(1))
+        tape["faults"] = json!([]);
+        tape["world"]["phases"]["chaos_ms"] = json!(1);
     });
     let history = dir.path("history.jsonl");
     assert_eq!(norn_sim(&["export-history", "--tape", &tape, "--out", &history]).0, 0);

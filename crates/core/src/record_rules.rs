@@ -251,7 +251,8 @@ mod tests {
     #[test]
     fn each_record_out_of_range_is_named() {
         let rules = rules(|config| {
-            (config.message_timestamp_before_max_ms, config.message_timestamp_after_max_ms) = (1000, 500);
+            config.message_timestamp_before_max_ms = 1000;
+            config.message_timestamp_after_max_ms = 500;
         });
         for codec in CODECS {
             let records =

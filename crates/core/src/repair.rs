@@ -214,7 +214,8 @@ impl CorruptRecords {
     /// Another replica has provided the records at this offset.
     pub fn found(&mut self, offset: Offset, source: NodeId) {
         self.remove(offset);
-        (self.source, self.deadline) = (Some(source), None);
+        self.source = Some(source);
+        self.deadline = None;
     }
 
     /// No other replica has the records at this offset. Returns whether that is news.

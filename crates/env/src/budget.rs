@@ -170,7 +170,8 @@ impl Permit {
         let within = self.within.min(u32::try_from(amount).unwrap_or(u32::MAX));
         let excess = amount as u64 - u64::from(within);
         let moved = self.excess.min(excess);
-        (self.within, self.excess) = (self.within - within, self.excess - moved);
+        self.within -= within;
+        self.excess -= moved;
         self.shared.excess.fetch_add(excess - moved, Relaxed);
         self.shared.show();
         Permit { shared: self.shared.clone(), within, excess }

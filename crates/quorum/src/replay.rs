@@ -155,7 +155,8 @@ impl Replay {
         // A crash between the snapshot's rename and its record leaves a hard state that is older than the snapshot.
         hard_state.commit = hard_state.commit.max(snapshot.index);
         if hard_state.term < snapshot.term {
-            (hard_state.term, hard_state.vote) = (snapshot.term, 0);
+            hard_state.term = snapshot.term;
+            hard_state.vote = 0;
         }
         Ok(Replayed { snapshot, hard_state, base, entries: self.entries })
     }

@@ -178,7 +178,9 @@ fn plan(args: &Args) -> Plan {
 fn keep_default_bounds(plan: &mut Plan) {
     for client in &mut plan.clients {
         if let Role::Share(SharePlan { group, .. }) = &mut client.role {
-            (group.lock_ms, group.delivery_limit, group.locks_max) = (15_000, 10, group.locks_max.max(100));
+            group.lock_ms = 15_000;
+            group.delivery_limit = 10;
+            group.locks_max = group.locks_max.max(100);
         }
     }
 }

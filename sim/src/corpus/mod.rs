@@ -283,7 +283,8 @@ fn expect_what_comes(entry: &mut Entry, path: &Path, job: &Job) -> Result<String
     };
     let mut case = Case::new(path, entry, job);
     let (expect, report) = outcome_of(&case.job)?;
-    (case.expect, entry.expect) = (expect.clone(), expect);
+    case.expect = expect.clone();
+    entry.expect = expect;
     if let Some((_, lines)) = case.misses_probe(&report) {
         bail!("the tape is not added:\n{lines}");
     }

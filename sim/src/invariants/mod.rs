@@ -158,7 +158,8 @@ impl Cluster {
             fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
         };
         if let Some(Refounded(node)) = value.downcast_ref() {
-            (self.quorum, self.removals) = (QuorumCheck::new([*node].into()), RemovalCheck::default());
+            self.quorum = QuorumCheck::new([*node].into());
+            self.removals = RemovalCheck::default();
         }
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;

@@ -76,7 +76,10 @@ impl PartitionCheck {
     pub fn observe(&mut self, process: Process, observation: &ReplicaObservation, image: &Image) -> Checked {
         let replica = self.replicas.entry(process.node).or_default();
         match observation {
-            ReplicaObservation::Opened => (replica.partition_epoch, replica.coordinator) = (None, 0),
+            ReplicaObservation::Opened => {
+                replica.partition_epoch = None;
+                replica.coordinator = 0;
+            }
             ReplicaObservation::State(state)
                 if replica.state == Some(*state) && replica.partition_epoch.is_some() => {}
             ReplicaObservation::State(state) => {
@@ -145,8 +148,9 @@ impl PartitionCheck {
         // What the replica had on a sound disk must remain, whatever its log says now.
         let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
         let first = if has_all { committed } else { remaining };
-        (self.unclean, self.committed, self.deleted) =
-            (Some((epoch, true)), Some((first.min(state.last.end), None)), None);
+        self.unclean = Some((epoch, true));
+        self.committed = Some((first.min(state.last.end), None));
+        self.deleted = None;
         self.committed_before = self.committed_before.max(committed);
         self.replicas.values_mut().for_each(|replica| replica.kept = replica.kept.min(first));
         Some((first, !has_all))
@@ -175,7 +179,10 @@ impl PartitionCheck {
         }
         // What a replica has flushed goes with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
-        moved_away.for_each(|(_, replica)| (replica.state, replica.kept) = (None, Offset::ZERO));
+        moved_away.for_each(|(_, replica)| {
+            replica.state = None;
+            replica.kept = Offset::ZERO;
+        });
         let is_next_of_leader = |former: &Arc<Partition>| {
             // The end of a move begins an epoch without an election.
             let has_moved = former.leader == next.leader && former.replicas.len() > next.replicas.len();
@@ -332,7 +339,8 @@ impl PartitionCheck {
 impl Replica {
     fn advance(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
         let before = std::mem::replace(&mut self.partition_epoch, state.partition_epoch);
-        (self.state, self.kept) = (Some(*state), self.kept.max(state.high_watermark.min(state.flushed)));
+        self.state = Some(*state);
+        self.kept = self.kept.max(state.high_watermark.min(state.flushed));
         let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
         ensure(now >= before, "one-leader-per-epoch", || {
             format!("node {node} has returned from partition epoch {before} to {now}")

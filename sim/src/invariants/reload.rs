@@ -88,7 +88,8 @@ impl ReloadCheck {
         let ids = core.downcast_ref::<txn::Coordinator>().map(|it| ("txn-reload", it as _));
         let shares = core.downcast_ref::<share_state::Coordinator>().map(|it| ("share-reload", it as _));
         let (check, core) = groups.or(ids).or(shares).expect("a core follows");
-        (*log, *credit) = (compacted(log, 0..log.len().saturating_sub(RECENT_RECORDS)), 0);
+        *log = compacted(log, 0..log.len().saturating_sub(RECENT_RECORDS));
+        *credit = 0;
         let start = if self.rng.chance(0.3) { 0 } else { self.rng.below(log.len() as u64 + 1) };
         let range = start as usize..self.rng.range(start..log.len() as u64 + 1) as usize;
         let compared = core.compare_with_log(&compacted(log, range), clock::now());

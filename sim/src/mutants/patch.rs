@@ -88,7 +88,10 @@ impl Mutant {
                 "fires" => mutant.fires = names(value),
                 "also" => mutant.also = names(value),
                 "found" if value == "at boot" => mutant.at_boot = true,
-                "found" if value == "in every seed" => (mutant.at_boot, mutant.everywhere) = (true, true),
+                "found" if value == "in every seed" => {
+                    mutant.at_boot = true;
+                    mutant.everywhere = true;
+                }
                 "found" if value == "by a tape" => mutant.by_tape = true,
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,

@@ -35,7 +35,9 @@ fn healthy(seed: u64) -> Tape {
     tape.world.phases.chaos_ms = CHAOS_MS;
     tape.world.buggify = false;
     let mut topic = tape.clients.topics[0].clone();
-    (topic.partitions, topic.sync, topic.configs) = (1, true, BTreeMap::new());
+    topic.partitions = 1;
+    topic.sync = true;
+    topic.configs = BTreeMap::new();
     tape.clients.default_append_time = false;
     tape.clients.zstd = false;
     tape.clients.scenarios.clear();

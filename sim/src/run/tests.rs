@@ -231,7 +231,8 @@ fn an_error_line_is_a_finding_at_the_next_heartbeat() {
 fn a_run_can_end_at_its_first_finding() {
     let mut tape = busy(3);
     // No client has finished at the very moment when the faults end.
-    (tape.world.phases.chaos_ms, tape.world.phases.heal_ms_max) = (5_000, 0);
+    tape.world.phases.chaos_ms = 5_000;
+    tape.world.phases.heal_ms_max = 0;
     let healed_s = tape.world.phases.chaos().end as f64 / 1e3;
     let [whole, early] = [false, true]
         .map(|first_finding| run(tape.clone(), RunOptions { first_finding, ..RunOptions::default() }));

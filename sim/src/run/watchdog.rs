@@ -68,7 +68,8 @@ pub fn watch<T: Send + 'static>(
         }
         let count = beats.load(Relaxed);
         if count != last {
-            (last, since) = (count, Instant::now());
+            last = count;
+            since = Instant::now();
         } else if limit.is_some_and(|limit| since.elapsed() >= limit) {
             return Err(examine(thread.as_pthread_t()));
         }

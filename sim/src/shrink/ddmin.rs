@@ -18,7 +18,8 @@ pub fn minimise(count: usize, mut first_failing: impl FnMut(&[Vec<usize>]) -> Op
             let (starts, mut candidates): (Vec<_>, Vec<_>) =
                 parts.map(|part| (part.start, [&kept[..part.start], &kept[part.end..]].concat())).unzip();
             let Some(found) = first_failing(&candidates) else { break };
-            (kept, untried) = (candidates.swap_remove(found), starts[found]);
+            kept = candidates.swap_remove(found);
+            untried = starts[found];
         }
         if size == 1 && kept.len() == before {
             break;

@@ -114,7 +114,8 @@ impl Search {
                 return Ok(best);
             };
             self.simplified.push(steps[at].name.clone());
-            (best, left) = (found, steps[at + 1..].to_vec());
+            best = found;
+            left = steps[at + 1..].to_vec();
         }
     }
 

@@ -61,7 +61,10 @@ impl Simplification {
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
             step("no tiering", Tape::remove_tiering),
             step("no experiments with the store", |tape| {
-                tape.world.store.iter_mut().for_each(|it| (it.has_drill, it.ends_dead) = (false, false))
+                tape.world.store.iter_mut().for_each(|it| {
+                    it.has_drill = false;
+                    it.ends_dead = false;
+                })
             }),
             step("no TLS", |tape| tape.world.security.tls = None),
             step("no logins", |tape| tape.world.security.auth = None),
@@ -85,7 +88,10 @@ impl Simplification {
             step("the usual limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),
             step("right clocks", |tape| {
-                tape.world.brokers.iter_mut().for_each(|it| (it.clock_offset_ms, it.clock_drift_ppm) = (0, 0))
+                tape.world.brokers.iter_mut().for_each(|it| {
+                    it.clock_offset_ms = 0;
+                    it.clock_drift_ppm = 0;
+                })
             }),
         ]);
         all.extend(tape.clients.scenarios.iter().map(|&scenario| {

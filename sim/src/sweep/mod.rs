@@ -164,8 +164,9 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let (idle, idle_again) = idle_world(own);
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
-    (summary.commit, summary.twice, summary.wall_s) =
-        (COMMIT.to_owned(), twice, began.elapsed().as_secs_f64());
+    summary.commit = COMMIT.to_owned();
+    summary.twice = twice;
+    summary.wall_s = began.elapsed().as_secs_f64();
     if let Some((path, file)) = &mut json {
         let end = End::of((idle.clone(), idle_again.clone()), args.shard, &summary);
         let line = serde_json::json!({ "summary": summary, "verdict": summary.verdict() });

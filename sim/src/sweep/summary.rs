@@ -343,7 +343,8 @@ mod tests {
     fn passed(seed: u64, acked: u64) -> Report {
         let mut report = Report::bare(seed, Verdict::Pass, Finding::new("", ""));
         report.findings.clear();
-        (report.acked_records, report.judged_percent) = (acked, 60);
+        report.acked_records = acked;
+        report.judged_percent = 60;
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
         report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();

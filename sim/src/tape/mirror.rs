@@ -101,7 +101,9 @@ impl Mirror {
     pub fn source_tape(&self, of: &Tape) -> Tape {
         let mut tape = Tape { faults: self.faults.clone(), ..Tape::idle(of.seed) };
         let World { brokers, net, phases, .. } = &mut tape.world;
-        (*brokers, *net, *phases) = (self.source.clone(), of.world.net.clone(), of.world.phases.clone());
+        *brokers = self.source.clone();
+        *net = of.world.net.clone();
+        *phases = of.world.phases.clone();
         tape.clients.topics = self.topics.iter().map(|topic| topic.plan.clone()).collect();
         tape.clients.replication_factor = self.replication_factor;
         tape
@@ -194,7 +196,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     }
     source.fit_unclean_elections(rng);
     source.fit_timeouts(false);
-    (mirror.source, mirror.faults) = (source.world.brokers, source.faults);
+    mirror.source = source.world.brokers;
+    mirror.faults = source.faults;
     mirror.replication_factor = source.clients.replication_factor;
     tape.mirror = Some(mirror);
 }

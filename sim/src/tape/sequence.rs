@@ -250,7 +250,8 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
         let mut end_ms = at_ms;
         for _ in 0..step.times {
             let for_ms = step.lasts_ms(rng, tape);
-            (began_ms, end_ms) = (at_ms, step.strike(rng, tape, subject, (at_ms, for_ms)));
+            began_ms = at_ms;
+            end_ms = step.strike(rng, tape, subject, (at_ms, for_ms));
             at_ms = end_ms + rng.range(50..700);
         }
         last_ms = last_ms.max(end_ms);

@@ -119,7 +119,9 @@ impl BrokerHost {
         let spec = Arc::new(spec);
         let mut state = State { settings: spec.config.clone(), ..State::default() };
         if !spec.is_newcomer() {
-            (state.presence, state.process, state.incarnation) = (Presence::Member, Process::Running, 1);
+            state.presence = Presence::Member;
+            state.process = Process::Running;
+            state.incarnation = 1;
         }
         let state = Arc::new(Mutex::new(state));
         let changed = Arc::new(watch::Sender::new(0));
@@ -212,7 +214,8 @@ impl BrokerHost {
                 // A directory that finds no space at the start stays offline until the next one.
                 state.disk_failed = state.failing > 0 || state.full > 0;
                 state.met_full_disk = state.full > 0;
-                (state.trigger, state.monitor) = (None, None);
+                state.trigger = None;
+                state.monitor = None;
             }
             start
         });
@@ -411,7 +414,11 @@ impl BrokerHost {
         disks.set_latency(self.key, self.spec.disk.latency(1));
         NetCtl::current().host_power_on(self.key);
         Handle::current().resume(self.id);
-        self.with(|state| (state.stop_requests, state.power_lost, state.full) = (0, false, 0));
+        self.with(|state| {
+            state.stop_requests = 0;
+            state.power_lost = false;
+            state.full = 0;
+        });
         if self.with(|state| std::mem::take(&mut state.failing) > 0 || state.disk_failed) {
             self.replace();
         }

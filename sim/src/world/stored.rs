@@ -68,7 +68,8 @@ impl StoredLog {
     }
 
     fn add_segment(&mut self, name: SegmentName, bytes: &Bytes) {
-        (self.end, self.active_base) = (self.end.max(name.base.0), name.base.0);
+        self.end = self.end.max(name.base.0);
+        self.active_base = name.base.0;
         self.cleaned_end = self.cleaned_end.max(name.rewritten.map_or(0, |it| it.end.0));
         for (at, header) in disks::stored_batches(bytes) {
             self.batches.push((header, bytes.slice(at..bytes.len().min(at + header.total_len()))));

@@ -42,9 +42,11 @@ fn block_comment(text: &[u8]) -> usize {
     let mut at = 0;
     while at < text.len() {
         if text[at..].starts_with(b"/*") {
-            (depth, at) = (depth + 1, at + 2);
+            depth += 1;
+            at += 2;
         } else if text[at..].starts_with(b"*/") {
-            (depth, at) = (depth - 1, at + 2);
+            depth -= 1;
+            at += 2;
             if depth == 0 {
                 return at;
             }

@@ -118,9 +118,12 @@ impl<T> Chunks<T> {
         let full = self.partitions == CHUNK_PARTITIONS_MAX || self.bytes + bytes > CHUNK_BYTES_MAX;
         if self.chunks.is_empty() || full {
             self.chunks.push(vec![]);
-            (self.partitions, self.bytes, self.is_new_topic) = (0, 0, true);
+            self.partitions = 0;
+            self.bytes = 0;
+            self.is_new_topic = true;
         }
-        (self.partitions, self.bytes) = (self.partitions + 1, self.bytes + bytes);
+        self.partitions += 1;
+        self.bytes += bytes;
         let chunk = self.chunks.last_mut()?;
         if std::mem::take(&mut self.is_new_topic) {
             chunk.push(new_topic());

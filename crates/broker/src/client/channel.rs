@@ -222,7 +222,8 @@ impl Channel {
         loop {
             match self.frames.next() {
                 Ok(Some(frame)) => {
-                    (self.is_broken, self.advice) = (false, None);
+                    self.is_broken = false;
+                    self.advice = None;
                     if let (None, Some(budget)) = (&permit, budget) {
                         permit = Some(budget.acquire(frame.len()).await);
                     }

@@ -77,7 +77,8 @@ fn describe_derived(described: &mut Described, config: &Config, from: &str, valu
     let source = if stated { ConfigSource::StaticBroker } else { ConfigSource::Default };
     described.synonyms.retain(|place| place.source == ConfigSource::Default && stated);
     described.synonyms.insert(0, SetAt { name: described.name, value: value.clone(), source });
-    (described.value, described.source) = (Some(value), source);
+    described.value = Some(value);
+    described.source = source;
 }
 
 fn describe_fixed(fixed: FixedSetting) -> Described {

@@ -61,7 +61,9 @@ pub(super) async fn load<M: Machine>(
         let newest = view_in_epoch(&partition, epoch)?;
         if next == offset && !Arc::ptr_eq(&view.log.segments, &newest.log.segments) {
             // A repair may have replaced the corrupt segment, which this view does not show.
-            (loader, offset, view) = (new_loader(), newest.log_start, newest);
+            loader = new_loader();
+            offset = newest.log_start;
+            view = newest;
         } else {
             offset = next;
         }

@@ -423,7 +423,8 @@ impl PartitionCount {
     pub(crate) fn set(&mut self, leads: bool, offline: bool) {
         self.metrics.leaders.inc_by(i64::from(leads) - i64::from(self.leads));
         self.metrics.offline.inc_by(i64::from(offline) - i64::from(self.offline));
-        (self.leads, self.offline) = (leads, offline);
+        self.leads = leads;
+        self.offline = offline;
     }
 
     /// How the partition is replicated now; `None` unless this broker leads it.

@@ -54,7 +54,8 @@ async fn write(quorum: &Quorum, mut records: &[Record]) -> Result<(), String> {
             continue;
         }
         quorum.propose(entry, clock::now() + STEP_TIMEOUT).await.map_err(|error| error.to_string())?;
-        (records, count) = (rest, ENTRY_RECORDS_MAX.min(2 * count));
+        records = rest;
+        count = ENTRY_RECORDS_MAX.min(2 * count);
     }
     Ok(())
 }

@@ -114,7 +114,8 @@ impl ControlMailbox {
     /// Both arrive together: a replica that is elected must not compare its log with the tier of a later leader.
     pub(super) fn assign(&self, partition: Arc<metadata::Partition>, tier: Option<Tier>) {
         let mut messages = self.messages();
-        (messages.assignment, messages.tier) = (Some(partition), tier.map(Box::new));
+        messages.assignment = Some(partition);
+        messages.tier = tier.map(Box::new);
         drop(messages);
         self.added.notify_one();
     }

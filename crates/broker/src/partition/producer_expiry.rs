@@ -33,7 +33,8 @@ impl ProducerExpiry {
 
     /// The offsets from `end` on get other records.
     pub fn truncated(&mut self, end: Offset) {
-        (self.active_from, self.call) = (self.active_from.min(end), None);
+        self.active_from = self.active_from.min(end);
+        self.call = None;
     }
 
     /// Asks the leader, if this replica follows one and has not just asked.
@@ -54,7 +55,8 @@ impl ProducerExpiry {
             let answer = question.ask(controller.calls(), followed.leader, now + ASK_TIMEOUT).await;
             answer.ok()?.active_from.map(Offset)
         };
-        (self.call, self.asked_at) = (Some(call.boxed()), Some(now));
+        self.call = Some(call.boxed());
+        self.asked_at = Some(now);
     }
 
     pub fn is_asking(&self) -> bool {

@@ -106,7 +106,8 @@ impl Repairs {
     }
 
     pub fn replayed(&mut self) {
-        (self.unreplayed, self.stage) = (None, Stage::Idle);
+        self.unreplayed = None;
+        self.stage = Stage::Idle;
     }
 
     /// A replacement that ends at `next` is written. It may be for a part of the corrupt range.

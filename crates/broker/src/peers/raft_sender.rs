@@ -64,7 +64,8 @@ pub(super) async fn run(
                 norn_env::sometimes!("connected for Raft");
                 debug!(node, "connected for Raft's messages");
                 shown.show(|| []);
-                (connected, backoff) = (Some(incarnation), Backoff::default());
+                connected = Some(incarnation);
+                backoff = Backoff::default();
                 context.liveness.connected(raft_id, node, question);
                 reach.opened();
                 let peer = (raft_id, &member, incarnation);

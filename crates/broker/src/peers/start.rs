@@ -107,7 +107,8 @@ fn former_port(settings: &config::Quorum, own: &Hello) -> Option<(Port, config::
     let members = own.members().filter(|_| settings.takes_any_port)?;
     let former = members.address(members.raft_id(own.from.node, own.from.directory)?)?.port;
     let mut listener = settings.listener.clone();
-    (listener.bind.port, listener.advertised.port) = (former, former);
+    listener.bind.port = former;
+    listener.advertised.port = former;
     Some((ports::bind_port(&mut listener).ok()?, listener))
 }
 

@@ -156,10 +156,17 @@ pub(super) fn encode((topic, partition): PartitionId, message: &Message) -> Byte
     };
     let position = |at: &EpochEnd| (at.epoch.0, at.end.0);
     match &message.body {
-        Body::Open { partition_epoch } => (fields.kind, fields.epoch) = (OPEN, partition_epoch.0),
-        Body::Stale { leader_epoch } => (fields.kind, fields.epoch) = (STALE, leader_epoch.0),
+        Body::Open { partition_epoch } => {
+            fields.kind = OPEN;
+            fields.epoch = partition_epoch.0;
+        }
+        Body::Stale { leader_epoch } => {
+            fields.kind = STALE;
+            fields.epoch = leader_epoch.0;
+        }
         Body::NotReplica { partition_epoch } => {
-            (fields.kind, fields.epoch) = (NOT_REPLICA, partition_epoch.0)
+            fields.kind = NOT_REPLICA;
+            fields.epoch = partition_epoch.0;
         }
         Body::NotYet => fields.kind = NOT_YET,
         Body::Offline => fields.kind = OFFLINE,
@@ -175,16 +182,20 @@ pub(super) fn encode((topic, partition): PartitionId, message: &Message) -> Byte
         Body::Append(append) => {
             fields.kind = APPEND;
             (fields.epoch, fields.offset) = position(&append.prev);
-            (fields.high_watermark, fields.log_start) = (append.high_watermark.0, append.log_start.0);
+            fields.high_watermark = append.high_watermark.0;
+            fields.log_start = append.log_start.0;
             fields.disk_time_us = to_us(append.others_disk_time);
-            (fields.cleaned, fields.cleaned_everywhere) =
-                (append.cleaned.sparse_end.0, append.cleaned.everywhere.0);
+            fields.cleaned = append.cleaned.sparse_end.0;
+            fields.cleaned_everywhere = append.cleaned.everywhere.0;
         }
         Body::Mismatch => fields.kind = MISMATCH,
         Body::Ack { flushed, log_start, cleaned, disk } => {
             fields.cleaned = cleaned.0;
-            (fields.disk_time_us, fields.slow_for_us) = (to_us(disk.time), to_us(disk.slow_for));
-            (fields.kind, fields.offset, fields.log_start) = (ACK, flushed.0, log_start.0);
+            fields.disk_time_us = to_us(disk.time);
+            fields.slow_for_us = to_us(disk.slow_for);
+            fields.kind = ACK;
+            fields.offset = flushed.0;
+            fields.log_start = log_start.0;
         }
     }
     fields.encode_length_delimited_to_vec().into()

@@ -110,7 +110,8 @@ impl<'a> Throttler<'a> {
     fn count_sources(&mut self, now: Instant) {
         let image = self.context.images.borrow().clone();
         if self.counted.is_none_or(|(applied, at)| applied != image.applied() && at + COUNT_INTERVAL <= now) {
-            (self.sources, self.counted) = (Sources::of(&image, self.follower), Some((image.applied(), now)));
+            self.sources = Sources::of(&image, self.follower);
+            self.counted = Some((image.applied(), now));
         }
     }
 }

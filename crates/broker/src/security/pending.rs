@@ -119,7 +119,8 @@ impl Table {
     fn set_last_grace(&mut self, id: u64, ends: Instant) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.earns_grace) else { return };
         self.waiting.remove(&(entry.grace_ends, id));
-        (entry.grace_ends, entry.earns_grace) = (ends, false);
+        entry.grace_ends = ends;
+        entry.earns_grace = false;
         self.waiting.insert((ends, id));
     }
 

@@ -168,7 +168,8 @@ impl Reader {
             false => OnMiss::Nothing,
         };
         let Some(records) = log.records(offset, on_miss)? else {
-            (found.is_full, found.is_uncached) = (true, true);
+            found.is_full = true;
+            found.is_uncached = true;
             return Ok(None);
         };
         let batches = BatchIter::new(&records.batches).map_while(Result::ok);

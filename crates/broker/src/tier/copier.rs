@@ -257,7 +257,8 @@ impl Copier<'_> {
         let tier = now.tier;
         let base = committed_manifest(led, &now).await?;
         let mut next = self.uploads.next_manifest(&base, &tier, now.view.log.start);
-        (next.id, next.written_ms) = (self.uploads.next_id(rand::u64()), clock::wall_ms());
+        next.id = self.uploads.next_id(rand::u64());
+        next.written_ms = clock::wall_ms();
         (next.partitions, next.replication_factor, next.configs) = describe(&now.topic);
         next.topic = now.topic.name.to_string();
 

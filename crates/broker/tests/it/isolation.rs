@@ -55,7 +55,8 @@ async fn start(dir: &Path) -> (Node, Producer) {
         .ask_patiently(4, &init.with_transaction_timeout_ms(600_000), |it| it.error_code)
         .await;
     assert_eq!(error, None);
-    (producer.id, producer.epoch) = (response.producer_id, response.producer_epoch);
+    producer.id = response.producer_id;
+    producer.epoch = response.producer_epoch;
     (node, producer)
 }
 
@@ -119,7 +120,9 @@ impl Producer {
             self.client.ask_patiently(if version < ADDS { 4 } else { 5 }, &request, |it| it.error_code).await;
         assert_eq!(error, None);
         if version >= ADDS {
-            (self.id, self.epoch, self.sequence) = (response.producer_id, response.producer_epoch, 0);
+            self.id = response.producer_id;
+            self.epoch = response.producer_epoch;
+            self.sequence = 0;
         }
         let marker = self.client.ask(12, &fetch_request("t", before, 100_000)).await;
         assert_eq!(offsets(&marker.responses[0].partitions[0]), [before]);

@@ -50,7 +50,8 @@ impl Producer {
             .with_transaction_timeout_ms(600_000);
         let (error, response) = self.client.ask_patiently(4, &request, |response| response.error_code).await;
         assert_eq!(error, None);
-        (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+        self.id = response.producer_id;
+        self.epoch = response.producer_epoch;
     }
 
     async fn add_offsets(&mut self) {
@@ -94,7 +95,8 @@ impl Producer {
             self.client.ask_patiently(version, &request, |response| response.error_code).await;
         assert_eq!(error, None);
         if version >= 5 {
-            (self.id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.id = response.producer_id;
+            self.epoch = response.producer_epoch;
         }
     }
 

@@ -81,7 +81,8 @@ impl Session {
         let (error, response) =
             self.client.ask_patiently(version, &request, |response| response.error_code).await;
         if version >= 5 && error.is_none() {
-            (self.producer_id, self.epoch) = (response.producer_id, response.producer_epoch);
+            self.producer_id = response.producer_id;
+            self.epoch = response.producer_epoch;
         }
         error
     }

@@ -79,7 +79,8 @@ impl KeyMap {
             if stored == 0 || distance > if home <= at { at - home } else { at + self.slots.len() - home } {
                 return Err(at);
             }
-            (at, distance) = (self.after(at), distance + 1);
+            at = self.after(at);
+            distance += 1;
         }
     }
 

@@ -142,7 +142,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
             }
         }
         NodeRequest::Balance => {
-            (changes.balance, changes.balances) = (Balance::Running, changes.balances + 1)
+            changes.balance = Balance::Running;
+            changes.balances += 1;
         }
         NodeRequest::CancelBalance => {
             if changes.balance == Balance::Running {

@@ -109,7 +109,8 @@ impl Sessions {
         }
         match self.of(node, epoch) {
             Some(session) => {
-                (session.unheard_ticks, session.silent_ticks) = (0, 0);
+                session.unheard_ticks = 0;
+                session.silent_ticks = 0;
                 session.suspicion.iter_mut().for_each(|suspicion| suspicion.is_heard = true);
             }
             None => _ = self.sessions.insert(node, Session::new(epoch)),

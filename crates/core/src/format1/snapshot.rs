@@ -82,7 +82,8 @@ fn requests(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), Corr
     let counters = reader.list(answered_request)?;
     let from = reader.u64()?;
     let broker = metadata.brokers.get_mut(&node).ok_or(Corrupt("a request has no sender"))?;
-    (broker.requests, broker.requests_from) = (counters.into_iter().collect(), from);
+    broker.requests = counters.into_iter().collect();
+    broker.requests_from = from;
     Ok(())
 }
 

@@ -94,7 +94,8 @@ impl Tracker {
         let former = self.target.take_if(|target| is_reached(target));
         if let Some((_, at)) = present.clone().filter(is_reached).or(former) {
             self.may_lack_tombstones |= outlasts_tombstones(topic, wall.since(self.caught_up_at));
-            (self.caught_up_at, self.target) = (at, None);
+            self.caught_up_at = at;
+            self.target = None;
         }
         self.target = self.target.take().or(present);
         if self.last.as_ref().is_none_or(|(last, _)| *last != reading) {

@@ -142,7 +142,8 @@ proptest! {
 
     #[test]
     fn without_limits_one_plan_is_enough(mut layout in layouts()) {
-        layout.hosts.values_mut().for_each(|host| (host.space, host.spare_logs) = (None, None));
+        layout.hosts.values_mut().for_each(|host| { host.space = None;
+        host.spare_logs = None; });
         prop_assert_eq!(plan(&after(&layout, &plan(&layout, true)), true).moves, vec![]);
     }
 

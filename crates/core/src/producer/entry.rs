@@ -78,7 +78,8 @@ impl ProducerEntry {
     /// Records a marker that was appended to the log. Sequences continue after it, unless it raises the epoch.
     pub fn record_marker(&mut self, batch: &BatchHeader, marker: &EndMarker, now: Millis) {
         if marker.producer_epoch > self.epoch {
-            (self.epoch, self.may_have_gap) = (marker.producer_epoch, false);
+            self.epoch = marker.producer_epoch;
+            self.may_have_gap = false;
             self.batches.clear();
         }
         let offset = batch.base_offset;

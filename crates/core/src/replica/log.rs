@@ -99,8 +99,12 @@ impl Log {
     /// Empties the log. Its next record gets the offset `start`.
     pub fn restart(&mut self, start: Offset, now: Instant) {
         self.truncate(self.start, now);
-        (self.epochs, self.cleaned) = (Epochs::default(), Cleaned::NONE);
-        (self.start, self.end, self.flushed, self.high_watermark) = (start, start, start, start);
+        self.epochs = Epochs::default();
+        self.cleaned = Cleaned::NONE;
+        self.start = start;
+        self.end = start;
+        self.flushed = start;
+        self.high_watermark = start;
         self.void_flushes(start);
     }
 

@@ -89,7 +89,8 @@ impl Append {
             && next.epochs.is_empty()
             && (next.log_start, next.cleaned) == (self.log_start, self.cleaned);
         if continues {
-            (self.end, self.others_disk_time) = (next.end, next.others_disk_time);
+            self.end = next.end;
+            self.others_disk_time = next.others_disk_time;
             self.high_watermark = self.high_watermark.max(next.high_watermark);
         }
         continues

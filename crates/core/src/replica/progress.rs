@@ -155,7 +155,9 @@ impl Progress {
         self.open_timeout = RETRY;
         if self.acked_by != Some(broker_epoch) {
             // A new incarnation may have another disk.
-            (self.flushed, self.log_start, self.is_offline) = (None, Offset::NONE, false);
+            self.flushed = None;
+            self.log_start = Offset::NONE;
+            self.is_offline = false;
         }
         self.open(lead, now, actions);
     }
@@ -170,7 +172,9 @@ impl Progress {
     /// An idle follower was caught up until now: its lag begins with the end of its connection.
     pub fn disconnected(&mut self, log_end: Offset, now: Instant) {
         self.update_caught_up(log_end, now);
-        (self.broker_epoch, self.state, self.retry_at) = (None, State::Idle, None);
+        self.broker_epoch = None;
+        self.state = State::Idle;
+        self.retry_at = None;
     }
 
     /// Asks the follower where its log ends.
@@ -179,7 +183,8 @@ impl Progress {
             return;
         }
         self.attempt += 1;
-        (self.state, self.cleaned) = (State::Opening, None);
+        self.state = State::Opening;
+        self.cleaned = None;
         self.retry_at = Some(now + self.open_timeout);
         self.open_timeout = RETRY_MAX.min(2 * self.open_timeout);
         self.send(lead, Body::Open { partition_epoch: lead.partition_epoch }, actions);
@@ -212,17 +217,24 @@ impl Progress {
             Body::Mismatch => self.open(lead, now, actions),
             Body::Ack { flushed, log_start, cleaned, disk } => {
                 self.cleaned = Some(cleaned);
-                (self.disk_time, self.slow_until) = (disk.time, disk.slow_for.map(|time| now + time));
+                self.disk_time = disk.time;
+                self.slow_until = disk.slow_for.map(|time| now + time);
                 self.acknowledged(flushed, log_start, log, now);
             }
             // The follower has a newer image. When this node gets it, it stops leading or opens the exchange again.
-            Body::Stale { .. } | Body::NotReplica { .. } => (self.state, self.retry_at) = (State::Idle, None),
+            Body::Stale { .. } | Body::NotReplica { .. } => {
+                self.state = State::Idle;
+                self.retry_at = None;
+            }
             Body::Offline => {
                 self.is_offline = true;
-                (self.state, self.retry_at) = (State::Idle, Some(now + OFFLINE_RETRY));
+                self.state = State::Idle;
+                self.retry_at = Some(now + OFFLINE_RETRY);
             }
             Body::Stalled => {
-                (self.caught_up_at, self.target, self.has_caught_up) = (None, (now, log.end), false);
+                self.caught_up_at = None;
+                self.target = (now, log.end);
+                self.has_caught_up = false;
             }
             // The follower sends Ready once its image is new enough. If that is lost, the next Open asks again.
             Body::NotYet => {}
@@ -367,7 +379,8 @@ impl Progress {
             return;
         }
         if self.flushed >= Some(log_end) {
-            (self.caught_up_at, self.has_caught_up) = (Some(now), true);
+            self.caught_up_at = Some(now);
+            self.has_caught_up = true;
         } else if self.flushed >= Some(self.target.1) {
             self.caught_up_at = self.caught_up_at.max(Some(self.target.0));
             self.has_caught_up = true;

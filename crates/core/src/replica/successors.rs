@@ -39,7 +39,8 @@ impl Handovers {
             Handover::Preferred { until } => self.preferred_until = self.preferred_until.max(Some(until)),
             Handover::Shutdown { .. } if self.is_shutting_down => {}
             Handover::Shutdown { waits_until } => {
-                (self.is_shutting_down, self.waits_until) = (true, Some(waits_until));
+                self.is_shutting_down = true;
+                self.waits_until = Some(waits_until);
             }
         }
     }

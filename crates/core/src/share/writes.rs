@@ -45,7 +45,9 @@ impl Writes {
     /// The state was read, perhaps from a deposed coordinator. It counts once it is written back.
     pub fn loaded(&mut self, is_of_earlier_leader: bool) {
         self.has_predecessor |= is_of_earlier_leader;
-        (self.is_required, self.in_flight, self.committed) = (true, None, None);
+        self.is_required = true;
+        self.in_flight = None;
+        self.committed = None;
     }
 
     /// Asks for a write that begins from now on, and returns its number.
@@ -59,7 +61,8 @@ impl Writes {
         let begins = self.is_required && self.in_flight.is_none();
         if begins {
             self.begun.0 += 1;
-            (self.is_required, self.in_flight) = (false, Some(Write { number: self.begun, began: now }));
+            self.is_required = false;
+            self.in_flight = Some(Write { number: self.begun, began: now });
         }
         begins
     }

@@ -82,7 +82,8 @@ impl ClaimWatch {
             self.silent_checks = self.silent_checks.saturating_add(1);
         } else {
             self.renewals = self.renewals.saturating_add(u32::from(!self.seen.is_empty()));
-            (self.seen, self.silent_checks) = (names, 0);
+            self.seen = names;
+            self.silent_checks = 0;
         }
         if !store.is_superseded {
             return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);

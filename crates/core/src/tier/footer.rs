@@ -111,7 +111,8 @@ impl Footer {
                 crc: fields.try_get_u32()?,
             };
             require(next <= chunk.first && chunk.first < chunk.next && chunk.len > 0, "chunk")?;
-            (position, next) = (chunk.range().end, chunk.next);
+            position = chunk.range().end;
+            next = chunk.next;
             Ok(chunk)
         })?;
         require(position == entry.bytes && next <= entry.next, "last chunk")?;

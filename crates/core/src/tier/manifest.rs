@@ -123,7 +123,8 @@ impl Manifest {
     /// Raises the start, and with it an end below it. Returns the objects that have no offset left.
     pub fn trim(&mut self, start: Offset) -> Vec<ObjectEntry> {
         let start = start.max(self.start);
-        (self.start, self.end) = (start, self.end.max(start));
+        self.start = start;
+        self.end = self.end.max(start);
         let ended = self.epochs.partition_point(|epoch| epoch.start <= start).saturating_sub(1);
         self.epochs.drain(..ended);
         let expired = self.objects.partition_point(|object| object.next <= start);

@@ -64,7 +64,8 @@ impl ObjectBuilder {
             let (header, _) = batch.map_err(|_| FormatError::Invalid("batch"))?;
             let contains_next = (header.base_offset..header.next_offset()).contains(&next);
             require(header.base_offset == next || may_begin_earlier && contains_next, "offset of a batch")?;
-            (next, may_begin_earlier) = (header.next_offset(), false);
+            next = header.next_offset();
+            may_begin_earlier = false;
         }
         for (header, batch) in BatchIter::new(&batches).map_while(Result::ok) {
             self.add_batch(&header, batch);

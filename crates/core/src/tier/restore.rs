@@ -40,8 +40,10 @@ impl StoredTopic {
     /// Counts one more partition. Leaders write at different times, so the latest manifest has the topic's settings.
     pub fn add(&mut self, manifest: &Manifest) {
         if self.manifests == 0 || manifest.written_ms > self.written_ms {
-            (self.name, self.configs) = (manifest.topic.clone(), manifest.configs.clone());
-            (self.replication_factor, self.written_ms) = (manifest.replication_factor, manifest.written_ms);
+            self.name = manifest.topic.clone();
+            self.configs = manifest.configs.clone();
+            self.replication_factor = manifest.replication_factor;
+            self.written_ms = manifest.written_ms;
         }
         self.partitions =
             self.partitions.max(manifest.partitions).max(manifest.prefix.partition.saturating_add(1));

@@ -179,7 +179,8 @@ impl Entry {
 
     pub fn id_allocated(&mut self, producer_id: Option<ProducerId>, ctx: &mut StepContext) {
         assert!(matches!(self.work, Work::AwaitsId), "a producer id arrives only on request");
-        (self.work, self.fresh_id) = (Work::Idle, producer_id);
+        self.work = Work::Idle;
+        self.fresh_id = producer_id;
         self.advance(ctx);
     }
 
@@ -338,7 +339,8 @@ impl Entry {
         if self.state().zip(state.as_ref()).is_some_and(|(old, new)| old.owner().id != new.owner().id) {
             ctx.note(&self.id, Note::ProducerIdReplaced);
         }
-        (self.state, self.offset) = (state, first.plus(position));
+        self.state = state;
+        self.offset = first.plus(position);
         if let Some(note) = note {
             ctx.note(&self.id, note);
         }

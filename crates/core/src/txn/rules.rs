@@ -151,12 +151,15 @@ fn add(txn: &mut Transaction, partitions: &[TopicPartition], is_version_2: bool,
         return Verdict::AwaitsMarkers;
     }
     if txn.state != State::Ongoing {
-        (txn.state, txn.started_at, txn.previous) = (State::Ongoing, wall, None);
+        txn.state = State::Ongoing;
+        txn.started_at = wall;
+        txn.previous = None;
     } else if partitions.iter().all(|partition| txn.partitions.contains(partition)) {
         return Verdict::Unchanged;
     }
     Arc::make_mut(&mut txn.partitions).extend(partitions.iter().cloned());
-    (txn.updated_at, txn.is_version_2) = (wall, is_version_2);
+    txn.updated_at = wall;
+    txn.is_version_2 = is_version_2;
     Verdict::Changed
 }
 
@@ -232,5 +235,6 @@ fn prepare(txn: &mut Transaction, epoch: ProducerEpoch, is_commit: bool, is_vers
         txn.aborts.note(epoch, &txn.partitions);
     }
     txn.state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
-    (txn.updated_at, txn.is_version_2) = (wall, is_version_2);
+    txn.updated_at = wall;
+    txn.is_version_2 = is_version_2;
 }

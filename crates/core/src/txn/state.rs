@@ -162,7 +162,9 @@ impl Transaction {
         if self.next_id.is_some() {
             self.aborts = Aborts::NONE;
         }
-        (self.producer, self.next_id) = (self.owner(), None);
-        (self.partitions, self.updated_at) = (Arc::default(), wall);
+        self.producer = self.owner();
+        self.next_id = None;
+        self.partitions = Arc::default();
+        self.updated_at = wall;
     }
 }

@@ -231,7 +231,8 @@ fn secure<'a>(
     Box::pin(async move {
         let handshake = records::handshake(session, first, &mut reader.half, &mut writer.half);
         let (decrypter, encrypter) = wait(|| format!("the TLS handshake with {peer}"), handshake).await?;
-        (reader.tls, writer.tls) = (Some(Box::new(decrypter)), Some(encrypter));
+        reader.tls = Some(Box::new(decrypter));
+        writer.tls = Some(encrypter);
         Ok(())
     })
 }

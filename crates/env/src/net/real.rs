@@ -255,7 +255,10 @@ impl WriteHalf {
             let send = || send_file_once(socket.as_raw_fd(), open.raw_fd(), at, until - at);
             match socket.try_io(Interest::WRITABLE, send) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(sent) => (at, at_hand) = (at + sent, Some((open, until))),
+                Ok(sent) => {
+                    at += sent;
+                    at_hand = Some((open, until));
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     // While the peer is slow, the file may be closed and its bytes evicted.
                     drop(open);

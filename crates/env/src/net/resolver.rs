@@ -95,7 +95,10 @@ impl Resolver {
             let found = wait(|| "the name server".into(), back::resolve(&host)).await;
             if let Some(name) = resolver.names().get_mut(&host) {
                 match found {
-                    Ok(found) if !found.is_empty() => (name.addresses, name.failure) = (found, None),
+                    Ok(found) if !found.is_empty() => {
+                        name.addresses = found;
+                        name.failure = None;
+                    }
                     Ok(_) => name.failure = Some((io::ErrorKind::NotFound, format!("{host} has no address"))),
                     Err(error) => name.failure = Some((error.kind(), error.to_string())),
                 }

@@ -21,7 +21,8 @@ struct Holder {
 fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.serial_number, params.is_ca) = (Some(serial.into()), is_ca);
+    params.serial_number = Some(serial.into());
+    params.is_ca = is_ca;
     params.use_authority_key_identifier_extension = true;
     params
 }

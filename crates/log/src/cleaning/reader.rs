@@ -80,7 +80,8 @@ impl<'a> SegmentReader<'a> {
         if is_corrupt && scanner.resync(self.segment.next_offset()).await.map_err(io())? {
             if let Next::Batch { position, header } = scanner.next(Check::Header).await.map_err(io())? {
                 if header.base_offset <= start {
-                    (self.position, self.expected) = (position, header.base_offset);
+                    self.position = position;
+                    self.expected = header.base_offset;
                     return Ok(empty_batch(first, header.base_offset, header.leader_epoch));
                 }
             }
@@ -100,7 +101,8 @@ fn split(
     loop {
         match validate(&bytes, left, offsets.start, Check::CrcAndEpoch(&epochs)) {
             Validity::Valid(header) if header.next_offset() <= offsets.end => {
-                (left, offsets.start) = (left - header.total_len() as u64, header.next_offset());
+                left -= header.total_len() as u64;
+                offsets.start = header.next_offset();
                 batches.push(Batch { header, bytes: bytes.split_to(header.total_len()) });
             }
             end => return (batches, end),

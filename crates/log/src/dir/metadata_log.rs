@@ -25,7 +25,11 @@ impl LogDir {
             files.disk.rename(METADATA_DIR, name).await.map_err(files.error("renaming", METADATA_DIR))?;
         }
         files.disk.sync_dir("").await.map_err(files.error("syncing the directory of", METADATA_DIR))?;
-        self.change_meta(|meta| (meta.metadata_log_id, meta.had_metadata_log) = (Some(id), false)).await?;
+        self.change_meta(|meta| {
+            meta.metadata_log_id = Some(id);
+            meta.had_metadata_log = false;
+        })
+        .await?;
         Ok(quarantine)
     }
 
@@ -46,7 +50,11 @@ impl LogDir {
     /// Replaces the metadata log by the prepared one, atomically and durably. Unless it `has_log`, the node gets one from the quorum.
     /// Returns the name under which the former log is kept, if there was one.
     pub async fn switch_metadata_log(&mut self, id: Uuid, has_log: bool) -> Result<Option<String>, DirError> {
-        self.change_meta(|meta| (meta.metadata_log_id, meta.had_metadata_log) = (Some(id), has_log)).await?;
+        self.change_meta(|meta| {
+            meta.metadata_log_id = Some(id);
+            meta.had_metadata_log = has_log;
+        })
+        .await?;
         finish_switch(&self.files, &self.meta).await?;
         let former = name_of(id, OLD);
         Ok(exists(&self.files, &former).await?.then_some(former))

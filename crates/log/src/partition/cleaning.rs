@@ -178,7 +178,10 @@ impl PartitionLog {
         self.record_removed(&self.segments).await?;
 
         log_start::save(&self.files, start).await?;
-        (self.start, self.end, self.flushed_offset, self.high_watermark) = (start, start, start, start);
+        self.start = start;
+        self.end = start;
+        self.flushed_offset = start;
+        self.high_watermark = start;
         self.truncations.ended_at(start);
         self.recent.clear();
         self.begin_segment(start, vec![]).await?;

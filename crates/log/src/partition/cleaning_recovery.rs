@@ -37,7 +37,8 @@ impl FoundCleaning {
                 |name: &str| suffixes.iter().any(|it| SegmentName::parse_with(name, it).is_some());
             remove_files(open, entries, is_of_records).await?;
             open.last_shutdown = LastShutdown::Unclean { flushed: start };
-            (open.high_watermark, open.written) = (start, Offset::ZERO);
+            open.high_watermark = start;
+            open.written = Offset::ZERO;
             return Ok(Vec::new());
         }
         let mut names = Vec::from_iter(entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)));

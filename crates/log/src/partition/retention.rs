@@ -47,7 +47,8 @@ pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Off
         }
         size -= segment_size;
         if is_expired {
-            (count, bytes) = (at + 1, total - size);
+            count = at + 1;
+            bytes = total - size;
         }
     }
     (count, bytes)

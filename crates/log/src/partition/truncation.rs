@@ -73,7 +73,8 @@ impl PartitionLog {
         if start != base {
             norn_env::sometimes!("log begins anew at its leader's start");
             self.writer.seal().await;
-            (self.end, self.flushed_offset) = (start, start);
+            self.end = start;
+            self.flushed_offset = start;
             self.truncations.ended_at(start);
             self.begin_segment(start, vec![]).await?;
             self.dirty.remove(base);

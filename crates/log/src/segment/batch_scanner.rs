@@ -90,7 +90,8 @@ impl<'a> BatchScanner<'a> {
 
     /// Moves back to an earlier batch.
     pub fn rewind(&mut self, position: u64, expected: Offset) {
-        (self.position, self.expected) = (position, expected);
+        self.position = position;
+        self.expected = expected;
     }
 
     /// The bytes of the batch that [`BatchScanner::next`] has just returned.

@@ -135,7 +135,10 @@ impl Segment {
             self.mark_verified(&run[..valid]);
             match (run.get(valid), run.last()) {
                 (Some(corrupt), _) => return Ok(corrupt.start),
-                (None, Some(last)) => (slot, checked_to) = (last.slot + 1, last.end),
+                (None, Some(last)) => {
+                    slot = last.slot + 1;
+                    checked_to = last.end;
+                }
                 (None, None) => return Ok(verified_to),
             }
         }

@@ -107,7 +107,8 @@ impl Retry {
     }
 
     pub fn succeeded(&mut self) {
-        (self.trouble, self.began) = (None, None);
+        self.trouble = None;
+        self.began = None;
     }
 
     /// Returns the error if it is final, or if attempts have failed for too long.

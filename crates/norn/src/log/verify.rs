@@ -119,7 +119,8 @@ impl Report {
         let scanned = log.scan(Offset::ZERO, |found| {
             match found {
                 Found::Batch { batch, .. } => {
-                    (batches, records) = (batches + 1, records + i64::from(batch.header.record_count));
+                    batches += 1;
+                    records += i64::from(batch.header.record_count);
                     self.bytes += batch.bytes.len() as u64;
                 }
                 // Records before the log start are deleted.

@@ -154,10 +154,8 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
     if dry_run {
         last = "each broker can use the source; this dry run has changed nothing".to_owned();
     } else if wait {
-        (status, last) = (
-            catch_up(&mut session, &name).await?,
-            format!("mirror {name} has caught up, and goes on copying"),
-        );
+        status = catch_up(&mut session, &name).await?;
+        last = format!("mirror {name} has caught up, and goes on copying");
     }
     Ok(format.either(|| json!(status), || format!("{}{last}\n", report::status(&status))))
 }
@@ -209,7 +207,8 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
         }
         if waits != shown && show_at <= clock::now() {
             note(&waits);
-            (shown, show_at) = (waits, clock::now() + WAITS_PAUSE);
+            shown = waits;
+            show_at = clock::now() + WAITS_PAUSE;
         }
         clock::sleep(POLL_PAUSE).await;
     }

@@ -173,7 +173,8 @@ mod tests {
     impl Fake {
         fn set(&self, space_left: usize, stalled: bool) {
             let mut state = self.0 .0.lock();
-            (state.space_left, state.stalled) = (space_left, stalled);
+            state.space_left = space_left;
+            state.stalled = stalled;
             self.0 .1.notify_all();
         }
 

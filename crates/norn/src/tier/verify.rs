@@ -50,7 +50,9 @@ pub(super) async fn run(
                         return outcome(format.table(&columns), [errors, vec![error.to_string()]].concat())
                     }
                 };
-                (objects, bytes, next) = (objects + step.objects, bytes + step.bytes, step.next);
+                objects += step.objects;
+                bytes += step.bytes;
+                next = step.next;
                 problems += step.problems.len();
                 errors.extend(step.problems.iter().map(|problem| format!("{name}: {}", printable(problem))));
                 meter.show(|| format!("verified {} of {name}", size(bytes)));

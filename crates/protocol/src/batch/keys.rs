@@ -77,7 +77,8 @@ impl KeyReader<'_> {
         let is_in_order = self.last_delta < offset_delta && offset_delta <= self.header.last_offset_delta;
         let timestamp = self.header.base_timestamp.checked_add(timestamp_delta).filter(|_| is_in_order);
         let Some(timestamp) = timestamp else { return Err(RecordError::OutOfRange(index)) };
-        (self.index, self.last_delta) = (index + 1, offset_delta);
+        self.index = index + 1;
+        self.last_delta = offset_delta;
         let offset = self.header.base_offset.plus(i64::from(offset_delta));
         let record = KeyedRecord { offset, key, is_tombstone };
         Ok(Some(FoundRecord { record, timestamp, bytes: start..self.plain.position() }))

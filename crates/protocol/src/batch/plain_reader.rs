@@ -106,7 +106,8 @@ impl PlainReader {
         let read = decoder.read(chunk).map_err(PlainReaderError::Decompress)?;
         if read > 0 {
             self.before_chunk += *len as u64;
-            (self.at, *len) = (0, read);
+            self.at = 0;
+            *len = read;
         }
         if self.before_chunk + *len as u64 > self.limit {
             return Err(PlainReaderError::Decompress(DecompressError::TooLarge { limit: self.limit }));

@@ -85,7 +85,8 @@ impl Batch {
         let mut header = self.header;
         header.clear_transactional();
         if !keeps_producer && header.producer_id.is_some() {
-            (header.producer_id, header.producer_epoch) = (ProducerId::NONE, ProducerEpoch::NONE);
+            header.producer_id = ProducerId::NONE;
+            header.producer_epoch = ProducerEpoch::NONE;
             header.base_sequence = Sequence::NONE;
         }
         match header == self.header {

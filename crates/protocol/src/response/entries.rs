@@ -54,7 +54,8 @@ impl<T: Encodable + Default> Entries<T> {
         if let Err(error) = entry.encode(&mut self.last_part, self.version) {
             self.error.get_or_insert_with(|| error.to_string());
         }
-        (self.count, self.bytes) = (self.count + 1, self.bytes + len);
+        self.count += 1;
+        self.bytes += len;
         true
     }
 

@@ -159,7 +159,8 @@ impl Elections {
     /// election that needs a slow one.
     fn back_off(&mut self, raft: &Raft<Storage>) {
         if raft.leader_id != INVALID_ID {
-            (self.counted_term, self.backoff) = (raft.term, 0);
+            self.counted_term = raft.term;
+            self.backoff = 0;
         } else if raft.vote != INVALID_ID && raft.term > self.counted_term {
             self.counted_term = raft.term;
             self.wait = self.draw(self.limits.election) + self.backoff;

@@ -82,7 +82,8 @@ impl Snapshots {
                 self.wal_bytes += former_bytes;
             }
         }
-        (self.local, self.not_before) = (Local::Idle, now + FULL_DISK_PAUSE_TICKS);
+        self.local = Local::Idle;
+        self.not_before = now + FULL_DISK_PAUSE_TICKS;
     }
 
     pub fn wal_grew(&mut self, bytes: u64) {
@@ -123,7 +124,8 @@ impl<S: StateMachine> Core<S> {
             former_index: progress.last_index,
             former_bytes: progress.wal_bytes,
         };
-        (progress.last_index, progress.wal_bytes) = (metadata.index, 0);
+        progress.last_index = metadata.index;
+        progress.wal_bytes = 0;
         let small = norn_env::buggify!("a metadata snapshot is written in small chunks");
         let chunks = self.machine.snapshot(if small { 64 } else { snapshot::CHUNK_BYTES });
         actions.push(Action::StoreSnapshot { metadata, chunks });

@@ -261,7 +261,8 @@ impl World {
                 Action::RenewDirectory => {
                     let generation = self.next_generation(node);
                     let disk = self.disk(node);
-                    (disk.generation, disk.had_log) = (generation, false);
+                    disk.generation = generation;
+                    disk.had_log = false;
                     return self.start(node);
                 }
                 Action::Ask { .. } => {}

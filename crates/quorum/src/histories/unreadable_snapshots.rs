@@ -6,7 +6,10 @@ use crate::core::Event;
 impl World {
     /// Returns the entries that the follower lacks in the end. Nothing is proposed after the loss.
     fn lag_after_an_unreadable_snapshot(&mut self) -> Result<u64, String> {
-        self.configure = |config| (config.snapshot_entries, config.tail_entries) = (1, 0);
+        self.configure = |config| {
+            config.snapshot_entries = 1;
+            config.tail_entries = 0;
+        };
         let leader = self.first_leader()?;
         let follower = (leader + 1) % self.size();
         self.crash(follower);

@@ -20,7 +20,10 @@ impl World {
         self.totals.wipes += 1;
         let node = &mut self.nodes[at];
         let directory = Uuid::from_u128(node.directory.as_u128() + 1);
-        (node.id, node.directory, node.core, node.disk) = (0, directory, None, Disk::default());
+        node.id = 0;
+        node.directory = directory;
+        node.core = None;
+        node.disk = Disk::default();
     }
 
     fn is_redundant(&self, at: usize) -> bool {
@@ -47,7 +50,8 @@ impl World {
         match members.raft_id(member.node, member.directory) {
             Some(id) => {
                 let node = &mut self.nodes[at];
-                (node.id, node.disk) = (id, Disk::founded(members.founders()));
+                node.id = id;
+                node.disk = Disk::founded(members.founders());
                 self.start(at)
             }
             None => self.event(other, Event::Admit(member)),

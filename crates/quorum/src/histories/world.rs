@@ -169,7 +169,8 @@ impl World {
         machine.restore_end().map_err(|error| error.to_string())?;
         let core =
             Core::new(config, node.id, replayed, machine, 0, seed).map_err(|error| error.to_string())?;
-        (node.core, node.checked) = (Some(core), 0);
+        node.core = Some(core);
+        node.checked = 0;
         self.drive(at)
     }
 

@@ -94,7 +94,10 @@ impl HistoryFile {
                 Line::Event(event) => file.events.push(event),
                 Line::Fault(fault) => file.faults.push(fault),
                 Line::Log(line) => file.log.push(line),
-                Line::Run(run) => (file.run, runs) = (*run, runs + 1),
+                Line::Run(run) => {
+                    file.run = *run;
+                    runs += 1;
+                }
             }
         }
         if runs != 1 {

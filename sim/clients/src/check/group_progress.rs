@@ -28,7 +28,8 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             Event::Assigned { group, generation, member, partitions, .. } => {
                 let (latest, of) = owners.entry(group).or_default();
                 if latest != generation {
-                    (*latest, *of) = (*generation, BTreeMap::new());
+                    *latest = *generation;
+                    *of = BTreeMap::new();
                 }
                 of.extend(
                     partitions.iter().map(|(topic, partition)| ((topic.as_str(), *partition), &**member)),

@@ -71,7 +71,9 @@ impl<'a> Log<'a> {
                 Event::DeleteTopicAsked { topic, id } => log.deleted.push((topic, *id)),
                 Event::ReadBack { tp, start, end, .. } => {
                     let read = log.read_back.entry(tp).or_default();
-                    (read.start, read.end, read.is_whole) = (*start, *end, true);
+                    read.start = *start;
+                    read.end = *end;
+                    read.is_whole = true;
                 }
                 Event::Read { reader, tp, records, .. } if reader.client == FINAL_READER => {
                     let read = log.read_back.entry(tp).or_default();

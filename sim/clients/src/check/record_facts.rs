@@ -112,7 +112,11 @@ mod tests {
     }
 
     fn appended_at(time: i64) -> Event {
-        read_with(|seen| (seen.timestamp, seen.appended, seen.created) = (time, true, 9))
+        read_with(|seen| {
+            seen.timestamp = time;
+            seen.appended = true;
+            seen.created = 9;
+        })
     }
 
     fn acked_with(append_time: Option<i64>, sent: u64) -> Event {

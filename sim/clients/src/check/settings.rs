@@ -31,7 +31,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             Event::SettingDone { change, acked, at } => {
                 let Some((key, index)) = indices.get(change) else { continue };
                 let Some(change) = changes.get_mut(key).and_then(|of| of.get_mut(*index)) else { continue };
-                (change.done, change.rejected) = (Some(*at), !acked);
+                change.done = Some(*at);
+                change.rejected = !acked;
             }
             _ => {}
         }

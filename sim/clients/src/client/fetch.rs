@@ -142,7 +142,8 @@ impl Fetcher {
         match response.error_code {
             0 => {}
             SESSION_ID_NOT_FOUND | INVALID_SESSION_EPOCH => {
-                (self.session, self.epoch) = (0, 0);
+                self.session = 0;
+                self.epoch = 0;
                 self.sent_positions.clear();
                 return Ok(vec![]);
             }

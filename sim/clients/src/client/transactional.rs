@@ -122,7 +122,8 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
                 }
             }
         }
-        (filtered.next, filtered.last_base) = (filtered.next.max(last + 1), Some(base));
+        filtered.next = filtered.next.max(last + 1);
+        filtered.last_base = Some(base);
     }
 }
 

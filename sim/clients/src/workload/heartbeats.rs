@@ -216,7 +216,8 @@ impl ConsumerMember {
                 "member {id:?} in epoch {former} got epoch {epoch} and an interval of {interval_ms} ms"
             ));
         }
-        (self.now.epoch, self.subscribed) = (epoch, Some(self.subscription.clone()));
+        self.now.epoch = epoch;
+        self.subscribed = Some(self.subscription.clone());
         let ids = &self.topics;
         let assigned = response.assignment.map(|assignment| {
             let topics = assignment.topic_partitions.iter();
@@ -263,9 +264,11 @@ impl ConsumerMember {
 
     /// Gives up all partitions. The next heartbeat joins, as Java's does with the same id, or with a new one.
     fn reset(&mut self, takes_new_id: bool) {
-        (self.now, self.subscribed) = (Tenure::default(), None);
+        self.now = Tenure::default();
+        self.subscribed = None;
         if takes_new_id {
-            (self.id, self.has_strays) = (String::new(), false);
+            self.id = String::new();
+            self.has_strays = false;
         }
     }
 

@@ -138,8 +138,12 @@ impl Producer<'_> {
     /// Begins anew with sequence 0 in the next epoch, as clients do after some errors (KIP-360).
     fn raise_epoch(&mut self) {
         let Producer { actor, partitions, id, first_sequence, .. } = self;
-        (id.1, *first_sequence) = (id.1 + 1, 0);
-        partitions.iter_mut().for_each(|at| (at.stream, at.next) = (actor.new_stream(), 0));
+        id.1 += 1;
+        *first_sequence = 0;
+        partitions.iter_mut().for_each(|at| {
+            at.stream = actor.new_stream();
+            at.next = 0;
+        });
     }
 
     /// Creates a batch for a random partition.

@@ -45,7 +45,8 @@ impl Plan {
                 }
                 Role::Consumer { topics, seeks, .. } if !has_reader || rng.chance(0.5) => {
                     // A reader that keeps up meets no gap.
-                    (has_reader, *seeks) = (true, true);
+                    has_reader = true;
+                    *seeks = true;
                     topics.push(index);
                 }
                 Role::Admin { topics } => topics.push(index),

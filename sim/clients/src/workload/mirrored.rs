@@ -60,7 +60,8 @@ impl Producer {
     }
 
     fn begin_epoch(&mut self, producer_id: i64, epoch: i16) {
-        (self.identity.producer_id, self.identity.epoch) = (producer_id, epoch);
+        self.identity.producer_id = producer_id;
+        self.identity.epoch = epoch;
         self.sequences.clear();
     }
 }

@@ -79,7 +79,10 @@ impl Operator {
         let hosts = members(&injector.brokers);
         let voters = self.newest.voters();
         self.begin(change);
-        self.log(|log| (log.needs_all_voters, log.unclean) = (true, log.unclean.max(Unclean::OnRequest)));
+        self.log(|log| {
+            log.needs_all_voters = true;
+            log.unclean = log.unclean.max(Unclean::OnRequest);
+        });
         hosts.iter().for_each(|host| host.set_presence(Presence::Lost));
         // The checks of the metadata know no losses, so the survivor has the newest.
         let mut ranked = vec![];

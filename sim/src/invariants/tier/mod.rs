@@ -103,7 +103,8 @@ impl TierCheck {
                 let tier = topic.tier(index).filter(|_| topic.is_tiered());
                 let former = std::mem::replace(&mut partition.tier, tier);
                 if former != tier {
-                    (partition.committed, partition.committed_in) = (None, assignment.leader_epoch);
+                    partition.committed = None;
+                    partition.committed_in = assignment.leader_epoch;
                     let moved = former
                         .zip(tier)
                         .map_or(Ok(()), |(former, next)| partition.check_commit(topic, &former, &next));

@@ -46,7 +46,8 @@ pub(super) async fn run(
             Ok(broker) => {
                 {
                     let mut state = shared.lock();
-                    (state.served, state.monitor) = (true, Some(broker.monitor()));
+                    state.served = true;
+                    state.monitor = Some(broker.monitor());
                     state.starts.push(world().elapsed());
                 }
                 broker.run().await.map_err(|error| error.to_string())

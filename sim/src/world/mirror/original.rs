@@ -85,7 +85,8 @@ impl Original {
             branch.committed = branch.committed.max(high_watermark as usize);
         }
         if self.leader.is_none_or(|(newest, ..)| newest <= epoch) {
-            (self.leader, self.high_watermark) = (Some((epoch, host, own)), high_watermark);
+            self.leader = Some((epoch, host, own));
+            self.high_watermark = high_watermark;
         }
     }
 

@@ -71,6 +71,7 @@ fn params(name: &str, hosts: Vec<String>, valid_ms: Range<i64>) -> CertificatePa
     let mut params = CertificateParams::new(hosts).expect("the names are ASCII");
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (date(valid_ms.start), date(valid_ms.end));
+    params.not_before = date(valid_ms.start);
+    params.not_after = date(valid_ms.end);
     params
 }

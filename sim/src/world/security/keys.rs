@@ -187,7 +187,10 @@ impl Keys {
 
     fn trust(&self, trusted: String) {
         (0..self.hosts).for_each(|index| write(&trust_store(index), &trusted));
-        self.with(|state| (state.trusted, state.clients) = (trusted, BTreeMap::new()));
+        self.with(|state| {
+            state.trusted = trusted;
+            state.clients = BTreeMap::new();
+        });
     }
 
     /// Replaces the authority: all trust the new one, then get its certificates, and then stop trusting the old one. Each step waits
@@ -198,7 +201,10 @@ impl Keys {
         let new = authority.certificate();
         self.trust(old + &new);
         clock::sleep(self.tls.reloaded_within()).await;
-        self.with(|state| (state.authority, state.generation) = (authority, generation));
+        self.with(|state| {
+            state.authority = authority;
+            state.generation = generation;
+        });
         self.renew_all();
         clock::sleep(self.tls.reloaded_within()).await;
         self.trust(new);

@@ -73,7 +73,10 @@ impl GapReader<'_> {
             match self.read_once(offset).await {
                 Ok(Read::Batches(None)) => return Ok(None),
                 Ok(Read::Batches(Some(batches))) => return Ok(Some(self.with_end_marker(batches).await)),
-                Ok(Read::Gap { last, next }) => (last_empty, offset) = (Some(last), next),
+                Ok(Read::Gap { last, next }) => {
+                    last_empty = Some(last);
+                    offset = next;
+                }
                 // The consumer gets the error at the offset that is corrupt, and not at one before it.
                 Err(ReadError::Corrupt { .. }) if last_empty.is_some() => break,
                 Err(error) => return Err(error),
@@ -235,7 +238,8 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
         } else {
             return Found::Runs(runs);
         }
-        (next, position) = (header.next_offset(), end);
+        next = header.next_offset();
+        position = end;
     }
     match last_empty {
         _ if !runs.is_empty() => Found::Runs(runs),

@@ -234,7 +234,8 @@ impl Converter {
                 // The first message of a response may exceed all limits, or the client would never get it.
                 if len > MESSAGE_WITHOUT_WAIT {
                     // It may need all of the memory, and must not wait for this response's own part.
-                    (self.permits, self.space) = (vec![], 0);
+                    self.permits = vec![];
+                    self.space = 0;
                 }
                 if let Some(permit) = permit_for_message(self.budgets.responses(), len).await {
                     self.permits.push(permit);

@@ -259,7 +259,9 @@ impl<'a> LongPoll<'a> {
                 self.want.records_max =
                     if delivery.is_apart { 0 } else { self.want.records_max.saturating_sub(records) };
                 self.want.bytes_max = self.want.bytes_max.saturating_sub(bytes);
-                (self.want.bytes_min, self.want.at_least_one_batch, self.is_due) = (0, false, true);
+                self.want.bytes_min = 0;
+                self.want.at_least_one_batch = false;
+                self.is_due = true;
                 let until = clock::now() + self.want.settings.share_record_lock_duration;
                 slot.locked_until = slot.locked_until.max(Some(until));
                 self.answers.of(slot.id).delivery = delivery;

@@ -110,7 +110,8 @@ impl<H: Host> Pass<'_, H> {
         norn_env::sometimes!("cleaner writes its checkpoint");
         self.apply(CleaningStep::finish(&self.log, cleaned, filtered.first_removable)).await?;
         let report = &mut self.report;
-        (report.records_read, report.records_removed) = (filtered.records_read, filtered.records_removed);
+        report.records_read = filtered.records_read;
+        report.records_removed = filtered.records_removed;
         report.cleaned = cleaned;
         Ok(())
     }

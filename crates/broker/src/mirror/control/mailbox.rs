@@ -119,7 +119,8 @@ impl Mailboxes {
     ) {
         let mut all = self.all();
         let Some(mailbox) = all.get_mut(&mirror) else { return };
-        (mailbox.report, mailbox.contact_at) = (report, contact_at);
+        mailbox.report = report;
+        mailbox.contact_at = contact_at;
         match (&mut mailbox.pending, waits) {
             (Some(pending), Some((order, waits))) if pending.order == order => pending.waits = waits,
             _ => {}

@@ -142,7 +142,8 @@ impl Supervisor {
                 let cluster = Some(mirror.source_cluster.as_str());
                 let mut reader = Reader::connect(&mirrors.sources, &mirror.name, from, cluster).await?;
                 let view = reader.view().await?;
-                (self.brokers, cluster_id) = (view.brokers, view.cluster_id);
+                self.brokers = view.brokers;
+                cluster_id = view.cluster_id;
                 reader
             }
         };
@@ -160,7 +161,8 @@ impl Supervisor {
             .run()
             .await?;
         if findings.errors().is_empty() && view.brokers.is_subset(&self.brokers) {
-            (self.reader, self.brokers) = (Some(reader), view.brokers);
+            self.reader = Some(reader);
+            self.brokers = view.brokers;
         }
         Ok(())
     }

@@ -294,7 +294,8 @@ impl Copier {
         let ticket = self.ticket;
         let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
         let sent = Sent { broker: id, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
-        (broker.ready_at, broker.has_checked) = (None, turn == Need::Check);
+        broker.ready_at = None;
+        broker.has_checked = turn == Need::Check;
         let exchange = Exchange {
             mirror: self.mirror.clone(),
             address: broker.address.clone(),
@@ -348,13 +349,15 @@ impl Copier {
         }
         let Ok((client, Leaders { connector, addresses, .. })) = result else { return };
         let next = addresses.keys().find(|id| Some(**id) > self.lookup.turn).or(addresses.keys().next());
-        (self.lookup.client, self.lookup.turn) = (Some(client), next.copied());
+        self.lookup.client = Some(client);
+        self.lookup.turn = next.copied();
         for (id, address) in addresses {
             let broker = self
                 .brokers
                 .entry(id)
                 .or_insert_with(|| Broker { ready_at: Some(clock::now()), ..Broker::default() });
-            (broker.address, broker.connector) = (address, connector.clone());
+            broker.address = address;
+            broker.connector = connector.clone();
         }
     }
 
@@ -369,7 +372,8 @@ impl Copier {
                 let read = cursor.read_ticket();
                 let bytes = run.bytes.len() as u64;
                 let records = run.records;
-                (cursor.served, total) = (sent.ticket, total + bytes);
+                cursor.served = sent.ticket;
+                total += bytes;
                 let committed = cursor.local.append(run, permit.split(bytes as usize));
                 self.work.push(
                     committed
@@ -380,7 +384,8 @@ impl Copier {
         }
         let ready_at = self.pace.received(sent.at, sent.asked.len(), total);
         if let Some(broker) = self.brokers.get_mut(&sent.broker) {
-            (broker.connection, broker.ready_at) = (Some(connection), Some(ready_at));
+            broker.connection = Some(connection);
+            broker.ready_at = Some(ready_at);
         }
     }
 

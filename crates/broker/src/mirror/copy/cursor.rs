@@ -124,7 +124,10 @@ impl Cursor {
     pub fn begin_read(&mut self, ticket: Ticket, now: Instant) -> bool {
         // An append of an earlier cursor, or the tier, may have moved the end. With an idle source no append would reveal that.
         if self.appends == 0 && self.at.is_some_and(|at| at.end != self.local.partition.view().log.end) {
-            (self.at, self.read, self.exchange, self.stage) = (None, None, None, Stage::Unchecked);
+            self.at = None;
+            self.read = None;
+            self.exchange = None;
+            self.stage = Stage::Unchecked;
         }
         let is_due = self.read.is_none() && self.retry_at <= now;
         self.read = self.read.or(is_due.then_some(ticket));
@@ -155,7 +158,9 @@ impl Cursor {
         match (self.leader, said) {
             (Some(known), Ok(leader)) if leader.epoch <= known.epoch => {}
             (_, Ok(leader)) => {
-                (self.leader, self.stage, self.exchange) = (Some(leader), Stage::Unchecked, None)
+                self.leader = Some(leader);
+                self.stage = Stage::Unchecked;
+                self.exchange = None;
             }
             (None, Err(error)) => self.source_failed(error),
             (Some(_), Err(_)) => {}
@@ -195,9 +200,10 @@ impl Cursor {
             }
             Answer::Log(log) => self.compare(at, log),
             Answer::Records { start, last_stable, high_watermark, converted } => {
-                (self.source_start, self.group_max) = (start, usize::MAX);
-                (self.progress.source_stable, self.progress.source_end) =
-                    (Some(last_stable), Some(high_watermark));
+                self.source_start = start;
+                self.group_max = usize::MAX;
+                self.progress.source_stable = Some(last_stable);
+                self.progress.source_end = Some(high_watermark);
                 self.progress.contact_at = Some(clock::now());
                 // An append that has timed out may have succeeded, and then no other one proves that the log works.
                 if converted.is_ok()
@@ -255,7 +261,8 @@ norn_env::sometimes!("mirror skips what its source has deleted");
         if let Err(code) = result {
             return self.log_failed(code);
         }
-        (self.appends, self.append_bytes) = (self.appends - 1, self.append_bytes - bytes);
+        self.appends -= 1;
+        self.append_bytes -= bytes;
         self.counts.bytes += bytes;
         self.counts.records += records;
         if self.is_rejected && self.stage == Stage::Checked {
@@ -295,7 +302,11 @@ norn_env::sometimes!("mirror skips what its source has deleted");
     }
 
     fn log_failed(&mut self, code: ErrorCode) {
-        (self.at, self.read, self.appends, self.append_bytes, self.is_rejected) = (None, None, 0, 0, true);
+        self.at = None;
+        self.read = None;
+        self.appends = 0;
+        self.append_bytes = 0;
+        self.is_rejected = true;
         let error =
             format!("this cluster cannot store its records ({code:?}): check its disks and its replicas");
         self.failed(Stage::Unchecked, error.into());
@@ -304,14 +315,18 @@ norn_env::sometimes!("mirror skips what its source has deleted");
     fn failed(&mut self, stage: Stage, error: Arc<str>) {
         debug!(partition = %self.local, "copying has failed: {error}");
         let now = clock::now();
-        (self.stage, self.exchange, self.retry_at) = (stage, None, now + self.backoff.next_pause());
+        self.stage = stage;
+        self.exchange = None;
+        self.retry_at = now + self.backoff.next_pause();
         self.failing_since.get_or_insert(now);
         self.progress.error = Some(error);
         self.counts.errors += 1;
     }
 
     fn recovered(&mut self) {
-        (self.backoff, self.failing_since, self.progress.error, self.is_rejected) =
-            (BACKOFF, None, None, false);
+        self.backoff = BACKOFF;
+        self.failing_since = None;
+        self.progress.error = None;
+        self.is_rejected = false;
     }
 }

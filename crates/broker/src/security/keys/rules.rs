@@ -195,7 +195,8 @@ fn replace_all(subject: &str, pattern: &Regex, replacement: &[Piece]) -> String 
                 Piece::Group(group) => out.extend(groups.get(group).map(|(start, end)| &subject[start..end])),
             }
         }
-        (copied, from) = (found.end(), found.end());
+        copied = found.end();
+        from = found.end();
         if found.is_empty() {
             let Some(next) = subject[from..].chars().next() else { break };
             from += next.len_utf8();

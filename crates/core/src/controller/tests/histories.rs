@@ -270,7 +270,8 @@ impl World {
         (0..committed).for_each(|_| _ = self.apply_oldest());
         self.in_flight.clear();
         self.speculative = self.names.clone();
-        (self.proposed, self.committed) = (0, 0);
+        self.proposed = 0;
+        self.committed = 0;
         self.cluster.elect();
     }
 

@@ -162,7 +162,8 @@ pub fn aim(image: &Image, request: &mut Request) {
         Request::ResignLeadership { topic, node, broker_epoch, leader_epoch, .. } => {
             if let Some(found) = aimed(topic) {
                 let partition = found.partition(PartitionIndex(0)).unwrap();
-                (*topic, *leader_epoch) = (found.id, partition.leader_epoch);
+                *topic = found.id;
+                *leader_epoch = partition.leader_epoch;
                 *node = partition.leader.unwrap_or(*node);
             }
             *broker_epoch = epoch_of(node);
@@ -175,7 +176,8 @@ pub fn aim(image: &Image, request: &mut Request) {
         Request::AlterPartition { topic, leader_epoch, partition_epoch, isr, .. } => {
             if let Some(found) = aimed(topic) {
                 let partition = found.partition(PartitionIndex(0)).unwrap();
-                (*topic, *leader_epoch) = (found.id, partition.leader_epoch);
+                *topic = found.id;
+                *leader_epoch = partition.leader_epoch;
                 *partition_epoch = partition.partition_epoch;
                 isr.extend(partition.leader.map(|leader| (leader, BrokerEpoch(0))));
             }

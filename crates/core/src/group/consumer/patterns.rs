@@ -151,7 +151,8 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
             {
                 matching.insert(name.clone());
             }
-            (next, has_begun) = (next + 1, true);
+            next += 1;
+            has_begun = true;
         }
         slices.push(Slice { pattern: pattern.clone(), names, examined: first..next, topics: matching });
     }

@@ -102,7 +102,8 @@ impl Planner {
         }
         let group = self.group.clone();
         let job = ctx.next_job();
-        (self.job, self.last_matched_patterns) = (Some(job), !assigns);
+        self.job = Some(job);
+        self.last_matched_patterns = !assigns;
         let done = move |result| Event::Computed { group: group.clone(), job, result };
         if assigns {
             let state = head.clone();

@@ -123,7 +123,8 @@ impl ShareGroup {
             return self.advance(ctx);
         }
         self.storage.reject_all(ErrorCode::CoordinatorNotAvailable, ctx.actions);
-        (self.target, self.assigning) = (Arc::default(), None);
+        self.target = Arc::default();
+        self.assigning = None;
         ctx.subscribers.follow(&self.id, &self.staged.head().subscribed);
         if self.exists() {
             ctx.set(Timer::Resume { group: self.id.clone() }, RETRY);
@@ -353,7 +354,8 @@ impl ShareGroup {
         let current = MemberAssignment { epoch: target.epoch, previous_epoch: JOIN, partitions };
         records.push(ShareRecord::Assignment { id: id.clone(), value: Some(current.clone()) });
         check_fits(&records_of(&self.id, records), "the member", ctx.config).ok()?;
-        (self.target, self.assigning) = (Arc::new(target), None);
+        self.target = Arc::new(target);
+        self.assigning = None;
         ctx.note(&self.id, Note::ShareAssigned);
         Some(current)
     }
@@ -373,7 +375,8 @@ impl ShareGroup {
         self.storage.advance(&mut self.staged, ctx);
         let state = self.staged.head();
         if state.members.is_empty() {
-            (self.target, self.assigning) = (Arc::default(), None);
+            self.target = Arc::default();
+            self.assigning = None;
         } else if self.target.epoch < state.epoch && self.assigning.is_none() {
             let group = self.id.clone();
             let job = ctx.next_job();

@@ -173,7 +173,10 @@ impl Model {
         for (at, outcome) in self.outcomes() {
             for value in values_of(&self.world.log[&at], wanted) {
                 match (outcome, value) {
-                    (Outcome::Counts, None) => (counting, is_pending) = (None, false),
+                    (Outcome::Counts, None) => {
+                        counting = None;
+                        is_pending = false;
+                    }
                     (Outcome::Counts, Some(value)) => counting = Some(value.clone()),
                     (Outcome::Pending, Some(value)) => is_pending |= value.topic_id == self.topic_id(),
                     _ => {}

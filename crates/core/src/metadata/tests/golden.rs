@@ -78,7 +78,8 @@ fn with_elr(mut record: Record, elr: &[i32], unclean: i32) -> Record {
         Record::PartitionChange { change, .. } => (&mut change.elr, &mut change.last_unclean_epoch),
         other => unreachable!("{} has no ELR", other.name()),
     };
-    (*fields.0, *fields.1) = (elr.iter().copied().map(NodeId).collect(), LeaderEpoch(unclean));
+    *fields.0 = elr.iter().copied().map(NodeId).collect();
+    *fields.1 = LeaderEpoch(unclean);
     record
 }
 

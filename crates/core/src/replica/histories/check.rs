@@ -77,7 +77,8 @@ impl Check {
         let mut committed = lead.committed;
         let mut deleted = lead.deleted;
         for (_, later) in self.leaders.range(epoch..).skip(1) {
-            (committed, deleted) = (committed.min(later.committed), deleted.min(later.deleted));
+            committed = committed.min(later.committed);
+            deleted = deleted.min(later.deleted);
         }
         if disk.start < deleted {
             return Err(format!(

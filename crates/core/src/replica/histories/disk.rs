@@ -101,8 +101,10 @@ impl Disk {
             }
             Write::Restart { start } => {
                 self.truncate(self.start);
-                (self.start, self.durable, self.submitted, self.high_watermark) =
-                    (start, start, start, start);
+                self.start = start;
+                self.durable = start;
+                self.submitted = start;
+                self.high_watermark = start;
                 Event::Truncated
             }
         }

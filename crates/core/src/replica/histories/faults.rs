@@ -18,7 +18,9 @@ impl World {
         self.totals.crashes += u64::from(is_counted);
         let has_power = is_async || !node.has_failed && self.dice.one_in(3);
         node.disk.crash(!has_power, &mut self.dice);
-        (node.producing, node.has_failed, node.hangs_until) = (None, false, 0);
+        node.producing = None;
+        node.has_failed = false;
+        node.hangs_until = 0;
         node.is_shutting_down = false;
         node.slots.clear();
         self.note(|_| format!("node {} crashes", at + 1));

@@ -12,7 +12,8 @@ const HUNG_ROUNDS: u64 = 25;
 impl World {
     /// Without faults a leader is found, a new record is committed, and all replicas are in sync and equal.
     pub fn heal(&mut self) -> Result<(), String> {
-        (self.loss, self.is_healing) = (0, true);
+        self.loss = 0;
+        self.is_healing = true;
         let absent = self.draw_absent();
         self.note(|_| format!("the faults end; {absent:?} does not return"));
         if let Some(at) = absent {

@@ -36,7 +36,9 @@ impl World {
         if replica.partition().is_none() && node.disk.end() == 0 {
             return Ok(());
         }
-        (node.disk, node.producing, node.high_watermark) = (Disk::default(), None, 0);
+        node.disk = Disk::default();
+        node.producing = None;
+        node.high_watermark = 0;
         node.slots.clear();
         node.replica = Some(Replica::new(node.id, self.settings, node.disk.open()));
         self.totals.deleted_replicas += 1;

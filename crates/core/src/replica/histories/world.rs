@@ -99,8 +99,8 @@ impl World {
         let min_isr = 1 + dice.index(2);
         let flush_mode = if dice.one_in(8) { FlushMode::Async } else { FlushMode::Sync };
         let mut settings = Settings::new(flush_mode, min_isr);
-        (settings.lag_time_max, settings.write_time_max) =
-            (Duration::from_millis(300), Duration::from_millis(600));
+        settings.lag_time_max = Duration::from_millis(300);
+        settings.write_time_max = Duration::from_millis(600);
         #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
         let start = Instant::now();
         World {

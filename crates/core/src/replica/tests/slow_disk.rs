@@ -71,7 +71,8 @@ impl Replicas {
                 }
                 Action::Resign { .. } => {
                     self.isr.retain(|member| *member != node);
-                    (self.leader, self.leader_epoch) = (self.isr[0], self.leader_epoch + 1);
+                    self.leader = self.isr[0];
+                    self.leader_epoch += 1;
                     self.publish();
                 }
                 Action::ReportSlowDisk { .. } => self.reported.push(node),

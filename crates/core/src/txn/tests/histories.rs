@@ -130,7 +130,9 @@ impl World {
                     _ => None,
                 };
                 assert!(client.producer.is_none_or(|producer| producer.epoch <= LAST_EPOCH));
-                (client.number, client.has_written, client.has_failed) = (client.number + 1, false, false);
+                client.number += 1;
+                client.has_written = false;
+                client.has_failed = false;
                 match (request, response) {
                     (Request::End { is_commit, .. }, Ok(_)) => self.decided(label, is_commit),
                     (Request::End { is_commit: true, .. }, Err(_)) => {}
@@ -155,7 +157,8 @@ impl World {
         let written = self.partitions.entry((to, marker.producer_id)).or_default();
         let position = Some((marker.coordinator_epoch, marker.prepare_offset));
         if position > written.last_marker && marker.producer_epoch >= written.epoch {
-            (written.last_marker, written.epoch) = (position, marker.producer_epoch);
+            written.last_marker = position;
+            written.epoch = marker.producer_epoch;
             let ended = std::mem::take(&mut written.open);
             assert!(ended.len() <= 1, "one marker ends {ended:?}");
             ended.into_iter().for_each(|label| self.decided(label, marker.is_commit));

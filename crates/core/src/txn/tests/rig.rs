@@ -134,7 +134,8 @@ impl Rig {
     /// Replaces the coordinator by one that loads the log, which has the first `kept` pending appends.
     pub fn fail_over(&mut self, kept: usize, has_new_epoch: bool) {
         self.log.extend(self.appends.drain(..).take(kept).flat_map(|(_, records)| records));
-        (self.markers, self.needs_id) = (None, false);
+        self.markers = None;
+        self.needs_id = false;
         self.epoch.0 += i32::from(has_new_epoch);
         let mut loader = Loader::new(self.config, self.epoch);
         for (offset, record) in self.log.iter().enumerate() {

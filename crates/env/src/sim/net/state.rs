@@ -238,7 +238,9 @@ impl State {
             let by = self.now + self.delay(src, dst);
             let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
             pipe.flight.iter_mut().for_each(|(arrival, _)| *arrival = by.min(*arrival));
-            (pipe.last_arrival, pipe.wire_free, pipe.delivery) = (pipe.last_arrival.min(by), self.now, false);
+            pipe.last_arrival = pipe.last_arrival.min(by);
+            pipe.wire_free = self.now;
+            pipe.delivery = false;
             self.schedule_delivery(id, side);
         }
     }
@@ -382,7 +384,8 @@ impl State {
     pub(super) fn vanish(&mut self, id: u64, side: Side) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let end = &mut conn.ends[side];
-        (end.open, end.held) = (false, false);
+        end.open = false;
+        end.held = false;
         self.dropped.extend(end.reader.take());
         self.dropped.extend(end.writer.take());
         conn.pipes[1 - side].forget_received();

@@ -67,7 +67,8 @@ impl Background {
         ring.is_preparing &= !matches!(done, BackgroundDone::Prepared(..));
         match done {
             BackgroundDone::Prepared(index, len, Ok(file)) => {
-                (self.needs_next_file, self.growth) = (false, RingGrowth::Allowed);
+                self.needs_next_file = false;
+                self.growth = RingGrowth::Allowed;
                 ring.prepared(index, file, len);
             }
             BackgroundDone::Prepared(_, _, Err(error)) => {

@@ -168,7 +168,10 @@ impl JournalContent {
                 Tail::Newer { version } => {
                     return Err(DirError::NewerJournal { dir: files.dir(), file: path.to_owned(), version })
                 }
-                Tail::Corrupt { next } => (at, corrupt_from) = (next, Some(scan.end as u64)),
+                Tail::Corrupt { next } => {
+                    at = next;
+                    corrupt_from = Some(scan.end as u64);
+                }
             }
         }
     }

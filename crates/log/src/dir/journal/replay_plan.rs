@@ -49,7 +49,10 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
         plan.next_sequence = sequence + 1;
         match frame {
             // The checkpoint includes the states from all frames before it.
-            JournalFrame::Checkpoint { logs, .. } => (plan.logs, plan.written) = (logs, BTreeMap::new()),
+            JournalFrame::Checkpoint { logs, .. } => {
+                plan.logs = logs;
+                plan.written = BTreeMap::new();
+            }
             JournalFrame::GroupCommit(entries) if sequence >= live_from => {
                 entries.into_iter().for_each(|entry| plan.entry(entry));
             }

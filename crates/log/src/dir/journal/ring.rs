@@ -230,10 +230,12 @@ impl Ring {
     /// Records that a write is durable, with the entries of its group commit and the segments of their ranges.
     pub fn written(&mut self, write: &PlannedWrite, entries: &[Entry], files: &BTreeMap<SegmentKey, File>) {
         if let Some((first_sequence, live_from)) = write.checkpoint {
-            (self.active, self.is_rotating) = (Some(write.index), false);
+            self.active = Some(write.index);
+            self.is_rotating = false;
             let file = &mut self.files[write.index];
             assert!(file.dirty.is_empty(), "a ring file is used again with ranges that are nowhere else");
-            (file.first_sequence, file.position) = (first_sequence, 0);
+            file.first_sequence = first_sequence;
+            file.position = 0;
             self.live_from = live_from;
             self.live.retain(|_, sequence| *sequence >= live_from);
         }
@@ -292,7 +294,8 @@ impl Ring {
 
     /// Takes over a prepared file with this length.
     pub fn prepared(&mut self, index: usize, file: File, len: u64) {
-        (self.files[index].file, self.files[index].len) = (Some(file), len);
+        self.files[index].file = Some(file);
+        self.files[index].len = len;
     }
 
     /// The next background task, which prepares or frees the file that follows the active one. The first file is

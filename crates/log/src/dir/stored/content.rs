@@ -34,7 +34,8 @@ impl<'a> Content<'a> {
             let mut bytes = Vec::from(self.file.read_at(position, len).await?);
             bytes.resize(len, 0);
             overlay(&mut bytes, position, self.operations);
-            (self.window, self.window_at) = (bytes.into(), position);
+            self.window = bytes.into();
+            self.window_at = position;
         }
         Ok(self.window.slice((position - self.window_at) as usize..))
     }

@@ -46,7 +46,8 @@ impl SegmentScan<'_> {
             let at = position;
             let found = match self.batch_at(at, expected).await? {
                 Some(batch) => {
-                    (position, expected) = (at + batch.bytes.len() as u64, batch.header.next_offset());
+                    position = at + batch.bytes.len() as u64;
+                    expected = batch.header.next_offset();
                     Found::Batch { file, position: at, batch }
                 }
                 None if expected >= self.flushed => {

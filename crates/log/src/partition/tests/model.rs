@@ -170,7 +170,8 @@ impl World {
         options.group_commit = GroupCommitHandle::new(Arc::new(self.synced.clone()));
         let recorded = {
             let journal = self.synced.1.lock();
-            (options.epochs, options.high_watermark) = (journal.epochs.clone(), journal.high_watermark);
+            options.epochs = journal.epochs.clone();
+            options.high_watermark = journal.high_watermark;
             // An epoch is durable before its records, whatever a crash leaves.
             options.is_journal_corrupt = true;
             journal.high_watermark

@@ -92,7 +92,10 @@ impl Fetcher {
             match Leaders::read(&mut self.client, self.topics.iter().map(String::as_str), Operation::Read)
                 .await
             {
-                Ok(leaders) => (self.leaders, self.refresh_at) = (leaders, clock::now() + METADATA_AGE_MAX),
+                Ok(leaders) => {
+                    self.leaders = leaders;
+                    self.refresh_at = clock::now() + METADATA_AGE_MAX;
+                }
                 Err(error) => error.keep_in(worst),
             }
         }

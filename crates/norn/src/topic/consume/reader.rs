@@ -86,7 +86,8 @@ impl Reader {
             Some(until) => self.locate(partitions, until, self.fetcher.read_committed).await?,
             None => BTreeMap::new(),
         };
-        (self.next, self.limits) = (Offsets::new(), Offsets::new());
+        self.next = Offsets::new();
+        self.limits = Offsets::new();
         for (partition, at) in self.locate(partitions, self.range.from, self.fetcher.read_committed).await? {
             let limits =
                 [until.get(&partition).map(|until| until.offset), self.range.exit_at_end.then_some(at.end)];

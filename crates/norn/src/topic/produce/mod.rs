@@ -135,7 +135,8 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
         let now_ms = clock::wall_ms();
         let mut invalid = None;
         for line in lines {
-            (number, bytes) = (number + 1, bytes + line.len() as u64);
+            number += 1;
+            bytes += line.len() as u64;
             if asked.skips(&line) {
                 continue;
             }

@@ -194,8 +194,8 @@ impl Producer {
             return Err(Grant::topic(Operation::Write, &self.topic).denied(what()));
         }
         ClientError::check(what, response.error_code, None)?;
-        (self.options.producer_id, self.options.producer_epoch) =
-            (ProducerId(response.producer_id.0), ProducerEpoch(response.producer_epoch));
+        self.options.producer_id = ProducerId(response.producer_id.0);
+        self.options.producer_epoch = ProducerEpoch(response.producer_epoch);
         Ok(())
     }
 }

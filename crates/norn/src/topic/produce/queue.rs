@@ -83,7 +83,8 @@ impl Queue {
             }
             // Had an earlier sending been written, the sequences of the smaller batches would be rejected.
             Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge) if records > 1 => {
-                (self.records_max, self.sent) = (records / 2, None);
+                self.records_max = records / 2;
+                self.sent = None;
                 Outcome::Split
             }
             Some(ErrorCode::UnknownProducerId | ErrorCode::OutOfOrderSequenceNumber)
@@ -97,7 +98,8 @@ impl Queue {
 
     /// Goes on as another producer.
     pub fn restart(&mut self, options: BatchOptions) {
-        (self.options, self.sent) = (BatchOptions { base_sequence: Sequence(0), ..options }, None);
+        self.options = BatchOptions { base_sequence: Sequence(0), ..options };
+        self.sent = None;
     }
 }
 

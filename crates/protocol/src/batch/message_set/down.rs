@@ -198,7 +198,8 @@ impl SetWriter {
         }
         skip_to(plain, end)?; // headers
         seal(&mut self.messages[start..]);
-        (self.count, self.next) = (self.count + 1, offset.plus(1));
+        self.count += 1;
+        self.next = offset.plus(1);
         Ok(None)
     }
 }

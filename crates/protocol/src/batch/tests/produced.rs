@@ -61,7 +61,10 @@ fn a_wrong_record_count_is_rejected() {
     for compression in Compression::ALL {
         let batch = one_batch(BatchOptions { compression, ..BatchOptions::default() });
         let counted = |count: i32| {
-            altered(&batch, |header| (header.record_count, header.last_offset_delta) = (count, count - 1))
+            altered(&batch, |header| {
+                header.record_count = count;
+                header.last_offset_delta = count - 1;
+            })
         };
         assert_eq!(validate_produce(&counted(5)), Err(BatchError::BadRecord(3)), "{compression:?}");
         assert_eq!(validate_produce(&counted(2)), Err(BatchError::BadCount(2)), "{compression:?}");
@@ -84,7 +87,8 @@ fn compressed_garbage_is_rejected() {
             let batch = one_batch(BatchOptions { compression: codec, ..BatchOptions::default() });
             let compressed = crate::compression::compress(codec, plain).unwrap();
             let mut header = batch.header;
-            (header.record_count, header.last_offset_delta) = (count, count - 1);
+            header.record_count = count;
+            header.last_offset_delta = count - 1;
             header.set_records_len(compressed.len() as i32);
             header.crc = header.crc_with(&compressed);
             let bytes = Bytes::from([&header.encode()[..], &compressed].concat());

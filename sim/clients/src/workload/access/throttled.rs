@@ -147,7 +147,8 @@ impl<'a> Meter<'a> {
                         continue;
                     };
                     // The rest may be lost, and a session would not name the partition again.
-                    (*unread, empty) = (next..unread.end.min(part.high_watermark), 0);
+                    *unread = next..unread.end.min(part.high_watermark);
+                    empty = 0;
                 }
                 _ => empty += 1,
             }

@@ -45,7 +45,8 @@ async fn drain(actor: &mut Actor, group: ShareGroupPlan) {
         }
         for (tp, stored) in offsets::describe(actor, &mut consumer.group).await.unwrap_or_default() {
             if let Some((start, _)) = bounds.get_mut(&tp).filter(|(start, _)| *start < stored) {
-                (*start, deadline) = (stored, actor.history().now() + MOVES_WITHIN);
+                *start = stored;
+                deadline = actor.history().now() + MOVES_WITHIN;
             }
         }
     }

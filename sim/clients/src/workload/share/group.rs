@@ -138,7 +138,8 @@ impl Group {
             self.forget_membership();
         }
         let response = answer?;
-        (self.epoch, self.is_in_step) = (response.member_epoch, true);
+        self.epoch = response.member_epoch;
+        self.is_in_step = true;
         let interval = Duration::from_millis(response.heartbeat_interval_ms.max(0) as u64);
         self.next_heartbeat = actor.history().now() + interval;
         if let Some(assignment) = response.assignment {
@@ -174,7 +175,9 @@ impl Group {
     }
 
     fn forget_membership(&mut self) {
-        (self.epoch, self.is_in_step, self.next_heartbeat) = (JOINS, false, Duration::ZERO);
+        self.epoch = JOINS;
+        self.is_in_step = false;
+        self.next_heartbeat = Duration::ZERO;
         self.assigned.clear();
     }
 }

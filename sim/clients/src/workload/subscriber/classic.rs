@@ -96,7 +96,8 @@ impl Classic {
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: listed, broker, span }));
         // The next generation gives away what a cooperative member has revoked.
         self.number = self.owned.is_subset(&assigned).then_some(membership);
-        (self.owned, self.synced_on) = (assigned, connection.opened());
+        self.owned = assigned;
+        self.synced_on = connection.opened();
         Ok(())
     }
 

@@ -158,14 +158,16 @@ impl Copier {
             Fence::Consumer(member) => {
                 let (connection, _) = self.caller.connect(actor, &to).await.ok()?;
                 if member.heartbeat(actor, &connection).await != Ok(0) {
-                    (self.caller, self.committed) = (Caller::default(), None);
+                    self.caller = Caller::default();
+                    self.committed = None;
                     return None;
                 }
                 // No transaction is open.
                 member.release(actor);
                 let owned = Some(Vec::from_iter(member.owned().keys().cloned()));
                 if self.assigned != owned {
-                    (self.assigned, self.committed) = (owned, None);
+                    self.assigned = owned;
+                    self.committed = None;
                 }
                 return self.assigned.clone();
             }
@@ -179,7 +181,8 @@ impl Copier {
             None => match membership.join(actor, &connection, TOPICS[0], self.input.len() as i32).await {
                 Ok(own) => {
                     let assigned = self.input.iter().filter(|tp| own.contains(&tp.partition));
-                    (self.assigned, self.committed) = (Some(assigned.cloned().collect()), None);
+                    self.assigned = Some(assigned.cloned().collect());
+                    self.committed = None;
                     return self.assigned.clone();
                 }
                 Err(JoinError::Error(error)) => Some(error),

@@ -131,8 +131,10 @@ impl Producer {
         if producer_id < 0 || !(0..i16::MAX).contains(&epoch) || !is_next {
             actor.unexpected(format!("{:?} got producer id {producer_id} and epoch {epoch}", self.me));
         }
-        (self.me.producer_id, self.me.epoch) = (producer_id, epoch);
-        (self.needs_epoch, self.has_strays) = (false, false);
+        self.me.producer_id = producer_id;
+        self.me.epoch = epoch;
+        self.needs_epoch = false;
+        self.has_strays = false;
         self.sequences.clear();
         self.renewed = actor.history().now();
     }

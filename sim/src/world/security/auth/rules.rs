@@ -66,7 +66,8 @@ impl State {
         if index > self.newest.0 {
             self.newest.0 = index;
             if self.newest.1 != *rules {
-                (self.newest.1, self.changed) = (rules.clone(), index);
+                self.newest.1 = rules.clone();
+                self.changed = index;
             }
         }
         let has_restarted = self.indexes.insert(host, index).is_some_and(|before| index < before);

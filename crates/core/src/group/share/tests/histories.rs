@@ -44,7 +44,8 @@ impl World {
             0..=4 => self.send(member, false),
             5..=7 => self.send(member, true),
             8 if self.clients[member].pending.is_none() => {
-                (self.clients[member].subscription, self.clients[member].is_known) = (choice / 3 % 3, false)
+                self.clients[member].subscription = choice / 3 % 3;
+                self.clients[member].is_known = false;
             }
             9..=15 => self.rig.end_append(Ok(())),
             16 => self.rig.end_append(Err(ErrorCode::NotEnoughReplicas)),
@@ -88,13 +89,17 @@ impl World {
             match answer.map_err(|refusal| refusal.code) {
                 _ if loses => {}
                 Ok(answer) if answer.member_epoch > 0 => {
-                    (client.epoch, client.is_known) = (answer.member_epoch, true);
+                    client.epoch = answer.member_epoch;
+                    client.is_known = true;
                     client.assignment = answer.assignment.unwrap_or_else(|| client.assignment.clone());
                 }
                 Ok(_)
                 | Err(
                     ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::GroupIdNotFound,
-                ) => (client.epoch, client.assignment) = (0, Arc::default()),
+                ) => {
+                    client.epoch = 0;
+                    client.assignment = Arc::default();
+                }
                 Err(_) => {}
             }
         }

@@ -152,7 +152,8 @@ impl Client {
                 self.fail(*error);
             }
             Response::Join(join) => {
-                (self.id, self.epoch) = (join.member_id.clone(), join.generation);
+                self.id = join.member_id.clone();
+                self.epoch = join.generation;
                 self.syncs_with = Some(lead(&join.members, partitions));
             }
             Response::Sync(SyncResponse { error: Some(error), .. }) | Response::Heartbeat(Err(error)) => {
@@ -198,7 +199,9 @@ impl Client {
     pub(super) fn lose_all(&mut self) {
         // A response that is still on its way may give it an epoch again.
         self.sends_all |= !self.is_classic;
-        (self.epoch, self.owned, self.assigned) = (0, Partitions::new(), Partitions::new());
+        self.epoch = 0;
+        self.owned = Partitions::new();
+        self.assigned = Partitions::new();
     }
 }
 

@@ -119,7 +119,8 @@ impl Run {
             Op::Revoke(client) => self.clients.get_mut(&client).into_iter().for_each(Client::revoke),
             Op::TogglePattern(client) => {
                 if let Some(client) = self.clients.get_mut(&client) {
-                    (client.has_pattern, client.sends_all) = (!client.has_pattern, true);
+                    client.has_pattern = !client.has_pattern;
+                    client.sends_all = true;
                 }
             }
             Op::Leave(client) => {
