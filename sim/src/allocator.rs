@@ -18,9 +18,10 @@ struct Allocator {
 impl Allocator {
     #[inline(always)]
     fn chosen(&self) -> &dyn GlobalAlloc {
-        match self.is_randomised.get_or_init(crate::run::aslr) {
-            true => &System,
-            false => &MiMalloc,
+        if self.is_randomised.get_or_init(crate::run::aslr) {
+            &System
+        } else {
+            &MiMalloc
         }
     }
 }

@@ -63,9 +63,10 @@ fn partition(word: &str) -> Option<String> {
 }
 
 fn plain(word: &str) -> String {
-    match is_id(word) {
-        true => "ID".to_owned(),
-        false => NUMBER.replace_all(word, "#").into_owned(),
+    if is_id(word) {
+        "ID".to_owned()
+    } else {
+        NUMBER.replace_all(word, "#").into_owned()
     }
 }
 

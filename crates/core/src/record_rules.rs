@@ -108,9 +108,10 @@ impl InvalidRecords {
 
     /// Kafka's `LogValidator.processRecordErrors`.
     pub fn error_code(&self) -> ErrorCode {
-        match self.timestamps {
-            true => ErrorCode::InvalidTimestamp,
-            false => ErrorCode::InvalidRecord,
+        if self.timestamps {
+            ErrorCode::InvalidTimestamp
+        } else {
+            ErrorCode::InvalidRecord
         }
     }
 

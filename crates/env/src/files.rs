@@ -14,9 +14,10 @@ pub async fn read(path: &Path) -> io::Result<Bytes> {
     let content = crate::sim::world().files.read(path)?;
     #[cfg(not(madsim))]
     let content = real::read(path.to_owned()).await?;
-    match content.len() as u64 <= FILE_BYTES_MAX {
-        true => Ok(content),
-        false => Err(io::Error::other(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20))),
+    if content.len() as u64 <= FILE_BYTES_MAX {
+        Ok(content)
+    } else {
+        Err(io::Error::other(format!("it is longer than {} MiB", FILE_BYTES_MAX >> 20)))
     }
 }
 

@@ -231,9 +231,10 @@ pub fn shutdown() -> (ShutdownTrigger, Shutdown) {
 
 /// The cores that this process may use. Always two in simulation, where a run must not depend on its machine.
 pub fn cores() -> usize {
-    match cfg!(madsim) {
-        true => 2,
-        false => std::thread::available_parallelism().map_or(1, usize::from),
+    if cfg!(madsim) {
+        2
+    } else {
+        std::thread::available_parallelism().map_or(1, usize::from)
     }
 }
 

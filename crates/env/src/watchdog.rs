@@ -132,11 +132,9 @@ fn stack_of(thread: &Thread) -> String {
     // The handler's frames come before those of the task, and the executor's come after.
     let own = stack.lines().skip_while(|line| !line.contains("store_frames")).skip(1);
     let own: Vec<&str> = own.take_while(|line| !line.contains("wait_report/registry.rs")).collect();
-    match own.is_empty() {
-        true => format!(
-            "unknown: thread {} waits in the kernel, or the program has no debug information",
-            thread.id
-        ),
-        false => own.join("\n"),
+    if own.is_empty() {
+        format!("unknown: thread {} waits in the kernel, or the program has no debug information", thread.id)
+    } else {
+        own.join("\n")
     }
 }

@@ -77,9 +77,10 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
         return Err(RecoveryError::NoData { dirs }.into());
     }
     let mut survivor = Survivor::open(&config).await?;
-    let outcome = match asked.report {
-        true => Ok(survivor.report().encode()),
-        false => plan_and_carry_out(asked, &mut survivor, reports).await,
+    let outcome = if asked.report {
+        Ok(survivor.report().encode())
+    } else {
+        plan_and_carry_out(asked, &mut survivor, reports).await
     };
     survivor.close().await;
     Ok(outcome?)
@@ -179,11 +180,10 @@ fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
         );
         return lines.join("\n") + "\n";
     }
-    lines.push(match plan.joiners.is_empty() {
-        true => "Start it.".to_owned(),
-        false => {
-            format!("Run the same command on the other survivors ({}), and start all.", list(&plan.joiners))
-        }
+    lines.push(if plan.joiners.is_empty() {
+        "Start it.".to_owned()
+    } else {
+        format!("Run the same command on the other survivors ({}), and start all.", list(&plan.joiners))
     });
     lines.push("Then start new nodes, give them votes with `norn node add`, and drop the lost ones with `norn node remove`.".to_owned());
     lines.push(

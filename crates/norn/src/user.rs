@@ -224,11 +224,12 @@ async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
     }
     let read = norn_env::text::decode(&read).unwrap_or_default();
     let line = read.trim_end_matches(['\r', '\n']);
-    match !line.contains('\n') && (1..=PASSWORD_BYTES_MAX).contains(&line.len()) {
-        true => Ok(line.into()),
-        false => Err(Failed::because(format!(
+    if !line.contains('\n') && (1..=PASSWORD_BYTES_MAX).contains(&line.len()) {
+        Ok(line.into())
+    } else {
+        Err(Failed::because(format!(
             "a password must be one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
-        ))),
+        )))
     }
 }
 

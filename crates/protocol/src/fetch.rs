@@ -242,9 +242,10 @@ impl<F> Writer<F> {
         }
         let len = partition.records_len();
         let len = i32::try_from(len).map_err(|_| format!("{len} bytes of records for one partition"))?;
-        match self.flexible() {
-            true => put_uvarint(&mut self.buf, len as u32 + 1),
-            false => self.buf.put_i32(len),
+        if self.flexible() {
+            put_uvarint(&mut self.buf, len as u32 + 1);
+        } else {
+            self.buf.put_i32(len);
         }
         if len > 0 {
             self.records_len += len as u64;
@@ -317,9 +318,10 @@ impl<F> Writer<F> {
 
     fn string(&mut self, text: &str) -> Result<(), String> {
         let len = i16::try_from(text.len()).map_err(|_| format!("a string of {} bytes", text.len()))?;
-        match self.flexible() {
-            true => put_uvarint(&mut self.buf, len as u32 + 1),
-            false => self.buf.put_i16(len),
+        if self.flexible() {
+            put_uvarint(&mut self.buf, len as u32 + 1);
+        } else {
+            self.buf.put_i16(len);
         }
         self.buf.put_slice(text.as_bytes());
         Ok(())
@@ -330,9 +332,10 @@ impl<F> Writer<F> {
             None => -1,
             Some(len) => i32::try_from(len).map_err(|_| format!("an array of {len} elements"))?,
         };
-        match self.flexible() {
-            true => put_uvarint(&mut self.buf, (len + 1) as u32),
-            false => self.buf.put_i32(len),
+        if self.flexible() {
+            put_uvarint(&mut self.buf, (len + 1) as u32);
+        } else {
+            self.buf.put_i32(len);
         }
         Ok(())
     }

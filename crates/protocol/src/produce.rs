@@ -202,9 +202,10 @@ impl Decoder<'_> {
     }
 
     fn tags(&mut self) -> Result<(), WireError> {
-        match self.flexible {
-            true => self.reader.skip_tags(),
-            false => Ok(()),
+        if self.flexible {
+            self.reader.skip_tags()
+        } else {
+            Ok(())
         }
     }
 }

@@ -103,11 +103,10 @@ impl RequestHead {
         let body = |reason: String| RequestError::Body { key: api.key, version: self.version, reason };
         layout::check(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?;
         let version = legacy::codec_version(api.key, self.version);
-        let bytes = match version == self.version {
-            true => self.body.clone(),
-            false => {
-                legacy::request(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?
-            }
+        let bytes = if version == self.version {
+            self.body.clone()
+        } else {
+            legacy::request(api.key, self.version, &self.body).map_err(|error| body(error.to_string()))?
         };
         let decode = |mut from: Bytes| R::decode(&mut from, version);
         let error = match decode(bytes.clone()) {

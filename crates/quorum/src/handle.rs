@@ -94,9 +94,10 @@ impl Quorum {
         deadline: Instant,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
         norn_env::observe!(crate::Observation::Proposed { term, command: command.clone() });
-        let answer = match term.is_some() && self.has_rejected.load(Relaxed) {
-            true => Err(ProposeError::Busy),
-            false => self.submit(command, term, deadline),
+        let answer = if term.is_some() && self.has_rejected.load(Relaxed) {
+            Err(ProposeError::Busy)
+        } else {
+            self.submit(command, term, deadline)
         };
         self.has_rejected.store(term.is_some() && answer.is_err(), Relaxed);
         async move {

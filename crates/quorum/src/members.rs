@@ -311,9 +311,10 @@ impl Members {
             moved: all.moved.into_iter().collect(),
             ended: ended.collect::<Result<_, Fatal>>()?,
             // Earlier builds did not change the voters, and stated none here.
-            voters: match all.voters.is_empty() {
-                true => (1..=founders.len() as u64).collect(),
-                false => all.voters.into_iter().collect(),
+            voters: if all.voters.is_empty() {
+                (1..=founders.len() as u64).collect()
+            } else {
+                all.voters.into_iter().collect()
             },
             founders,
             last_raft_id: all.last_raft_id,

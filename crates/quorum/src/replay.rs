@@ -134,9 +134,10 @@ impl Replay {
     pub fn finish(mut self, snapshot: Option<SnapshotMetadata>) -> Result<Replayed, ReplayError> {
         let snapshot = snapshot.unwrap_or_default();
         if self.records == 0 {
-            return match snapshot.index <= FOUNDING.0 {
-                true => Ok(Replayed::default()),
-                false => Err(ReplayError { index: snapshot.index, what: "the snapshot has no WAL" }),
+            return if snapshot.index <= FOUNDING.0 {
+                Ok(Replayed::default())
+            } else {
+                Err(ReplayError { index: snapshot.index, what: "the snapshot has no WAL" })
             };
         }
         if self.recorded > snapshot.index || snapshot.index == 0 {
@@ -165,9 +166,10 @@ impl Replay {
     fn join(&mut self, snapshot: &SnapshotMetadata) -> Result<(u64, u64), ReplayError> {
         let index = snapshot.index;
         let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) else {
-            return match self.base.as_ref().is_none_or(|base| base.index == index) {
-                true => Ok((index, snapshot.term)),
-                false => Err(ReplayError { index, what: "the entries before the snapshot are missing" }),
+            return if self.base.as_ref().is_none_or(|base| base.index == index) {
+                Ok((index, snapshot.term))
+            } else {
+                Err(ReplayError { index, what: "the entries before the snapshot are missing" })
             };
         };
         if first.index > index + 1 || last.index < index {

@@ -105,9 +105,10 @@ impl Reader {
             return Err(QuorumError::SnapshotNewer { file: reader.path, version });
         }
         reader.metadata = reader.decode_metadata(&mut payload)?;
-        match reader.metadata.index == index {
-            true => Ok(reader),
-            false => Err(reader.corrupt("the index in its name is wrong")),
+        if reader.metadata.index == index {
+            Ok(reader)
+        } else {
+            Err(reader.corrupt("the index in its name is wrong"))
         }
     }
 
@@ -161,9 +162,10 @@ impl Reader {
                 Ok(Some(payload))
             }
             Ok(END) if payload.try_get_u64_le().is_ok_and(|count| count == self.chunks) => {
-                match self.at == self.length {
-                    true => Ok(None),
-                    false => Err(self.corrupt("data follows its last frame")),
+                if self.at == self.length {
+                    Ok(None)
+                } else {
+                    Err(self.corrupt("data follows its last frame"))
                 }
             }
             Ok(END) => Err(self.corrupt("chunks are missing")),

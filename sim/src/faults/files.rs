@@ -74,9 +74,10 @@ impl FaultInjector {
             // Half of the flips are near the beginning, where headers and checkpoints are.
             let len =
                 protected_len(host.key, file).min(if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX });
-            match is_lost {
-                true => disks.remove(host.key, &file.path),
-                false => disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8),
+            if is_lost {
+                disks.remove(host.key, &file.path)
+            } else {
+                disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8)
             };
             disks.sync_all(host.key);
             tracing::info!(target: "norn_sim::fault", "{} is damaged", file.path);

@@ -235,9 +235,10 @@ impl FaultInjector {
 
     /// Logs the start of `fault`.
     pub(super) fn announce(&self, fault: &Fault) {
-        match self.mirroring.is_empty() {
-            true => tracing::info!(target: "norn_sim::fault", "{fault}"),
-            false => tracing::info!(target: "norn_sim::fault", "{}", fault.at_source()),
+        if self.mirroring.is_empty() {
+            tracing::info!(target: "norn_sim::fault", "{fault}")
+        } else {
+            tracing::info!(target: "norn_sim::fault", "{}", fault.at_source())
         }
     }
 

@@ -195,9 +195,10 @@ fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
 /// Whether the byte is in the only snapshot, or in an acknowledged write of the newest WAL segment.
 fn is_needed(host: &BrokerHost, files: &[DiskFile], file: &DiskFile, position: u64) -> bool {
     let is_wal = |file: &&DiskFile| file.path.ends_with(".wal");
-    let is_needed_file = match is_wal(&file) {
-        true => files.iter().rfind(is_wal) == Some(file),
-        false => files.iter().filter(|file| !is_wal(file)).count() == 1,
+    let is_needed_file = if is_wal(&file) {
+        files.iter().rfind(is_wal) == Some(file)
+    } else {
+        files.iter().filter(|file| !is_wal(file)).count() == 1
     };
     is_needed_file && position < protected_len(host.key, file)
 }

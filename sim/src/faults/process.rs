@@ -44,9 +44,10 @@ impl FaultInjector {
         let Fault::Reconfigure { broker, ref settings, down_ms } = *fault else { return };
         // There is no way back to the old build once the level may have risen.
         let fault_log = self.fault_log();
-        let needed = match fault_log.any(&["upgrade"]) {
-            true => level_max(&self.brokers[broker]),
-            false => fault_log.newest.image().feature_level().0,
+        let needed = if fault_log.any(&["upgrade"]) {
+            level_max(&self.brokers[broker])
+        } else {
+            fault_log.newest.image().feature_level().0
         };
         let level = settings.get(LEVEL_MAX).and_then(|level| level.parse::<u16>().ok());
         if level.is_some_and(|level| level < needed) {

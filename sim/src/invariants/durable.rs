@@ -146,9 +146,10 @@ impl Log {
             }
             LogObservation::Flushed(end) => {
                 while let Some(append) = self.unflushed.pop_front_if(|append| append.end <= *end) {
-                    match append.copy.upgrade().is_some_and(|frame| frame.is_durable(host)) {
-                        true => self.journaled.push(append),
-                        false => append.check_segment(host, "has no durable copy")?,
+                    if append.copy.upgrade().is_some_and(|frame| frame.is_durable(host)) {
+                        self.journaled.push(append)
+                    } else {
+                        append.check_segment(host, "has no durable copy")?
                     }
                 }
             }

@@ -52,9 +52,10 @@ impl Hunter {
 
     /// The command that reproduces the failure of `check`.
     pub fn again(&self, mutant: &Mutant, check: &str, id: &RunId) -> String {
-        let verdict = match check == Verdict::Nondeterminism.name() {
-            true => Verdict::Nondeterminism,
-            false => Verdict::Correctness,
+        let verdict = if check == Verdict::Nondeterminism.name() {
+            Verdict::Nondeterminism
+        } else {
+            Verdict::Correctness
         };
         self.job(mutant, id).again(verdict)
     }
@@ -131,9 +132,10 @@ fn suffices(mutant: &Mutant, report: &Report) -> bool {
 
 /// Runs a seed in the way that can detect the mutant: nondeterminism needs two runs.
 fn run(mutant: &Mutant, job: &Job) -> Report {
-    match mutant.lists(Verdict::Nondeterminism.name()) {
-        true => determinism::run(job),
-        false => job.run_confirmed(),
+    if mutant.lists(Verdict::Nondeterminism.name()) {
+        determinism::run(job)
+    } else {
+        job.run_confirmed()
     }
 }
 

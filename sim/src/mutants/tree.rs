@@ -94,9 +94,10 @@ impl Tree {
         let mut together = vec![];
         let mut alone = vec![];
         for mutant in mutants {
-            match mutant.own_build || apply(&stage, mutant, &[]).is_err() {
-                true => alone.push(mutant),
-                false => together.push(mutant),
+            if mutant.own_build || apply(&stage, mutant, &[]).is_err() {
+                alone.push(mutant)
+            } else {
+                together.push(mutant)
             }
         }
         Ok((together, alone))

@@ -136,9 +136,10 @@ fn removed(before: &Tape, small: &Tape) -> String {
         .iter()
         .filter(|topic| small.clients.topics.iter().all(|kept| kept.name != topic.name));
     all.extend(topics.map(|topic| format!("topic {}", topic.name)));
-    match all.is_empty() {
-        true => "nothing".to_owned(),
-        false => all.join(", "),
+    if all.is_empty() {
+        "nothing".to_owned()
+    } else {
+        all.join(", ")
     }
 }
 

@@ -35,11 +35,10 @@ pub fn write(
         case.set_time(Duration::from_secs_f64(report.wall_s.max(0.0)));
         suite.add_test_case(case);
     }
-    let status = match summary.harness.is_empty() {
-        true => TestCaseStatus::success(),
-        false => {
-            failed(Verdict::Harness, "the sweep proves too little".to_owned(), summary.harness.join("\n"))
-        }
+    let status = if summary.harness.is_empty() {
+        TestCaseStatus::success()
+    } else {
+        failed(Verdict::Harness, "the sweep proves too little".to_owned(), summary.harness.join("\n"))
     };
     suite.add_test_case(TestCase::new("harness", status));
     let mut junit = Junit::new("norn-sim");

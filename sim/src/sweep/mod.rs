@@ -112,9 +112,10 @@ impl SweepArgs {
 
     /// How many of these seeds the sweep runs.
     fn count_in(&self, seeds: &Range<u64>) -> u64 {
-        match self.clusters || self.tiered {
-            true => seeds.clone().filter(|seed| self.selects(*seed)).count() as u64,
-            false => self.shard.count_in(seeds),
+        if self.clusters || self.tiered {
+            seeds.clone().filter(|seed| self.selects(*seed)).count() as u64
+        } else {
+            self.shard.count_in(seeds)
         }
     }
 }

@@ -33,9 +33,10 @@ impl Progress {
         }
         self.shown = Instant::now();
         self.line_open = self.terminal;
-        match self.terminal {
-            true => eprint!("\r\x1b[K{}", line()),
-            false => eprintln!("{}", line()),
+        if self.terminal {
+            eprint!("\r\x1b[K{}", line())
+        } else {
+            eprintln!("{}", line())
         }
     }
 

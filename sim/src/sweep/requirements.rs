@@ -70,9 +70,10 @@ pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize)
 pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Vec<&str> {
     let unmet = Vec::from_iter(probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()));
     let has_common = unmet.len() > probes.len() / RARE_PROBES_ONE_IN;
-    match is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) {
-        true => unmet,
-        false => vec![],
+    if is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) {
+        unmet
+    } else {
+        vec![]
     }
 }
 

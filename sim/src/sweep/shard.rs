@@ -46,9 +46,10 @@ impl FromStr for Shard {
         let (index, count) = text.split_once('/').ok_or("expected I/N, for example 1/8")?;
         let number = |text: &str| text.trim().parse::<u64>().map_err(|error| format!("{text}: {error}"));
         let shard = Shard { index: number(index)?, count: number(count)? };
-        match (1..=shard.count).contains(&shard.index) {
-            true => Ok(shard),
-            false => Err(format!("the first number must be from 1 to {}", shard.count)),
+        if (1..=shard.count).contains(&shard.index) {
+            Ok(shard)
+        } else {
+            Err(format!("the first number must be from 1 to {}", shard.count))
         }
     }
 }

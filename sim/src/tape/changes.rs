@@ -187,9 +187,10 @@ fn throttle(rng: &Stream, for_ms: u64) -> Fault {
 
 /// Most moves take milliseconds, unless they are throttled.
 fn cancel_after_ms(rng: &Stream) -> u64 {
-    match rng.chance(CANCELLED) {
-        true => rng.range(1..*rng.pick(&[20, 200, 3_000])),
-        false => 0,
+    if rng.chance(CANCELLED) {
+        rng.range(1..*rng.pick(&[20, 200, 3_000]))
+    } else {
+        0
     }
 }
 

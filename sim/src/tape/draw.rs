@@ -235,10 +235,7 @@ fn phases(rng: &Stream, class: &Class) -> Phases {
 
 fn broker(rng: &Stream, index: usize, disk: DiskSpeed) -> BrokerNode {
     let wrong_clock = rng.chance(0.5);
-    let clock = |range: u64| match wrong_clock {
-        true => rng.range(0..2 * range) as i64 - range as i64,
-        false => 0,
-    };
+    let clock = |range: u64| if wrong_clock { rng.range(0..2 * range) as i64 - range as i64 } else { 0 };
     BrokerNode {
         clock_offset_ms: clock(120_000),
         clock_drift_ppm: clock(500),

@@ -49,9 +49,10 @@ pub(super) fn lasts_ms(rng: &Stream) -> u64 {
 
 /// How long a process continues after a disk fault.
 fn stays_ms(rng: &Stream) -> u64 {
-    match rng.chance(0.5) {
-        true => 0,
-        false => rng.range(500..STAYS_MS_MAX),
+    if rng.chance(0.5) {
+        0
+    } else {
+        rng.range(500..STAYS_MS_MAX)
     }
 }
 
@@ -82,9 +83,10 @@ fn slowdown(rng: &Stream, world: &World) -> u32 {
 fn metadata_damage(rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
     let has_snapshots =
         world.brokers.iter().any(|node| node.config.contains_key("internal.metadata.snapshot.entries"));
-    let (harm, down_ms) = match has_snapshots && rng.chance(0.4) {
-        true => (MetadataHarm::FlipLeaderSnapshot, 10_000),
-        false => (*rng.pick(&MetadataHarm::OWN), for_ms.min(1_000)),
+    let (harm, down_ms) = if has_snapshots && rng.chance(0.4) {
+        (MetadataHarm::FlipLeaderSnapshot, 10_000)
+    } else {
+        (*rng.pick(&MetadataHarm::OWN), for_ms.min(1_000))
     };
     Fault::MetadataDamage { broker, harm, choice: rng.u64(), down_ms }
 }
@@ -199,9 +201,10 @@ pub(super) fn fault(
 /// A fault that waits for a probe, and strikes at once or within the next few operations of a disk like that of `node`.
 pub(super) fn at_probe(probe: String, within_ms: u64, rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
     let after_us = rng.range(0..*rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]));
-    let strikes: &[Strike] = match rng.chance(0.75) {
-        true => &[Strike::Kill, Strike::PowerLoss, Strike::PowerLoss, Strike::Pause, Strike::DiskStall],
-        false => &[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError],
+    let strikes: &[Strike] = if rng.chance(0.75) {
+        &[Strike::Kill, Strike::PowerLoss, Strike::PowerLoss, Strike::Pause, Strike::DiskStall]
+    } else {
+        &[Strike::DiskFull, Strike::DiskFull, Strike::SyncError, Strike::MetaError]
     };
     Fault::AtProbe { probe, within_ms, after_us, strike: *rng.pick(strikes), for_ms }
 }

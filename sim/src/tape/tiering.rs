@@ -84,9 +84,10 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
             topic.configs.insert("internal.segment.bytes".to_owned(), rng.range(6_000..24_000).to_string());
             // The operator may create that topic again, which only the checks of its share groups follow.
             tiered.extend((topic.name != share_plan::TOPIC).then_some(index));
-            match is_later() {
-                true => later.push(topic.name.clone()),
-                false => topic.configs.extend(topic_settings(rng)),
+            if is_later() {
+                later.push(topic.name.clone())
+            } else {
+                topic.configs.extend(topic_settings(rng))
             }
         }
     }

@@ -217,9 +217,10 @@ impl Timeline {
             }
             _ => {
                 let lane = lanes.of_node(line.node);
-                let (newest, suffix) = match self.lanes[lane].starts_with("source-") {
-                    true => (&mut self.newest_of_source, " (source)"),
-                    false => (&mut self.newest, ""),
+                let (newest, suffix) = if self.lanes[lane].starts_with("source-") {
+                    (&mut self.newest_of_source, " (source)")
+                } else {
+                    (&mut self.newest, "")
                 };
                 for (partition, step) in partitions::steps(&line, lane, newest) {
                     self.partitions.entry(partition + suffix).or_default().push(step);

@@ -68,12 +68,13 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
             (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end })
         }));
         for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
-            let how = match fault_log.has_flipped(topic, partition) {
-                false => difference(one, other).or_else(|| {
+            let how = if fault_log.has_flipped(topic, partition) {
+                difference_beside(one, other, was_corrupted)
+            } else {
+                difference(one, other).or_else(|| {
                     other_start(one, other)
                         .filter(|_| topic == KEPT_TOPIC && !fault_log.tiers.has_offloaded(topic))
-                }),
-                true => difference_beside(one, other, was_corrupted),
+                })
             };
             let how =
                 how.or_else(|| (cleaned_end > 0).then(|| cleaned_difference(whole, other_whole)).flatten());

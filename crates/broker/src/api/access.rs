@@ -316,9 +316,10 @@ impl Restricted {
     /// Waits for the current image once in each request. Audit mode must not slow clients down, and does not wait.
     async fn image_for_denial(&self, need: Need<'_>) -> Arc<Image> {
         let image = self.authorizer.controller.image();
-        match (need.is_strict || self.is_enforced(&image)) && !self.has_caught_up.swap(true, Relaxed) {
-            true => self.authorizer.controller.catch_up().await,
-            false => image,
+        if (need.is_strict || self.is_enforced(&image)) && !self.has_caught_up.swap(true, Relaxed) {
+            self.authorizer.controller.catch_up().await
+        } else {
+            image
         }
     }
 
@@ -340,9 +341,10 @@ impl Restricted {
             reason: self.decide(&image, need.operation, need.resource).into(),
             is_enforced,
         });
-        match is_enforced {
-            true => Err(need.resource.kind.denial()),
-            false => Ok(()),
+        if is_enforced {
+            Err(need.resource.kind.denial())
+        } else {
+            Ok(())
         }
     }
 }

@@ -91,9 +91,10 @@ async fn describe(
             }
         }
         let described = describe_member(member, image);
-        members.push(match version >= MEMBER_TYPE_SINCE {
-            true => described.with_member_type(i8::from(!member.is_classic)),
-            false => described,
+        members.push(if version >= MEMBER_TYPE_SINCE {
+            described.with_member_type(i8::from(!member.is_classic))
+        } else {
+            described
         });
     }
     Ok(DescribedGroup::default()

@@ -114,9 +114,10 @@ async fn admit(
     let access = call.access.lasting();
     Ok(ConsumerHeartbeat {
         group_id: shared_str(&request.group_id),
-        member_id: match request.member_id.is_empty() {
-            true => Arc::from(Uuid::from_bytes(rand::uuid_bytes()).to_string()),
-            false => shared_str(&request.member_id),
+        member_id: if request.member_id.is_empty() {
+            Arc::from(Uuid::from_bytes(rand::uuid_bytes()).to_string())
+        } else {
+            shared_str(&request.member_id)
         },
         member_epoch: request.member_epoch,
         instance_id: nullable_shared_str(&request.instance_id),

@@ -34,13 +34,12 @@ async fn create(call: &Call, creations: &[AclCreation], authorizer: &Authorizer)
         read.push(acl_of(creation));
     }
     let acls: Vec<Acl> = read.iter().flatten().cloned().collect();
-    let failure = match acls.is_empty() {
-        true => None,
-        false => {
-            let created =
-                authorizer.controller.request(Request::CreateAcls { acls }, call.received + REQUEST_TIMEOUT);
-            created.await.err().map(Failure::from)
-        }
+    let failure = if acls.is_empty() {
+        None
+    } else {
+        let created =
+            authorizer.controller.request(Request::CreateAcls { acls }, call.received + REQUEST_TIMEOUT);
+        created.await.err().map(Failure::from)
     };
     let mut results = Vec::with_capacity(read.len());
     for acl in read {

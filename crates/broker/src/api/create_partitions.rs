@@ -44,12 +44,11 @@ pub(super) async fn handle(
     };
     let mut changes =
         Vec::from_iter(topics.iter().filter(|_| !request.validate_only).map(change)).into_iter();
-    let mut item_results = match topics.is_empty() {
-        true => ItemResults::Each(vec![].into_iter()),
-        false => {
-            let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
-            ItemResults::from(mutate(call.quota.as_ref(), controller, create, deadline).await)
-        }
+    let mut item_results = if topics.is_empty() {
+        ItemResults::Each(vec![].into_iter())
+    } else {
+        let create = Request::CreatePartitions { topics, validate_only: request.validate_only };
+        ItemResults::from(mutate(call.quota.as_ref(), controller, create, deadline).await)
     };
     let results: Vec<Result<(), Failure>> = request
         .topics

@@ -8,9 +8,10 @@ use super::{rules::Refusable, Call};
 use crate::server::Reply;
 
 pub(super) async fn handle<R: Refusable>(call: Call, request: R) -> Reply {
-    let error = match call.client.principal().name() == Principal::anonymous().name() {
-        true => ErrorCode::DelegationTokenRequestNotAllowed,
-        false => ErrorCode::DelegationTokenAuthDisabled,
+    let error = if call.client.principal().name() == Principal::anonymous().name() {
+        ErrorCode::DelegationTokenRequestNotAllowed
+    } else {
+        ErrorCode::DelegationTokenAuthDisabled
     };
     call.ready(&request.refusal(call.version, error))
 }

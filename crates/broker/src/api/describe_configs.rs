@@ -64,13 +64,14 @@ pub(super) async fn handle(
                 Ok(settings) => {
                     let keys = resource.configuration_keys.iter().flatten().map(|key| key.as_str());
                     let keys: BTreeSet<&str> = keys.collect();
-                    let is_requested = |setting: &Described| match keys.is_empty() {
-                        // As in Kafka, so that tools take no default for a throttle that was left behind.
-                        true => {
+                    let is_requested = |setting: &Described| {
+                        if keys.is_empty() {
+                            // As in Kafka, so that tools take no default for a throttle that was left behind.
                             setting.source != ConfigSource::Default
                                 || ![LEADER_RATE, FOLLOWER_RATE].contains(&setting.name)
+                        } else {
+                            keys.contains(setting.name)
                         }
-                        false => keys.contains(setting.name),
                     };
                     let requested = settings.into_iter().filter(is_requested);
                     let configs = requested.map(|setting| config_result(setting, &request, call.version));

@@ -80,9 +80,10 @@ fn page_start(request: &DescribeTopicPartitionsRequest) -> Result<Option<(String
     let index = usize::try_from(*partition_index).map_err(|_| ErrorCode::InvalidRequest)?;
     let is_requested =
         request.topics.is_empty() || request.topics.iter().any(|topic| topic.name == *topic_name);
-    match is_requested {
-        true => Ok(Some((topic_name.as_str().to_owned(), index))),
-        false => Err(ErrorCode::InvalidRequest),
+    if is_requested {
+        Ok(Some((topic_name.as_str().to_owned(), index)))
+    } else {
+        Err(ErrorCode::InvalidRequest)
     }
 }
 

@@ -45,9 +45,10 @@ pub(super) async fn handle(
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
     let (denied, denial) = denied_keys(&call, request.key_type, &keys).await;
     // A client without any permission must not create the topic.
-    let topic = match call.access.is_restricted() && keys.iter().all(|key| denied.contains(key)) {
-        true => Err(denial.clone()),
-        false => prepare_topic(&call, request.key_type, controller, creator).await,
+    let topic = if call.access.is_restricted() && keys.iter().all(|key| denied.contains(key)) {
+        Err(denial.clone())
+    } else {
+        prepare_topic(&call, request.key_type, controller, creator).await
     };
     controller.await_elections().await;
     let topic = topic.map(|name| (board.for_clients(controller.image()), name));

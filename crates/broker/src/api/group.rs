@@ -62,9 +62,12 @@ pub(super) fn recheck(
 ) -> impl FnOnce() -> Result<(), ErrorCode> + Send + 'static {
     let access = call.access.lasting();
     let group_id = group_id.clone();
-    move || match access.permits(Operation::Read, Resource::group(&group_id)) {
-        true => Ok(()),
-        false => Err(ErrorCode::GroupAuthorizationFailed),
+    move || {
+        if access.permits(Operation::Read, Resource::group(&group_id)) {
+            Ok(())
+        } else {
+            Err(ErrorCode::GroupAuthorizationFailed)
+        }
     }
 }
 

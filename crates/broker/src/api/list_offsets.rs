@@ -239,9 +239,10 @@ impl Lookup {
 
     /// The offset after the last record that the client may read.
     fn end(&self, view: &View) -> Offset {
-        match self.reads_committed {
-            true => view.last_stable,
-            false => view.high_watermark,
+        if self.reads_committed {
+            view.last_stable
+        } else {
+            view.high_watermark
         }
     }
 
@@ -254,9 +255,10 @@ impl Lookup {
 
     /// Fails while a repair hides committed records from the client, which then asks again.
     fn check_stable(&self, view: &View) -> Result<(), ErrorCode> {
-        match self.reads_committed && view.is_stable_lowered {
-            true => Err(ErrorCode::KafkaStorageError),
-            false => Ok(()),
+        if self.reads_committed && view.is_stable_lowered {
+            Err(ErrorCode::KafkaStorageError)
+        } else {
+            Ok(())
         }
     }
 

@@ -81,12 +81,15 @@ impl Loggers {
         validate_only: bool,
     ) -> Result<(), Failure> {
         let loggers = self.describe();
-        let check = |edit: &ConfigEdit| match loggers.contains_key(&edit.name) {
-            true => Ok((edit.name.clone(), level_of(edit)?)),
-            false => Err(Failure {
-                code: ErrorCode::InvalidConfig,
-                message: format!("Logger {} does not exist!", word(&edit.name)),
-            }),
+        let check = |edit: &ConfigEdit| {
+            if loggers.contains_key(&edit.name) {
+                Ok((edit.name.clone(), level_of(edit)?))
+            } else {
+                Err(Failure {
+                    code: ErrorCode::InvalidConfig,
+                    message: format!("Logger {} does not exist!", word(&edit.name)),
+                })
+            }
         };
         let wanted = edits.iter().map(check).collect::<Result<BTreeMap<_, _>, Failure>>()?;
         if validate_only || wanted.is_empty() {

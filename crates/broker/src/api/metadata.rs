@@ -89,9 +89,10 @@ pub(super) async fn handle(
     }
     for key in requested {
         yielder.tick().await;
-        let topic = match is_denied(&call, &image, &denied, &key).await {
-            true => keyed_error(key, ErrorCode::TopicAuthorizationFailed, call.version),
-            false => with_operations(topic_response(key, view, &failed, call.version)),
+        let topic = if is_denied(&call, &image, &denied, &key).await {
+            keyed_error(key, ErrorCode::TopicAuthorizationFailed, call.version)
+        } else {
+            with_operations(topic_response(key, view, &failed, call.version))
         };
         if !is_nameless_for_java(&call, &topic) {
             topics.add_beyond(topic).await;

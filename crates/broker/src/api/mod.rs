@@ -296,9 +296,10 @@ pub(crate) async fn dispatch(
     let authorized = access.clone();
     let rules = access.rules();
     let call = Call { key, version, head, client, access, quota, received, memory, response_bytes_max };
-    let reply = match call.quota.is_none() && !is_large {
-        true => handle(call, ctx).await,
-        false => handle_costly(call, is_large, ctx).await,
+    let reply = if call.quota.is_none() && !is_large {
+        handle(call, ctx).await
+    } else {
+        handle_costly(call, is_large, ctx).await
     };
     recheck::at_its_turn(reply, authorized.take_grants(rules))
 }

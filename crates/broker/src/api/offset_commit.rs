@@ -182,9 +182,10 @@ async fn encode(
     for topic in &request.topics {
         yielder.tick().await;
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-        let codes = match responder.version >= TOPIC_IDS_SINCE && find(topic, image).is_none() {
-            true => indexes.map(|index| (index, ErrorCode::UnknownTopicId.code())).collect(),
-            false => results.codes(image, topic.name.as_str(), indexes, &mut yielder).await,
+        let codes = if responder.version >= TOPIC_IDS_SINCE && find(topic, image).is_none() {
+            indexes.map(|index| (index, ErrorCode::UnknownTopicId.code())).collect()
+        } else {
+            results.codes(image, topic.name.as_str(), indexes, &mut yielder).await
         };
         let response = |(index, code)| {
             OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)

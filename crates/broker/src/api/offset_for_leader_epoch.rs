@@ -48,11 +48,12 @@ async fn end_offsets(
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
             yielder.tick().await;
-            partitions.push(match denied.contains(&topic.topic) {
-                true => EpochEndOffset::default()
+            partitions.push(if denied.contains(&topic.topic) {
+                EpochEndOffset::default()
                     .with_partition(requested.partition)
-                    .with_error_code(ErrorCode::TopicAuthorizationFailed.code()),
-                false => end_offset(lookup, topic.topic.as_str(), &requested, deadline).await,
+                    .with_error_code(ErrorCode::TopicAuthorizationFailed.code())
+            } else {
+                end_offset(lookup, topic.topic.as_str(), &requested, deadline).await
             });
         }
         let result = OffsetForLeaderTopicResult::default().with_topic(topic.topic);

@@ -242,13 +242,10 @@ impl Cleaner {
         if bytes_read == 0 {
             return;
         }
-        match bytes_read < LOGGED_BYTES_MIN {
-            true => {
-                debug!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}")
-            }
-            false => {
-                info!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}")
-            }
+        if bytes_read < LOGGED_BYTES_MIN {
+            debug!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}");
+        } else {
+            info!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}");
         }
         let metrics = &self.node.setup.metrics.cleaner;
         metrics.passes.inc();

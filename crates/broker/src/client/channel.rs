@@ -261,9 +261,10 @@ impl Channel {
     }
 
     fn decode<R: Request>(&self, version: i16, frame: Bytes) -> Result<R::Response, ClientError> {
-        let decoded = match self.connector.checks_responses {
-            true => task::compute(frame.len() > LONG_BYTES, || decode_checked::<R>(version, frame)),
-            false => decode_response::<R>(version, frame),
+        let decoded = if self.connector.checks_responses {
+            task::compute(frame.len() > LONG_BYTES, || decode_checked::<R>(version, frame))
+        } else {
+            decode_response::<R>(version, frame)
         };
         let (correlation, response) = decoded.map_err(|source| ClientError::Response {
             address: self.address.clone(),

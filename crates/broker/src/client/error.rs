@@ -71,9 +71,10 @@ impl ClientError {
     /// The output of a command for several items, or [`ClientError::Partial`] if there are errors.
     pub fn partial(output: String, errors: Vec<ClientError>) -> Result<String, ClientError> {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        match errors.is_empty() {
-            true => Ok(output),
-            false => Err(ClientError::Partial { output, errors }),
+        if errors.is_empty() {
+            Ok(output)
+        } else {
+            Err(ClientError::Partial { output, errors })
         }
     }
 
@@ -156,9 +157,10 @@ impl ClientError {
 pub fn printable(text: &str) -> String {
     let mut printable = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.is_control() {
-            true => printable.extend(c.escape_default()),
-            false => printable.push(c),
+        if c.is_control() {
+            printable.extend(c.escape_default())
+        } else {
+            printable.push(c)
         }
     }
     printable

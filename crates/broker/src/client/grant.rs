@@ -45,9 +45,10 @@ impl<'a> Grant<'a> {
         code: i16,
         message: Option<&str>,
     ) -> Result<(), ClientError> {
-        match code == self.resource_type.denial().code() {
-            true => Err(self.denied(what())),
-            false => ClientError::check(what, code, message),
+        if code == self.resource_type.denial().code() {
+            Err(self.denied(what()))
+        } else {
+            ClientError::check(what, code, message)
         }
     }
 
@@ -79,9 +80,10 @@ fn argument_of(name: &str) -> String {
 
 /// A name as one word for a shell.
 fn quoted(name: &str) -> String {
-    match !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-        true => name.to_owned(),
-        false => format!("'{}'", printable(name).replace('\'', r"'\''")),
+    if !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
+        name.to_owned()
+    } else {
+        format!("'{}'", printable(name).replace('\'', r"'\''"))
     }
 }
 

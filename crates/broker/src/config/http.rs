@@ -27,9 +27,10 @@ impl HttpTls {
             |name: &str, reason: &str| Err(Box::new(invalid(values, name, format!("set, since {reason}"))));
         let needs_certificate = values.value(CLIENT_AUTH) == Some("required");
         if !is_set(KEY_STORE) {
-            return match values.changes_any(&["http.ssl."]) {
-                true => missing(KEY_STORE, "other http.ssl settings are"),
-                false => Ok(None),
+            return if values.changes_any(&["http.ssl."]) {
+                missing(KEY_STORE, "other http.ssl settings are")
+            } else {
+                Ok(None)
             };
         }
         // The system's authorities would admit the certificate of any web site.

@@ -48,11 +48,12 @@ impl MetadataMachine {
     fn check_level(&self) -> Result<(), Fatal> {
         let level = self.state.image().feature_level();
         let max = self.level_max;
-        match level <= max {
-            true => Ok(()),
-            false => Err(Fatal(format!(
+        if level <= max {
+            Ok(())
+        } else {
+            Err(Fatal(format!(
                 "the cluster is at feature level {level}, and this node supports levels up to {max}: start a newer Norn"
-            ))),
+            )))
         }
     }
 }

@@ -358,9 +358,10 @@ impl Remote {
         let mut image = self.image.clone();
         let applied = clock::timeout_at(deadline, image.wait_for(|image| image.applied() >= answer.applied));
         let applied = wait(|| format!("entry {} of the metadata log", answer.applied), applied).await;
-        match applied.is_ok_and(|applied| applied.is_ok()) {
-            true => Ok(Decided { response, applied: answer.applied }),
-            false => Err(NotController),
+        if applied.is_ok_and(|applied| applied.is_ok()) {
+            Ok(Decided { response, applied: answer.applied })
+        } else {
+            Err(NotController)
         }
     }
 }

@@ -41,13 +41,11 @@ impl FrozenTopics {
         for topic in &delta.deleted {
             self.causes.remove(&topic.id);
         }
-        let affected: Vec<&Arc<Topic>> = match delta.concerns_configs_of(node) {
-            true => image.topics().collect(),
-            false => {
-                let changed =
-                    delta.changed.iter().filter(|it| it.configs || before.topic(it.topic.id).is_none());
-                changed.map(|it| &it.topic).collect()
-            }
+        let affected: Vec<&Arc<Topic>> = if delta.concerns_configs_of(node) {
+            image.topics().collect()
+        } else {
+            let changed = delta.changed.iter().filter(|it| it.configs || before.topic(it.topic.id).is_none());
+            changed.map(|it| &it.topic).collect()
         };
         for topic in affected {
             match TopicConfig::resolve_stored(&config.topic_layers(image, &topic.configs)) {

@@ -269,9 +269,10 @@ impl Actor {
             Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {
                 // The sender may have timed out.
-                let _ = reply.send(match state.availability.is_offline() {
-                    true => Err(ErrorCode::KafkaStorageError),
-                    false => Ok(state.producers.states(after, PRODUCERS_PER_REPLY)),
+                let _ = reply.send(if state.availability.is_offline() {
+                    Err(ErrorCode::KafkaStorageError)
+                } else {
+                    Ok(state.producers.states(after, PRODUCERS_PER_REPLY))
                 });
             }
         }

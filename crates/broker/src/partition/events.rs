@@ -140,9 +140,10 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
     }
     if let Some(Announcement { epoch, incarnation, reply }) = announcement {
         // The coordinator may have ended.
-        let _ = reply.send(match state.availability.is_offline() {
-            true => Err(ErrorCode::KafkaStorageError),
-            false => state.appender.announce(&state.context, &state.replica, epoch, incarnation),
+        let _ = reply.send(if state.availability.is_offline() {
+            Err(ErrorCode::KafkaStorageError)
+        } else {
+            state.appender.announce(&state.context, &state.replica, epoch, incarnation)
         });
     }
     if let Some(offset) = messages.wanted_cleaned {

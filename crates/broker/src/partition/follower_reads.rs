@@ -41,9 +41,10 @@ impl ReadState {
     /// Must be called for each message to another replica.
     pub fn note_sent(&mut self, context: &PartitionContext, to: NodeId, message: &Message) {
         let has_only_bounds = matches!(&message.body, Body::Append(append) if append.end == append.prev.end);
-        match has_only_bounds && context.limits.is_rack_aware {
-            true => self.repeats.insert(to, (clock::now() + REPEAT_AFTER, message.clone())),
-            false => self.repeats.remove(&to),
+        if has_only_bounds && context.limits.is_rack_aware {
+            self.repeats.insert(to, (clock::now() + REPEAT_AFTER, message.clone()))
+        } else {
+            self.repeats.remove(&to)
         };
     }
 

@@ -50,9 +50,10 @@ pub(super) struct ReplicaLimits {
 impl ReplicaLimits {
     /// The consumers that are sent to followers would wait as long as their high watermark does.
     pub fn high_watermark_delay(&self) -> Duration {
-        match self.is_rack_aware {
-            true => Duration::ZERO,
-            false => HIGH_WATERMARK_DELAY,
+        if self.is_rack_aware {
+            Duration::ZERO
+        } else {
+            HIGH_WATERMARK_DELAY
         }
     }
 }

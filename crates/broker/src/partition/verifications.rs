@@ -140,9 +140,10 @@ fn ask(
             norn_env::sometimes!("verification repeated after a marker");
             clock::sleep(REPEAT_PAUSE).await;
         }
-        let answer = match clock::now() < deadline {
-            true => verify(&controller, question, deadline).await,
-            false => Err(ErrorCode::CoordinatorNotAvailable),
+        let answer = if clock::now() < deadline {
+            verify(&controller, question, deadline).await
+        } else {
+            Err(ErrorCode::CoordinatorNotAvailable)
         };
         let result = answer.map(|coordinator_epoch| Verified { since, coordinator_epoch, bumps_epoch });
         Answer { producer_id, producer_epoch, result }

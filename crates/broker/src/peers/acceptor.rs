@@ -95,9 +95,10 @@ async fn admit(
 ) -> io::Result<(BytesMut, OpenConnection)> {
     let first = read_first(reader).await?;
     let open = context.transport.admit(&first, (reader, writer), peer).await?;
-    match starts_handshake(&first) {
-        true => Ok((read_first(reader).await?, open)),
-        false => Ok((first, open)),
+    if starts_handshake(&first) {
+        Ok((read_first(reader).await?, open))
+    } else {
+        Ok((first, open))
     }
 }
 

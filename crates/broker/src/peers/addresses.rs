@@ -150,9 +150,10 @@ impl Addresses {
 
     pub fn failed(&mut self, node: u64, endpoint: &Endpoint) {
         self.reached.retain(|other, reached| *other != node || *reached != *endpoint);
-        match self.stated.get(&node).is_some_and(|stated| stated != endpoint) {
-            true => self.stated_is_next.insert(node),
-            false => self.stated_is_next.remove(&node),
+        if self.stated.get(&node).is_some_and(|stated| stated != endpoint) {
+            self.stated_is_next.insert(node)
+        } else {
+            self.stated_is_next.remove(&node)
         };
     }
 

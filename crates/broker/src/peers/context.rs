@@ -247,9 +247,10 @@ impl PeerContext {
         let reached = self.processes.borrow().all_reached();
         let addresses = self.addresses.borrow();
         // Settings that name the other node were written for its cluster, whatever routes they have to the rest.
-        let expected = match addresses.is_stated(to) {
-            true => BTreeMap::new(),
-            false => addresses.stated_elsewhere(&hello.member()),
+        let expected = if addresses.is_stated(to) {
+            BTreeMap::new()
+        } else {
+            addresses.stated_elsewhere(&hello.member())
         };
         let listed = addresses.listed();
         let is_known_copy = addresses.is_refused_as_copy(to);
@@ -284,9 +285,10 @@ impl PeerContext {
         let from = answer.hello.from;
         let is_foreign =
             from.cluster_id.zip(self.node_and_cluster().1).is_some_and(|(theirs, ours)| theirs != ours);
-        match from.node == node.0 as u64 && !is_foreign {
-            true => Ok(from.incarnation),
-            false => Err(io::Error::other(format!("the address of node {node} leads to another node"))),
+        if from.node == node.0 as u64 && !is_foreign {
+            Ok(from.incarnation)
+        } else {
+            Err(io::Error::other(format!("the address of node {node} leads to another node")))
         }
     }
 }

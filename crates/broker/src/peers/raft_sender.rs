@@ -99,9 +99,12 @@ async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, Fr
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let connected = greet(member, &endpoint, context).await;
     let connected = connected.inspect_err(|error| context.note_refusal(&endpoint, error));
-    context.with_addresses(|addresses| match connected.is_ok() {
-        true => addresses.reached(member.node, endpoint),
-        false => addresses.failed(member.node, &endpoint),
+    context.with_addresses(|addresses| {
+        if connected.is_ok() {
+            addresses.reached(member.node, endpoint)
+        } else {
+            addresses.failed(member.node, &endpoint)
+        }
     });
     connected
 }

@@ -66,9 +66,10 @@ impl PeerContext {
         if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
             return Ok(Some(refusal(greeting, *node, at)));
         }
-        match evident.is_none() && found.iter().any(|(found, ..)| *found == Found::Unknown) {
-            true => Err(io::Error::other("another process is still connected as that node")),
-            false => Ok(evident),
+        if evident.is_none() && found.iter().any(|(found, ..)| *found == Found::Unknown) {
+            Err(io::Error::other("another process is still connected as that node"))
+        } else {
+            Ok(evident)
         }
     }
 
@@ -169,9 +170,10 @@ impl PeerContext {
 
     /// Fails if another process has taken the place of this one, whose connections then have to end.
     pub(super) fn check_present(&self, member: &Member, incarnation: Uuid) -> io::Result<()> {
-        match self.processes.borrow().is_replaced(member, incarnation) {
-            true => Err(io::Error::other("another process has taken the node's place")),
-            false => Ok(()),
+        if self.processes.borrow().is_replaced(member, incarnation) {
+            Err(io::Error::other("another process has taken the node's place"))
+        } else {
+            Ok(())
         }
     }
 
@@ -227,15 +229,16 @@ fn refusal(greeting: &Greeting, node: u64, Endpoint { host, port }: &Endpoint) -
     let from = &greeting.endpoint;
     let is_copy = node == sender;
     let from = format!("{}:{}", from.host, from.port);
-    let reason = match is_copy {
-        true => format!(
+    let reason = if is_copy {
+        format!(
             "node {node} runs at {host}:{port}, and a second process, which advertises {from}, has a copy of its data directory: \
              stop the copy, or give it a node.id of its own and empty log.dirs"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "node {node} runs at {host}:{port}, but the process at {from} knows another node {node}, so it belongs to a copy of the \
              cluster: stop it, or correct its controller.quorum.voters"
-        ),
+        )
     };
     Refusal { reason, is_copy }
 }

@@ -43,9 +43,10 @@ pub(crate) struct Records {
 impl Records {
     /// Some of the batches, for a response.
     pub fn part(&self, range: Range<usize>) -> Bytes {
-        match range.len() * SLICED_FRACTION_MIN < self.batches.len() {
-            true => Bytes::copy_from_slice(&self.batches[range]),
-            false => self.batches.slice(range),
+        if range.len() * SLICED_FRACTION_MIN < self.batches.len() {
+            Bytes::copy_from_slice(&self.batches[range])
+        } else {
+            self.batches.slice(range)
         }
     }
 }

@@ -75,11 +75,10 @@ impl RemoteLog<'_> {
         if let Some((first, others)) = chunks.split_first() {
             max = others.iter().map(|chunk| chunk.max_timestamp).fold(max, i64::max);
             for batch in self.batches(*first, max, deadline).await? {
-                let largest = match batch.header.base_offset < start {
-                    true => {
-                        clock::timeout_at(deadline, largest_timestamp_since(batch, start, decoding)).await
-                    }
-                    false => Ok(Some(batch.header.max_timestamp)),
+                let largest = if batch.header.base_offset < start {
+                    clock::timeout_at(deadline, largest_timestamp_since(batch, start, decoding)).await
+                } else {
+                    Ok(Some(batch.header.max_timestamp))
                 };
                 max = max.max(largest.or(Err(ErrorCode::KafkaStorageError))?.unwrap_or(-1));
             }

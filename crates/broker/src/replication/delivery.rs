@@ -130,12 +130,13 @@ mod tests {
         let passed = RefCell::new(vec![]);
         let pass = |open: i32| {
             let passed = &passed;
-            move |received: Received| match received.partition.1 == PartitionIndex(open) {
-                true => {
+            move |received: Received| {
+                if received.partition.1 == PartitionIndex(open) {
                     passed.borrow_mut().push(received.message.id.attempt);
                     None
+                } else {
+                    Some(received)
                 }
-                false => Some(received),
             }
         };
         early.pass_all(pass(1));

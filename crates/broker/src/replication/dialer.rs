@@ -94,9 +94,10 @@ async fn connect_all(node: NodeId, count: usize, context: &Connections) -> io::R
     let connect_lane = |index| connect(node, Lane { index, count }, context);
     let mut lanes = vec![connect_lane(0).await?];
     lanes.extend(try_join_all((1..count).map(connect_lane)).await?);
-    match lanes.iter().all(|lane| lane.epoch == lanes[0].epoch) {
-        true => Ok(lanes),
-        false => Err(io::Error::other(format!("two processes answer as node {node}"))),
+    if lanes.iter().all(|lane| lane.epoch == lanes[0].epoch) {
+        Ok(lanes)
+    } else {
+        Err(io::Error::other(format!("two processes answer as node {node}")))
     }
 }
 

@@ -246,12 +246,11 @@ impl Link {
         let queues = self.queues();
         let partition = message.partition;
         // The rest of the protocol expects losses.
-        let _sent = match is_of_leader {
-            true => {
-                let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
-                queue.is_some_and(|queue| self.try_send(queue, (message, clock::now())))
-            }
-            false => queues.for_leader(partition).is_some_and(|queue| self.try_send(queue, message)),
+        let _sent = if is_of_leader {
+            let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
+            queue.is_some_and(|queue| self.try_send(queue, (message, clock::now())))
+        } else {
+            queues.for_leader(partition).is_some_and(|queue| self.try_send(queue, message))
         };
     }
 

@@ -140,16 +140,17 @@ async fn send_all(
     let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
         shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
-        let mut next = match backlogs.can_send() || has_released {
-            true => queue.try_recv().ok(),
-            false => match next_message(node, &mut queue, acknowledgements, &backlogs).await {
+        let mut next = if backlogs.can_send() || has_released {
+            queue.try_recv().ok()
+        } else {
+            match next_message(node, &mut queue, acknowledgements, &backlogs).await {
                 Some(Next::Message(first)) => {
                     task::gather().await;
                     Some(first)
                 }
                 Some(Next::Acknowledged | Next::Idle) => None,
                 None => return,
-            },
+            }
         };
         let queued_at = next.as_ref().map_or_else(clock::now, |(_, at)| *at);
         let mut frames = Frames { frames: vec![], bytes: 0, queued_at };

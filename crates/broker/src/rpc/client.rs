@@ -128,9 +128,10 @@ impl Clients {
             task::wait(|| format!("a connection to node {node}"), opened).on_nodes(|| vec![node.0]).await;
         let channel = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))??;
         // Settings allow batches of any length. The other node keeps the deadline itself.
-        let (bytes_max, answered_by) = match M::HAS_RECORDS {
-            true => (usize::MAX, deadline + TRANSFER_TIMEOUT),
-            false => (MESSAGE_BYTES_MAX, deadline),
+        let (bytes_max, answered_by) = if M::HAS_RECORDS {
+            (usize::MAX, deadline + TRANSFER_TIMEOUT)
+        } else {
+            (MESSAGE_BYTES_MAX, deadline)
         };
         let origin = http::Uri::from_static("http://norn");
         let grpc = tonic::client::Grpc::with_origin(channel, origin);

@@ -43,9 +43,10 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
         if running.len() >= FINISHED_MAX {
             running.retain(|task| !task.is_finished());
         }
-        running.push(match self.is_caller {
-            true => task::spawn(self.name.to_string(), task::idle(|| "frames of calls".into(), future)),
-            false => task::spawn(self.name.to_string(), future),
+        running.push(if self.is_caller {
+            task::spawn(self.name.to_string(), task::idle(|| "frames of calls".into(), future))
+        } else {
+            task::spawn(self.name.to_string(), future)
         });
     }
 }

@@ -135,9 +135,10 @@ impl Audit {
     /// Equal denials for one address share a line in each window.
     pub fn denial(&self, denial: &Denial<'_>) {
         let Denial { principal, peer, client_id, api, operation, resource, is_enforced, .. } = *denial;
-        let (count, message) = match is_enforced {
-            true => (&self.counts.denials, "denied"),
-            false => (&self.counts.audited_denials, "would be denied"),
+        let (count, message) = if is_enforced {
+            (&self.counts.denials, "denied")
+        } else {
+            (&self.counts.audited_denials, "would be denied")
         };
         count.inc();
         let who = hash(principal);

@@ -36,9 +36,10 @@ struct Switch {
 impl Switch {
     /// `None` without an authorizer. A broker that lacks one when the cluster begins to enforce must not stay open to all.
     fn mode(self, image: &Image) -> Option<Mode> {
-        match self.enabled {
-            true => Some(image.authorizer_mode().unwrap_or(self.mode)),
-            false => image.authorizer_mode().filter(|mode| *mode == Mode::Enforce),
+        if self.enabled {
+            Some(image.authorizer_mode().unwrap_or(self.mode))
+        } else {
+            image.authorizer_mode().filter(|mode| *mode == Mode::Enforce)
         }
     }
 }

@@ -23,9 +23,12 @@ pub(super) fn first_byte(in_flight: Permit) -> QueuedReply {
 
 /// The reply without its [`first_byte`].
 pub(super) fn rest_of(reply: Reply) -> Reply {
-    let rest = |response: Response| match response.size() < 1 << 24 {
-        true => response.with_first_part(|bytes| bytes.slice(1..)),
-        false => Response::broken("the response to a delayed Produce exceeds 16 MiB".to_owned()),
+    let rest = |response: Response| {
+        if response.size() < 1 << 24 {
+            response.with_first_part(|bytes| bytes.slice(1..))
+        } else {
+            Response::broken("the response to a delayed Produce exceeds 16 MiB".to_owned())
+        }
     };
     match reply {
         Reply::Ready(response) => Reply::Ready(rest(response)),

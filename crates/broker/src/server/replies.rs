@@ -301,9 +301,10 @@ async fn send_tiered(
             left -= len;
             let step = async {
                 send_part(wr, buffer, piece, budget, idle_timeout).await?;
-                match left == 0 || buffer.bytes as u64 >= TIERED_STEP {
-                    true => flush(wr, buffer, idle_timeout).await,
-                    false => Ok(()),
+                if left == 0 || buffer.bytes as u64 >= TIERED_STEP {
+                    flush(wr, buffer, idle_timeout).await
+                } else {
+                    Ok(())
                 }
             };
             select! {

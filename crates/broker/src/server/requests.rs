@@ -149,9 +149,10 @@ impl Requests<'_> {
     /// connection, and they would be appended twice.
     pub fn check_abandoned(&self, frame_start: &[u8]) -> Result<(), ReadEnd> {
         let was_paused = self.client.throttle.paused_until().is_some();
-        match was_paused && self.rd.has_ended() && is_acknowledged_produce(frame_start) {
-            true => Err(ReadEnd::Abandoned),
-            false => Ok(()),
+        if was_paused && self.rd.has_ended() && is_acknowledged_produce(frame_start) {
+            Err(ReadEnd::Abandoned)
+        } else {
+            Ok(())
         }
     }
 }
@@ -167,9 +168,10 @@ async fn guard<F: Future>(slot: &LoginSlot, is_large: bool, receive: F) -> Resul
 
 /// Why a frame cannot be read. A client that begins with TLS on a listener without it is named as such.
 fn malformed(error: FrameError, frames: &FrameReader, client: &Client, ctx: &Context) -> ReadEnd {
-    match ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
-        true => ReadEnd::Malformed(format!("the peer seems to speak TLS: {error}")),
-        false => ReadEnd::Malformed(error.to_string()),
+    if ctx.tls.explain_malformed(&client.listener, client.peer, frames.unread()) {
+        ReadEnd::Malformed(format!("the peer seems to speak TLS: {error}"))
+    } else {
+        ReadEnd::Malformed(error.to_string())
     }
 }
 

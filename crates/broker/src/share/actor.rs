@@ -260,9 +260,10 @@ impl Actor {
             unreachable!("an unload cancels the read")
         };
         if found.spans.is_empty() || (!found.is_full && (1..want.bytes_min).contains(&found.bytes)) {
-            match self.supply == self.supply_of_read {
-                true => self.members.set_waiting(*holder),
-                false => self.members.wake(*holder),
+            if self.supply == self.supply_of_read {
+                self.members.set_waiting(*holder);
+            } else {
+                self.members.wake(*holder);
             }
             return if found.is_uncached { Offer::Uncached } else { Offer::Short(found.bytes) };
         }
@@ -365,9 +366,10 @@ impl Actor {
 }
 
 fn readable_end(view: &View, settings: &GroupSettings) -> Offset {
-    match settings.share_read_committed {
-        true => view.last_stable,
-        false => view.high_watermark,
+    if settings.share_read_committed {
+        view.last_stable
+    } else {
+        view.high_watermark
     }
 }
 

@@ -124,9 +124,10 @@ impl Reader {
     ) -> Result<Option<Offset>, ErrorCode> {
         let partition = &self.led.partition;
         let view = &self.view;
-        let end = match self.want.settings.share_read_committed {
-            true => partition.committed_end(view, offset)?,
-            false => view.high_watermark,
+        let end = if self.want.settings.share_read_committed {
+            partition.committed_end(view, offset)?
+        } else {
+            view.high_watermark
         };
         if is_remote(view, offset) {
             return self.read_tiered(offset, end, found, scanned);
@@ -163,9 +164,10 @@ impl Reader {
         scanned: &mut u64,
     ) -> Result<Option<Offset>, ErrorCode> {
         let log = self.led.remote(&self.view);
-        let on_miss = match self.want.may_load {
-            true => self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot)),
-            false => OnMiss::Nothing,
+        let on_miss = if self.want.may_load {
+            self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot))
+        } else {
+            OnMiss::Nothing
         };
         let Some(records) = log.records(offset, on_miss)? else {
             found.is_full = true;

@@ -67,9 +67,10 @@ impl Board {
 
     /// These followers of the partition make no progress, and no others.
     pub fn set_stuck(&self, log: &LogId, followers: Vec<NodeId>) {
-        match followers.is_empty() {
-            true => self.stuck().remove(log),
-            false => self.stuck().insert(log.clone(), followers),
+        if followers.is_empty() {
+            self.stuck().remove(log)
+        } else {
+            self.stuck().insert(log.clone(), followers)
         };
     }
 

@@ -145,15 +145,17 @@ impl TierContext {
     /// manifest lets retention delete objects.
     pub(super) async fn require_space(&self) -> Result<(), TierError> {
         let Some(space) = self.store.objects.space(self.store.deadline()).await? else { return Ok(()) };
-        let kept = match self.settings.is_default {
+        let kept = if self.settings.is_default {
             // Copies stop well before producers are rejected.
-            true => self.min_free_bytes.saturating_mul(2),
+            self.min_free_bytes.saturating_mul(2)
+        } else {
             // The setting is chosen for the data directories, which may be far larger.
-            false => self.min_free_bytes.min(space.total / 10),
+            self.min_free_bytes.min(space.total / 10)
         };
-        match space.usable >= kept.saturating_add(self.buffer.in_flight()) {
-            true => Ok(()),
-            false => Err(TierError::Full { location: self.store.objects.location().to_owned(), kept }),
+        if space.usable >= kept.saturating_add(self.buffer.in_flight()) {
+            Ok(())
+        } else {
+            Err(TierError::Full { location: self.store.objects.location().to_owned(), kept })
         }
     }
 

@@ -72,9 +72,10 @@ pub(super) async fn run(led: &LedPartition) {
         match Box::pin(copier.step()).await {
             Ok(has_copied) => {
                 // Stores fail single requests now and then.
-                match copier.tidy_failures > 1 {
-                    true => reporter.partly_succeeded(),
-                    false => reporter.succeeded(),
+                if copier.tidy_failures > 1 {
+                    reporter.partly_succeeded();
+                } else {
+                    reporter.succeeded();
                 }
                 if !has_copied {
                     led.context.tick().await;
@@ -120,9 +121,10 @@ impl Copier<'_> {
     async fn find(&mut self) -> Result<(), TierError> {
         let _permit = self.led.context.permits.acquire(1).await;
         let Some(now) = self.snapshot() else { return Ok(()) };
-        match may_have_forgotten(self.led, &now) {
-            true => find_forgotten(self.led, &now).await?,
-            false => find_manifest(self.led, &now).await?,
+        if may_have_forgotten(self.led, &now) {
+            find_forgotten(self.led, &now).await?;
+        } else {
+            find_manifest(self.led, &now).await?;
         }
         self.manifest_at = clock::now() + self.led.context.manifest_interval();
         Ok(())

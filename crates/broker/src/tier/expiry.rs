@@ -149,9 +149,10 @@ async fn expire(led: &LedPartition, now: Snapshot) {
     let mut spans = tier.spans();
     // A segment that lacks its newest records seems older than it is.
     if !view.is_restoring {
-        let local = match total.is_exceeded_by(tier.bytes + view.log.size()) {
-            true => spans_from(&view.log, tier.end).await,
-            false => segments_from(&view.log, tier.end),
+        let local = if total.is_exceeded_by(tier.bytes + view.log.size()) {
+            spans_from(&view.log, tier.end).await
+        } else {
+            segments_from(&view.log, tier.end)
         };
         spans.extend(local);
     }

@@ -25,9 +25,10 @@ pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Re
     match read {
         Err(cause) if cause.is_lost_object() => {
             led.is_manifest_in_doubt.store(true, Relaxed);
-            match now.tier.start >= now.view.log.start {
-                true => begin_anew(led, now).await?,
-                false => find_manifest(led, now).await?,
+            if now.tier.start >= now.view.log.start {
+                begin_anew(led, now).await?;
+            } else {
+                find_manifest(led, now).await?;
             }
             Err(TierError::LostManifest { cause: Box::new(cause), local_start: now.view.log.start })
         }

@@ -206,9 +206,10 @@ async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) 
         return Ok(());
     }
     // Another request may have tiered the topic meanwhile.
-    match context.controller.current_image(deadline).await?.topic(topic).is_some_and(|it| it.uses_store()) {
-        true => Ok(()),
-        false => Err(TierError::UnknownObjects(folder)),
+    if context.controller.current_image(deadline).await?.topic(topic).is_some_and(|it| it.uses_store()) {
+        Ok(())
+    } else {
+        Err(TierError::UnknownObjects(folder))
     }
 }
 
@@ -258,9 +259,10 @@ pub(super) fn other_store(context: &TierContext, id: Uuid) -> TierError {
     let location = context.store.objects.location().to_owned();
     let marker = marker_name(context, id);
     let image = context.controller.image();
-    match image.uses_store() && !image.topics().any(|topic| topic.is_tiered()) {
-        true => TierError::PendingDeletions { location, marker, id },
-        false => TierError::OtherStore { location, marker },
+    if image.uses_store() && !image.topics().any(|topic| topic.is_tiered()) {
+        TierError::PendingDeletions { location, marker, id }
+    } else {
+        TierError::OtherStore { location, marker }
     }
 }
 

@@ -70,9 +70,10 @@ impl Supervisor {
             } else if !self.topics.remove(&topic.id) {
                 continue;
             }
-            match changed.configs {
-                true => topic.partitions().for_each(|(index, _)| self.reconcile(topic, index)),
-                false => changed.partitions.iter().for_each(|index| self.reconcile(topic, *index)),
+            if changed.configs {
+                topic.partitions().for_each(|(index, _)| self.reconcile(topic, index))
+            } else {
+                changed.partitions.iter().for_each(|index| self.reconcile(topic, *index))
             }
         }
 

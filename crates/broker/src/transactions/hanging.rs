@@ -43,10 +43,11 @@ pub(crate) async fn end_locally(
     ending: Ending,
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
-    match &**partition.topic() == OFFSETS_TOPIC {
+    if &**partition.topic() == OFFSETS_TOPIC {
         // A group coordinator must know each record of its log.
-        true => groups.end_transaction(PartitionIndex(partition.index()), ending, deadline).await,
-        false => partition.end_transaction(ending, deadline).await,
+        groups.end_transaction(PartitionIndex(partition.index()), ending, deadline).await
+    } else {
+        partition.end_transaction(ending, deadline).await
     }
 }
 

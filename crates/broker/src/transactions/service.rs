@@ -77,9 +77,10 @@ impl TxnCoordinators {
         }
         let producer = Producer { id: asked.producer_id, epoch: asked.producer_epoch };
         let partition = (asked.topic, asked.partition);
-        let request = match asked.adds {
-            true => Request::Add { producer, partitions: vec![partition], is_version_2: true },
-            false => Request::Verify { producer, partition },
+        let request = if asked.adds {
+            Request::Add { producer, partitions: vec![partition], is_version_2: true }
+        } else {
+            Request::Verify { producer, partition }
         };
         let submitted = self.submit(asked.transactional_id, request, deadline).await?;
         let coordinator_epoch = submitted.coordinator_epoch;

@@ -60,9 +60,10 @@ pub fn check_quota_filter<'a>(
         }
         types.insert(entity);
     }
-    match types.contains("ip") && types.len() > 1 {
-        true => Err(QuotaFilterError::IpBesideOthers),
-        false => Ok(()),
+    if types.contains("ip") && types.len() > 1 {
+        Err(QuotaFilterError::IpBesideOthers)
+    } else {
+        Ok(())
     }
 }
 

@@ -84,9 +84,10 @@ impl Filter {
             return Ok(self.keeps_control(&header).then_some(batch));
         }
         // Transactions are resolved above the mapped end too, so that a cleaned segment has none.
-        let kept = match header.is_empty() || self.mapped.is_aborted(&header) {
-            true => None,
-            false => batch.retain(self.mapped.seed, |record| self.keeps_record(record))?,
+        let kept = if header.is_empty() || self.mapped.is_aborted(&header) {
+            None
+        } else {
+            batch.retain(self.mapped.seed, |record| self.keeps_record(record))?
         };
         Ok(match kept {
             // The last sequences of an expired producer are removed, and its earlier ones would be taken for them.

@@ -90,8 +90,9 @@ pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(
 
 /// Rejects a broker that would let every client in, once the operator has told the cluster to enforce its ACLs.
 pub(super) fn check_registration(image: &Image, asked: &Registration) -> Result<(), ControllerError> {
-    match asked.lacks_authorizer && image.authorizer_mode() == Some(Mode::Enforce) {
-        true => Err(AclError::NoAuthorizer { node: asked.node }.into()),
-        false => Ok(()),
+    if asked.lacks_authorizer && image.authorizer_mode() == Some(Mode::Enforce) {
+        Err(AclError::NoAuthorizer { node: asked.node }.into())
+    } else {
+        Ok(())
     }
 }

@@ -98,9 +98,10 @@ pub(super) fn check_configs(
 
 /// Checks that one more entity may have client quotas.
 pub(super) fn check_new_quota(image: &Image, entity: &Entity) -> Result<(), ControllerError> {
-    match image.quotas().len() < QUOTA_ENTITIES_MAX {
-        true => check_image(image, size_of_quota(entity)),
-        false => Err(ControllerError::TooManyQuotas),
+    if image.quotas().len() < QUOTA_ENTITIES_MAX {
+        check_image(image, size_of_quota(entity))
+    } else {
+        Err(ControllerError::TooManyQuotas)
     }
 }
 
@@ -120,16 +121,18 @@ pub(super) fn check_group(
 
 /// A change that makes the image smaller is always allowed.
 pub(super) fn check_image(image: &Image, added: usize) -> Result<(), ControllerError> {
-    match added > 0 && image.bytes().saturating_add(added) > IMAGE_BYTES_MAX {
-        true => Err(ControllerError::ImageFull { bytes: image.bytes(), added }),
-        false => Ok(()),
+    if added > 0 && image.bytes().saturating_add(added) > IMAGE_BYTES_MAX {
+        Err(ControllerError::ImageFull { bytes: image.bytes(), added })
+    } else {
+        Ok(())
     }
 }
 
 fn check_value(value: &str) -> Result<(), ControllerError> {
-    match value.len() > CONFIG_VALUE_BYTES_MAX {
-        true => Err(ControllerError::ConfigValueTooLong),
-        false => Ok(()),
+    if value.len() > CONFIG_VALUE_BYTES_MAX {
+        Err(ControllerError::ConfigValueTooLong)
+    } else {
+        Ok(())
     }
 }
 
@@ -138,9 +141,10 @@ fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), Controll
 }
 
 fn check_count(what: &'static str, count: usize, max: usize) -> Result<(), ControllerError> {
-    match count > max {
-        true => Err(ControllerError::TooLong { what, bytes: count, max }),
-        false => Ok(()),
+    if count > max {
+        Err(ControllerError::TooLong { what, bytes: count, max })
+    } else {
+        Ok(())
     }
 }
 

@@ -262,8 +262,9 @@ fn without_ineligible(
     leaving.sort_by_key(|node| (serves(*node), *node == leader));
     let next = leaving.into_iter().fold(partition.clone(), |next, node| next.without(node));
     let has_successor = next.isr.iter().any(|node| eligible(*node));
-    match eligible(leader) || (serves(leader) && !has_successor) {
-        true => (next.isr != partition.isr).then(|| partition.with_isr(next.isr)),
-        false => Some(next.elect(eligible)),
+    if eligible(leader) || (serves(leader) && !has_successor) {
+        (next.isr != partition.isr).then(|| partition.with_isr(next.isr))
+    } else {
+        Some(next.elect(eligible))
     }
 }

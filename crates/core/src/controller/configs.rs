@@ -274,9 +274,10 @@ fn without_early_rates(
     let is_rate =
         |change: &ConfigChange| [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].contains(&change.name.as_str());
     changes.retain(|change| !is_rate(change) || change.value.as_deref() != Some(UNLIMITED));
-    match changes.iter().any(is_rate) {
-        true => Err(too_low.into()),
-        false => Ok(changes),
+    if changes.iter().any(is_rate) {
+        Err(too_low.into())
+    } else {
+        Ok(changes)
     }
 }
 
@@ -295,9 +296,10 @@ fn without_early_cleaner(
         name == "log.cleaner.enable" || table.get(name).is_ok_and(|def| def.default == value.as_deref())
     };
     changes.retain(|change| !(is_of_cleaner(change) && changes_nothing(change)));
-    match changes.iter().any(is_of_cleaner) {
-        true => Err(too_low.into()),
-        false => Ok(changes),
+    if changes.iter().any(is_of_cleaner) {
+        Err(too_low.into())
+    } else {
+        Ok(changes)
     }
 }
 

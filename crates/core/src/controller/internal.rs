@@ -39,8 +39,9 @@ pub(super) fn protect_from_expiry(
 }
 
 fn protect(topic: &Topic, what: &'static str) -> Result<(), ControllerError> {
-    match topic.is_internal() {
-        true => Err(ControllerError::InternalTopic { name: topic.name.to_string(), what }),
-        false => Ok(()),
+    if topic.is_internal() {
+        Err(ControllerError::InternalTopic { name: topic.name.to_string(), what })
+    } else {
+        Ok(())
     }
 }

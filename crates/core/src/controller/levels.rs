@@ -116,9 +116,10 @@ impl Request {
                 // Its sender has seen that all nodes support a higher level.
                 | Request::Upgrade(_)
         );
-        match is_first {
-            true => FeatureLevel::FIRST,
-            false => FeatureLevel::NODE_CHANGES,
+        if is_first {
+            FeatureLevel::FIRST
+        } else {
+            FeatureLevel::NODE_CHANGES
         }
     }
 }

@@ -119,11 +119,13 @@ impl Request {
             Request::Tier(TierRequest::Yield(_) | TierRequest::RegisterStore { .. }) => return true,
             Request::Tier(request) => request.items(),
             Request::DeleteTopics { ids } => ids.len(),
-            Request::AlterConfigs { resources, .. } => match resources.iter().all(ResourceEdits::is_of_topic)
-            {
-                true => resources.len(),
-                false => return true,
-            },
+            Request::AlterConfigs { resources, .. } => {
+                if resources.iter().all(ResourceEdits::is_of_topic) {
+                    resources.len()
+                } else {
+                    return true;
+                }
+            }
             Request::AssignDirectories { replicas, .. } => replicas.len(),
             Request::ElectLeaders { partitions, .. } => partitions.len(),
             Request::Reassign { moves, .. } => moves.len(),

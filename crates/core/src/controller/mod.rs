@@ -454,9 +454,10 @@ impl Image {
         epoch: BrokerEpoch,
     ) -> Result<&crate::metadata::Broker, ControllerError> {
         let broker = self.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
-        match broker.epoch == epoch {
-            true => Ok(broker),
-            false => Err(ControllerError::StaleBrokerEpoch { node, current: broker.epoch }),
+        if broker.epoch == epoch {
+            Ok(broker)
+        } else {
+            Err(ControllerError::StaleBrokerEpoch { node, current: broker.epoch })
         }
     }
 }

@@ -154,9 +154,10 @@ fn partition_in(
     leader_epoch: LeaderEpoch,
 ) -> Result<&Arc<Partition>, ControllerError> {
     let partition = partition(image, topic, index)?;
-    match partition.leader_epoch == leader_epoch {
-        true => Ok(partition),
-        false => Err(ControllerError::StaleLeaderEpoch { current: partition.leader_epoch }),
+    if partition.leader_epoch == leader_epoch {
+        Ok(partition)
+    } else {
+        Err(ControllerError::StaleLeaderEpoch { current: partition.leader_epoch })
     }
 }
 
@@ -183,9 +184,10 @@ pub(super) fn record_of_change(
     min_insync_replicas: usize,
 ) -> Record {
     let next = next.complete_move(min_insync_replicas).limit_eligible(min_insync_replicas);
-    match next.replicas == present.replicas && next.reassignment == present.reassignment {
-        true => Record::PartitionChange { topic, index, change: present.change_to(next) },
-        false => Record::PartitionReplicas { topic, index, partition: present.succeeded_by(next) },
+    if next.replicas == present.replicas && next.reassignment == present.reassignment {
+        Record::PartitionChange { topic, index, change: present.change_to(next) }
+    } else {
+        Record::PartitionReplicas { topic, index, partition: present.succeeded_by(next) }
     }
 }
 

@@ -198,9 +198,10 @@ pub(super) fn without_early_settings(
     changes.retain(|it| {
         !(is_of_tier(it) && table.get(&it.name).is_ok_and(|def| def.default == it.value.as_deref()))
     });
-    match changes.iter().any(is_of_tier) {
-        true => Err(too_low.into()),
-        false => Ok(changes),
+    if changes.iter().any(is_of_tier) {
+        Err(too_low.into())
+    } else {
+        Ok(changes)
     }
 }
 

@@ -19,17 +19,19 @@ impl<'a> Reader<'a> {
     }
 
     pub fn version(&mut self, expected: u16) -> Result<(), Corrupt> {
-        match self.u16()? == expected {
-            true => Ok(()),
-            false => Err(Corrupt("it has a version that format 1 did not have")),
+        if self.u16()? == expected {
+            Ok(())
+        } else {
+            Err(Corrupt("it has a version that format 1 did not have"))
         }
     }
 
     /// Fails if bytes are left.
     pub fn end(&self) -> Result<(), Corrupt> {
-        match self.0.is_empty() {
-            true => Ok(()),
-            false => Err(Corrupt("bytes follow its end")),
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(Corrupt("bytes follow its end"))
         }
     }
 
@@ -91,9 +93,10 @@ impl<'a> Reader<'a> {
         &mut self,
         value: impl FnOnce(&mut Self) -> Result<T, Corrupt>,
     ) -> Result<Option<T>, Corrupt> {
-        match self.bool()? {
-            true => value(self).map(Some),
-            false => Ok(None),
+        if self.bool()? {
+            value(self).map(Some)
+        } else {
+            Ok(None)
         }
     }
 

@@ -94,9 +94,10 @@ fn entries_after(base: u64, wal: &[Bytes]) -> Result<Vec<Entry>, Corrupt> {
             _ => return Err(Corrupt("a record has a version or kind that format 1 did not have")),
         }
     }
-    match commit.saturating_sub(base) > entries.len() as u64 {
-        true => Err(Corrupt("committed entries are missing")),
-        false => Ok(entries),
+    if commit.saturating_sub(base) > entries.len() as u64 {
+        Err(Corrupt("committed entries are missing"))
+    } else {
+        Ok(entries)
     }
 }
 

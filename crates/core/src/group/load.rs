@@ -72,9 +72,10 @@ impl Loader {
             self.apply_marker(marker.producer_id, marker.is_commit);
         }
         let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
-        match header.is_transactional() {
-            true => self.apply_in_transaction(header.producer_id, key, record.value.as_deref()),
-            false => self.apply_record(key, record.value.as_deref()),
+        if header.is_transactional() {
+            self.apply_in_transaction(header.producer_id, key, record.value.as_deref())
+        } else {
+            self.apply_record(key, record.value.as_deref())
         }
     }
 

@@ -168,9 +168,10 @@ impl Coordinator {
             if !value.is_of(id.1) {
                 continue;
             }
-            let fetched = match require_stable && self.offsets.is_unstable(group_id, key, id.1) {
-                true => FetchedOffset::unstable(*partition),
-                false => FetchedOffset::new(*partition, Some(value)),
+            let fetched = if require_stable && self.offsets.is_unstable(group_id, key, id.1) {
+                FetchedOffset::unstable(*partition)
+            } else {
+                FetchedOffset::new(*partition, Some(value))
             };
             match part.topics.last_mut() {
                 Some(last) if last.topic == *topic => last.partitions.push(fetched),

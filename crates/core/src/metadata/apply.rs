@@ -123,16 +123,18 @@ impl Image {
     }
 
     fn add_acl(&mut self, acl: &Acl) -> Applied {
-        match Arc::make_mut(&mut self.acls).insert(acl) {
-            true => Ok(Resize::added(acl.bytes())),
-            false => Err("the ACL exists"),
+        if Arc::make_mut(&mut self.acls).insert(acl) {
+            Ok(Resize::added(acl.bytes()))
+        } else {
+            Err("the ACL exists")
         }
     }
 
     fn remove_acl(&mut self, acl: &Acl) -> Applied {
-        match Arc::make_mut(&mut self.acls).remove(acl) {
-            true => Ok(Resize::removed(acl.bytes() + self.mirrors.release(acl))),
-            false => Err("there is no such ACL"),
+        if Arc::make_mut(&mut self.acls).remove(acl) {
+            Ok(Resize::removed(acl.bytes() + self.mirrors.release(acl)))
+        } else {
+            Err("there is no such ACL")
         }
     }
 

@@ -72,9 +72,10 @@ impl Image {
 
     /// As [`Image::has_level`], with the error for a request of `what`.
     pub fn require_level(&self, needed: FeatureLevel, what: &'static str) -> Result<(), LevelTooLow> {
-        match self.has_level(needed) {
-            true => Ok(()),
-            false => Err(LevelTooLow { what, needed, current: self.feature_level() }),
+        if self.has_level(needed) {
+            Ok(())
+        } else {
+            Err(LevelTooLow { what, needed, current: self.feature_level() })
         }
     }
 

@@ -215,9 +215,10 @@ impl Restore {
 
     /// The state, if all chunks were read.
     pub fn finish(self) -> Result<State, RestoreError> {
-        match self.ended {
-            true => Ok(self.state),
-            false => Err(RestoreError::Inconsistent("the end is missing")),
+        if self.ended {
+            Ok(self.state)
+        } else {
+            Err(RestoreError::Inconsistent("the end is missing"))
         }
     }
 }

@@ -59,9 +59,10 @@ impl Tier {
 
     /// The log start that clients see. A topic may have deleted records before it was tiered, which only its logs know.
     pub fn log_start(&self, local_start: Offset) -> Offset {
-        match self.has_records() || self.is_outdated {
-            true => self.start,
-            false => self.start.max(local_start),
+        if self.has_records() || self.is_outdated {
+            self.start
+        } else {
+            self.start.max(local_start)
         }
     }
 }
@@ -94,9 +95,10 @@ impl TiersImage {
 
     pub fn set_deleted(&mut self, topic: TopicId, is_purged: bool) -> Resize {
         let before = self.bytes();
-        match is_purged {
-            true => self.deleted.remove(&topic),
-            false => self.deleted.insert(topic),
+        if is_purged {
+            self.deleted.remove(&topic)
+        } else {
+            self.deleted.insert(topic)
         };
         Resize { before, after: self.bytes() }
     }

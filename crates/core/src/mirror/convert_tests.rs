@@ -51,9 +51,10 @@ impl Source {
     fn end_transaction(&mut self, producer: usize, is_commit: bool) {
         let producer_id = ProducerId(producer as i64);
         let records = std::mem::take(&mut self.open[producer]);
-        match is_commit {
-            true => self.committed.extend(records),
-            false => self.aborted.extend(records.first().map(|first| (producer_id, first.offset, self.end))),
+        if is_commit {
+            self.committed.extend(records);
+        } else {
+            self.aborted.extend(records.first().map(|first| (producer_id, first.offset, self.end)));
         }
         let producer_epoch = ProducerEpoch(0);
         let coordinator_epoch = LeaderEpoch(77);

@@ -102,9 +102,10 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
 }
 
 fn address(Endpoint { host, port }: &Endpoint) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 
@@ -134,9 +135,10 @@ pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeM
 
 /// The plan that empties the leaving brokers.
 fn evacuation(image: &Image, usage: &Usage) -> Plan {
-    match image.node_changes().leaving().any(|(node, _)| image.replicas_on(node).all > 0) {
-        true => plan(&Layout::of(image, usage), false),
-        false => Plan::default(),
+    if image.node_changes().leaving().any(|(node, _)| image.replicas_on(node).all > 0) {
+        plan(&Layout::of(image, usage), false)
+    } else {
+        Plan::default()
     }
 }
 

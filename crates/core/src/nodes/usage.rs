@@ -43,9 +43,10 @@ impl Usage {
 
     /// The bytes that a replica on `node` still has to copy.
     pub(super) fn lacking(&self, id: PartitionId, partition: &Partition, node: NodeId) -> Option<u64> {
-        match partition.isr.contains(&node) {
-            true => Some(0),
-            false => Some(self.size(id, partition)?.saturating_sub(self.log(node, id).unwrap_or(0))),
+        if partition.isr.contains(&node) {
+            Some(0)
+        } else {
+            Some(self.size(id, partition)?.saturating_sub(self.log(node, id).unwrap_or(0)))
         }
     }
 }

@@ -60,9 +60,12 @@ impl Transactions {
             ("the first offset of an aborted transaction", aborted(self), aborted(replayed)),
         ];
         kinds.into_iter().try_for_each(|(what, live, replayed)| {
-            let clip = |(key, first)| match first < from {
-                true => Some((key, *replayed.get(&key)?)),
-                false => Some((key, first)),
+            let clip = |(key, first)| {
+                if first < from {
+                    Some((key, *replayed.get(&key)?))
+                } else {
+                    Some((key, first))
+                }
             };
             same_entries(what, &live.into_iter().filter_map(clip).collect(), &replayed)
         })

@@ -159,9 +159,10 @@ fn restored_batches_are_known_as_if_they_had_never_been_corrupt() {
         let is_corrupt = |n: usize| corrupt >> n & 1 == 1;
         let mut table = ProducerTable::new();
         for (n, header) in log.iter().enumerate() {
-            match is_corrupt(n) {
-                true => table.accept_gaps(),
-                false => table.visit(header, NOW),
+            if is_corrupt(n) {
+                table.accept_gaps()
+            } else {
+                table.visit(header, NOW)
             }
         }
         // A batch may also be reported that the table knows.

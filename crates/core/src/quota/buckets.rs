@@ -190,10 +190,8 @@ impl Buckets {
     pub fn take_turn(&mut self, limit: &Limit, user: &str, tokens: f64, now: Duration) -> Turn {
         let terms = self.windows.terms(limit.kind);
         let seconds = tokens / limit.per_second().max(f64::MIN_POSITIVE);
-        let key = match self.buckets.contains_key(limit) {
-            true => limit.clone(),
-            false => self.key_for_new(limit, user, now),
-        };
+        let key =
+            if self.buckets.contains_key(limit) { limit.clone() } else { self.key_for_new(limit, user, now) };
         let bucket = self.buckets.entry(key.clone()).or_insert_with(|| Bucket::new(&terms, now));
         // A connection whose pause has just ended is about to send again.
         let outdated = Duration::from_secs_f64(terms.size);
@@ -237,9 +235,10 @@ impl Buckets {
             return limit.clone();
         }
         let of_user = Limit::new(limit.kind, limit.rate, limit.owner.as_deref().or(Some(user)), None);
-        match self.buckets.len() < 2 * self.len_max || self.buckets.contains_key(&of_user) {
-            true => of_user,
-            false => Limit::new(limit.kind, limit.rate, None, None),
+        if self.buckets.len() < 2 * self.len_max || self.buckets.contains_key(&of_user) {
+            of_user
+        } else {
+            Limit::new(limit.kind, limit.rate, None, None)
         }
     }
 }

@@ -128,9 +128,10 @@ fn rate(kind: QuotaKind, value: f64) -> Result<Rate, QuotaError> {
         return Err(QuotaError::TooLarge(kind.key()));
     }
     let rate = Rate::new(value).ok_or(QuotaError::NotPositive(kind.key()))?;
-    match is_whole && value.fract() != 0.0 {
-        true => Err(QuotaError::Fractional(kind.key())),
-        false => Ok(rate),
+    if is_whole && value.fract() != 0.0 {
+        Err(QuotaError::Fractional(kind.key()))
+    } else {
+        Ok(rate)
     }
 }
 

@@ -41,10 +41,8 @@ impl Quotas {
 
     /// Replaces the entity's quotas, and returns the former ones.
     pub(crate) fn set(&mut self, entity: &Entity, rates: Rates) -> Rates {
-        let before = match rates.is_empty() {
-            true => self.0.remove(entity),
-            false => self.0.insert(entity.clone(), rates),
-        };
+        let before =
+            if rates.is_empty() { self.0.remove(entity) } else { self.0.insert(entity.clone(), rates) };
         before.unwrap_or_default()
     }
 

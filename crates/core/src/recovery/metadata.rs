@@ -129,9 +129,10 @@ fn without_leader(
     };
     let known = ends.iter().map(|(_, end)| end.epoch).fold(partition.leader_epoch, LeaderEpoch::max);
     let leader_epoch = LeaderEpoch(jump(known.0));
-    let (isr, elr) = match in_sync.is_empty() {
-        true => (partition.isr.clone(), partition.elr.clone()),
-        false => (in_sync.clone(), BTreeSet::new()),
+    let (isr, elr) = if in_sync.is_empty() {
+        (partition.isr.clone(), partition.elr.clone())
+    } else {
+        (in_sync.clone(), BTreeSet::new())
     };
     let partition_epoch = PartitionEpoch(jump(partition.partition_epoch.0));
     PartitionChange {

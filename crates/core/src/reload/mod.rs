@@ -30,9 +30,10 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
     let mut is_committed = vec![None; log.len()];
     for (at, (header, record)) in log.iter().enumerate().rev() {
         next_markers.extend(EndMarker::of_record(header, record).map(|it| (it.producer_id, it.is_commit)));
-        is_committed[at] = match header.is_transactional() {
-            true => next_markers.get(&header.producer_id).copied(),
-            false => Some(true),
+        is_committed[at] = if header.is_transactional() {
+            next_markers.get(&header.producer_id).copied()
+        } else {
+            Some(true)
         };
     }
     let stable = is_committed.iter().position(Option::is_none).unwrap_or(log.len());
@@ -43,9 +44,10 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
         if range.contains(&at) && at < stable {
             // A tombstone or a marker goes only if no older record can remain.
             let is_last = last.get(&record.key) == Some(&at);
-            let stays = match header.is_control() {
-                true => range.start > 0,
-                false => is_last && (record.value.is_some() || range.start > 0),
+            let stays = if header.is_control() {
+                range.start > 0
+            } else {
+                is_last && (record.value.is_some() || range.start > 0)
             };
             stays.then_some(())?;
             if !header.is_control() {

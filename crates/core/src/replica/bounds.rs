@@ -79,9 +79,10 @@ pub fn check_epoch(current: LeaderEpoch, claimed: LeaderEpoch) -> Result<(), Err
 /// How far a replica lags behind, as DescribeLogDirs gives it: the records below the high watermark that it does not
 /// have; -1 while its log is not online (Kafka: `ReplicaManager.getLogEndOffsetLag`).
 pub fn offset_lag(online: bool, high_watermark: Offset, end: Offset) -> i64 {
-    match online {
-        true => high_watermark.0.saturating_sub(end.0).max(0),
-        false => -1,
+    if online {
+        high_watermark.0.saturating_sub(end.0).max(0)
+    } else {
+        -1
     }
 }
 

@@ -36,9 +36,10 @@ impl Departure {
             Departure::NotDue => now + CLOSE_TIMEOUT,
             Departure::Due { drains_by } => drains_by,
         };
-        match drains_by <= now || successors.are_close(now) {
-            true => Departure::Draining,
-            false => Departure::Due { drains_by },
+        if drains_by <= now || successors.are_close(now) {
+            Departure::Draining
+        } else {
+            Departure::Due { drains_by }
         }
     }
 

@@ -276,9 +276,10 @@ fn is_left_out(shared: &Shared, append: &Append) -> bool {
 
 /// The offset up to which the leader may count on this log. One that is being repaired counts for nothing, which keeps it out of the ISR.
 fn acknowledged_offset(shared: &Shared) -> Offset {
-    match shared.is_repairing && shared.isr().all(|member| *member != shared.node) {
-        true => shared.log.start,
-        false => shared.flushed_offset(),
+    if shared.is_repairing && shared.isr().all(|member| *member != shared.node) {
+        shared.log.start
+    } else {
+        shared.flushed_offset()
     }
 }
 
@@ -326,12 +327,11 @@ fn truncate(
         actions.push(Action::Restart { start: end, lost });
     } else if end < log.cleaned.sparse_end.min(log.end) {
         // The truncated records may have replaced others, which only the leader still has.
-        match is_electable {
-            true => actions.push(Action::GiveUpEligibility),
-            false => {
-                log.restart(log.start, now);
-                actions.push(Action::Restart { start: log.start, lost });
-            }
+        if is_electable {
+            actions.push(Action::GiveUpEligibility)
+        } else {
+            log.restart(log.start, now);
+            actions.push(Action::Restart { start: log.start, lost });
         }
     } else {
         log.truncate(end, now);

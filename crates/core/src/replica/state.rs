@@ -60,9 +60,10 @@ pub(super) struct Shared {
 impl Shared {
     /// The flushed offset. Under `flush.mode=async` a record counts as flushed once it is written.
     pub fn flushed_offset(&self) -> Offset {
-        match self.needs_syncs() {
-            true => self.log.flushed,
-            false => self.log.end,
+        if self.needs_syncs() {
+            self.log.flushed
+        } else {
+            self.log.end
         }
     }
 

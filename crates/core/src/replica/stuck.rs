@@ -32,9 +32,10 @@ impl StuckFollowers {
         let mut has_changed = false;
         self.0.retain_mut(|known| {
             let is_same = behind.clone().any(|follower| follower == (known.node, known.flushed));
-            has_changed |= match is_same {
-                true => known.stuck_at.take_if(|at| *at <= now).is_some(),
-                false => known.stuck_at.is_none(),
+            has_changed |= if is_same {
+                known.stuck_at.take_if(|at| *at <= now).is_some()
+            } else {
+                known.stuck_at.is_none()
             };
             is_same
         });

@@ -93,10 +93,10 @@ impl Successors<'_> {
     /// How long a new high watermark may wait for records. A planned successor should begin with the latest one. So should one that
     /// would be below `min.insync.replicas`, where it cannot raise its own.
     pub fn high_watermark_delay(&self) -> Duration {
-        match self.is_handing_over() || self.shared.isr().count() <= self.shared.settings.min_insync_replicas
-        {
-            true => Duration::ZERO,
-            false => self.shared.high_watermark_delay,
+        if self.is_handing_over() || self.shared.isr().count() <= self.shared.settings.min_insync_replicas {
+            Duration::ZERO
+        } else {
+            self.shared.high_watermark_delay
         }
     }
 
@@ -104,9 +104,10 @@ impl Successors<'_> {
     pub fn acknowledgeable(&self) -> Offset {
         let handovers = &self.shared.handovers;
         let flushed = self.shared.flushed_offset();
-        match self.is_handing_over() {
-            true => self.common_end(handovers.is_shutting_down).map_or(flushed, |end| end.min(flushed)),
-            false => flushed,
+        if self.is_handing_over() {
+            self.common_end(handovers.is_shutting_down).map_or(flushed, |end| end.min(flushed))
+        } else {
+            flushed
         }
     }
 

@@ -50,9 +50,10 @@ impl Acks {
     /// Takes the batches of a request: the first offset, the last one, and the types.
     pub fn parse<'a>(batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>) -> Result<Acks, AckError> {
         let acks = Acks::parse_with_renewals(batches)?;
-        match acks.has_renewals() {
-            true => Err(AckError::Type(RENEW)),
-            false => Ok(acks),
+        if acks.has_renewals() {
+            Err(AckError::Type(RENEW))
+        } else {
+            Ok(acks)
         }
     }
 

@@ -45,9 +45,10 @@ impl Loader {
     }
 
     pub fn apply(&mut self, record: Record) {
-        match record.value.as_ref().is_some_and(|stored| stored.snapshot.progress.start_offset.is_none()) {
-            true => self.undecided.insert(record.key.clone()),
-            false => self.undecided.remove(&record.key),
+        if record.value.as_ref().is_some_and(|stored| stored.snapshot.progress.start_offset.is_none()) {
+            self.undecided.insert(record.key.clone())
+        } else {
+            self.undecided.remove(&record.key)
         };
         self.table.apply(record);
     }

@@ -89,9 +89,10 @@ impl ClaimWatch {
             return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
         }
         // An original that has run beside this copy may only be restarting.
-        match self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
-            true => ClaimStep::TakeOver(higher.unwrap_or(store.claim)),
-            false => ClaimStep::Wait,
+        if self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
+            ClaimStep::TakeOver(higher.unwrap_or(store.claim))
+        } else {
+            ClaimStep::Wait
         }
     }
 

@@ -34,9 +34,12 @@ impl Prefix {
 
 /// The folder of a cluster. Its id may be any text, so bytes that stores treat specially become `=XX`.
 pub fn cluster_folder(cluster: &str) -> String {
-    let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("={byte:02X}"),
+    let escaped = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("={byte:02X}")
+        }
     };
     cluster.bytes().map(escaped).collect()
 }

@@ -32,9 +32,10 @@ pub struct Retention {
 impl Retention {
     /// The limits on all records of a partition, wherever they are.
     pub fn total(config: &TopicConfig) -> Retention {
-        match config.cleanup_policy.delete {
-            true => Retention { ms: config.retention_ms, bytes: config.retention_bytes },
-            false => Retention::default(),
+        if config.cleanup_policy.delete {
+            Retention { ms: config.retention_ms, bytes: config.retention_bytes }
+        } else {
+            Retention::default()
         }
     }
 

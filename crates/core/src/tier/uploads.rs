@@ -73,12 +73,11 @@ impl Uploads {
     /// The manifest after `base`, which is the tier's, with the pending objects and without deleted ones.
     pub fn next_manifest(&self, base: &Manifest, tier: &Tier, local_start: Offset) -> Manifest {
         let start = tier.log_start(local_start);
-        let mut next = match tier.has_records() {
-            true => base.ending_at(tier.end),
-            false => {
-                let first = self.pending.first().map_or(start, |(object, _)| object.first);
-                Manifest { origins: base.origins.clone(), ..Manifest::new(base.prefix.clone(), first) }
-            }
+        let mut next = if tier.has_records() {
+            base.ending_at(tier.end)
+        } else {
+            let first = self.pending.first().map_or(start, |(object, _)| object.first);
+            Manifest { origins: base.origins.clone(), ..Manifest::new(base.prefix.clone(), first) }
         };
         for (object, epochs) in &self.pending {
             next.add(*object, epochs);

@@ -234,9 +234,10 @@ impl Ids {
         let open =
             self.open.range((producer_id, none.clone())..).take_while(|(other, _)| *other == producer_id);
         let mut open = open.filter_map(|(_, id)| self.entries.get(id)?.state());
-        match open.any(|txn| txn.partitions.contains(partition)) {
-            true => ctx.reply(slot, Ok(Answer::IsOpen(true))),
-            false => ctx.append(vec![Record { id: none, value: None }], Some(Appender::Search(slot))),
+        if open.any(|txn| txn.partitions.contains(partition)) {
+            ctx.reply(slot, Ok(Answer::IsOpen(true)))
+        } else {
+            ctx.append(vec![Record { id: none, value: None }], Some(Appender::Search(slot)))
         }
     }
 }

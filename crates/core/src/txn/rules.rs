@@ -74,9 +74,10 @@ pub(super) fn decide(
         }
         Request::Verify { producer, ref partition } => {
             check_owner(txn, producer)?;
-            match txn.state == State::Ongoing && txn.partitions.contains(partition) {
-                true => Ok(Verdict::Unchanged),
-                false => Err(ErrorCode::TransactionAbortable),
+            if txn.state == State::Ongoing && txn.partitions.contains(partition) {
+                Ok(Verdict::Unchanged)
+            } else {
+                Err(ErrorCode::TransactionAbortable)
             }
         }
         Request::End { producer, is_commit, is_version_2: false } => {

@@ -123,11 +123,12 @@ impl Share {
 /// A new descriptor is the lowest free number, so that it tells how many are in use.
 fn check(new: RawFd, limit: u64, files: u64, share: Share) -> io::Result<()> {
     let taken = u64::try_from(new).unwrap_or(0) + 1;
-    match taken > share.of(limit, files) {
-        true => Err(io::Error::other(format!(
+    if taken > share.of(limit, files) {
+        Err(io::Error::other(format!(
             "{taken} of {limit} file descriptors are taken, the rest is kept for files and other nodes; raise the limit of open files (ulimit -n)"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -122,9 +122,10 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
         }
     }
     // The file system cannot reserve space: set at least the length.
-    match file.metadata()?.len() < len {
-        true => file.set_len(len),
-        false => Ok(()),
+    if file.metadata()?.len() < len {
+        file.set_len(len)
+    } else {
+        Ok(())
     }
 }
 

@@ -128,9 +128,10 @@ impl Descriptor {
 
     /// Fails if a sync has failed, since the file may show older content than was written.
     pub fn check_trusted(&self) -> io::Result<()> {
-        match self.back.sync_has_failed() {
-            false => Ok(()),
-            true => Err(untrusted()),
+        if self.back.sync_has_failed() {
+            Err(untrusted())
+        } else {
+            Ok(())
         }
     }
 

@@ -275,9 +275,10 @@ impl Disk {
     pub async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let dir = relative(dir)?;
         self.wait("sync directory", dir, async {
-            match dir.is_empty() {
-                true => self.root_sync.run(&self.back).await,
-                false => self.back.sync_dir(dir).await,
+            if dir.is_empty() {
+                self.root_sync.run(&self.back).await
+            } else {
+                self.back.sync_dir(dir).await
             }
         })
         .await
@@ -335,8 +336,9 @@ impl fmt::Debug for Disk {
 fn relative(path: &str) -> io::Result<&str> {
     let is_valid = path.is_empty()
         || path.split('/').all(|part| !matches!(part, "" | "." | "..") && !part.contains('\0'));
-    match is_valid {
-        true => Ok(path),
-        false => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("not a relative path: {path:?}"))),
+    if is_valid {
+        Ok(path)
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("not a relative path: {path:?}")))
     }
 }

@@ -337,9 +337,10 @@ impl File {
 
     /// Brings the range into the page cache. A thread of the disk reads it, unless it is there already.
     pub(super) async fn bring_in(&self, pos: u64, len: u64) -> io::Result<()> {
-        match self.is_cached(pos, len) {
-            true => Ok(()),
-            false => self.run(Lane::Read, move |file| touch(file, pos, len)).await,
+        if self.is_cached(pos, len) {
+            Ok(())
+        } else {
+            self.run(Lane::Read, move |file| touch(file, pos, len)).await
         }
     }
 

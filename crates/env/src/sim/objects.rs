@@ -92,9 +92,10 @@ impl ObjectsCtl {
 
     /// Sets the faults for the node with this key, or for all nodes that have none of their own.
     pub fn set_faults(&self, node: Option<u64>, faults: ObjectFaults) {
-        match faults == ObjectFaults::default() {
-            true => self.state().faults.remove(&node),
-            false => self.state().faults.insert(node, faults),
+        if faults == ObjectFaults::default() {
+            self.state().faults.remove(&node)
+        } else {
+            self.state().faults.insert(node, faults)
         };
     }
 
@@ -235,9 +236,10 @@ impl Request {
         self.store.apply_due();
         let answer = read(&self.store);
         clock::sleep_until(self.answered).await;
-        match self.random.chance(self.faults.loses_answers) {
-            true => Err(StoreError::new(StoreErrorKind::Unavailable, "the connection was reset")),
-            false => Ok(answer),
+        if self.random.chance(self.faults.loses_answers) {
+            Err(StoreError::new(StoreErrorKind::Unavailable, "the connection was reset"))
+        } else {
+            Ok(answer)
         }
     }
 }

@@ -88,9 +88,10 @@ const BLOCKS_FROM: usize = 128;
 pub fn digest(bytes: &[u8]) -> u64 {
     let word = |word: &[u8]| u64::from_le_bytes(word.try_into().expect("chunks of eight"));
     let mut lanes = Lanes::START;
-    let (blocks, rest) = match bytes.len() < BLOCKS_FROM {
-        true => bytes.split_at(0),
-        false => bytes.split_at(bytes.len() / BLOCK * BLOCK),
+    let (blocks, rest) = if bytes.len() < BLOCKS_FROM {
+        bytes.split_at(0)
+    } else {
+        bytes.split_at(bytes.len() / BLOCK * BLOCK)
     };
     if !blocks.is_empty() {
         let mut apart = [Lanes::START; BLOCK / 8];

@@ -32,9 +32,10 @@ fn name(suite: &SupportedCipherSuite) -> String {
 pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
     let all = preferred();
     let named = |wanted: &String| all.iter().find(|suite| name(suite) == *wanted).copied();
-    let cipher_suites: Vec<SupportedCipherSuite> = match options.cipher_suites.is_empty() {
-        true => all.clone(),
-        false => options.cipher_suites.iter().filter_map(named).collect(),
+    let cipher_suites: Vec<SupportedCipherSuite> = if options.cipher_suites.is_empty() {
+        all.clone()
+    } else {
+        options.cipher_suites.iter().filter_map(named).collect()
     };
     let mut versions = vec![];
     for (protocol, version) in PROTOCOLS.into_iter().zip([&TLS12, &TLS13]) {

@@ -36,9 +36,10 @@ impl LogView {
     /// The cleaned offset that another replica needs in order to repair this range. With a lower one it may have values whose
     /// tombstones this log is going to remove, or aborted records that this log would take for committed.
     pub fn cleaned_for_repair(&self, range: &CorruptRange) -> Offset {
-        let own = match range.first < self.cleaning.reach {
-            true => self.cleaning.cleaned.max(range.next),
-            false => Offset::ZERO,
+        let own = if range.first < self.cleaning.reach {
+            self.cleaning.cleaned.max(range.next)
+        } else {
+            Offset::ZERO
         };
         // This log may have copied its records from one that had removed tombstones and markers up to there.
         let everywhere = self.cleaning.notes.everywhere;

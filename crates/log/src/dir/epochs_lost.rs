@@ -18,9 +18,10 @@ pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError
 
 /// Removes the note durably.
 pub(super) async fn forget(files: &Files) -> Result<(), DirError> {
-    match exists(files).await? {
-        true => files.remove(FILE).await,
-        false => Ok(()),
+    if exists(files).await? {
+        files.remove(FILE).await
+    } else {
+        Ok(())
     }
 }
 

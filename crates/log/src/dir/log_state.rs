@@ -122,9 +122,10 @@ pub(super) fn get_epoch(bytes: &mut Bytes) -> Option<EpochStart> {
 
 /// Bytes of a checkpoint that this log needs for epochs that only the journal has.
 pub(super) fn epochs_bytes(name: &str, state: &LogState) -> usize {
-    match state.epochs.is_empty() {
-        true => 0,
-        false => changed_epochs_bytes(name, state.epochs.started().len()),
+    if state.epochs.is_empty() {
+        0
+    } else {
+        changed_epochs_bytes(name, state.epochs.started().len())
     }
 }
 
@@ -144,9 +145,10 @@ pub(super) fn encode(states: &LogStates, bytes_max: usize) -> Bytes {
         put_state(&mut out, name, state);
     }
     for (name, state) in others {
-        match out.len() + name.len() + STATE_BYTES > bytes_max {
-            true => left_out += 1,
-            false => put_state(&mut out, name, state),
+        if out.len() + name.len() + STATE_BYTES > bytes_max {
+            left_out += 1
+        } else {
+            put_state(&mut out, name, state)
         }
     }
     if left_out > 0 {

@@ -47,9 +47,10 @@ impl LogDir {
     ) -> Result<(PartitionLog, Recovered), LogError> {
         let name: Arc<str> = id.dir_name().into();
         let (key, first) = self.queue.register(name.clone());
-        let known = match first {
-            true => self.logs.get(&name).cloned().unwrap_or_default(),
-            false => self.current_state(key).await?,
+        let known = if first {
+            self.logs.get(&name).cloned().unwrap_or_default()
+        } else {
+            self.current_state(key).await?
         };
         let recorded = self.recorded(&name, &known, first);
         let written = self.written.get(&name).copied().filter(|_| first).unwrap_or(Offset::ZERO);
@@ -91,9 +92,10 @@ impl LogDir {
 
     /// How the last process left a log. `first`: this one has not opened it yet.
     fn recorded(&self, name: &str, state: &LogState, first: bool) -> MovedLog {
-        let last_shutdown = match first && self.closed.contains(name) {
-            true => LastShutdown::Clean(Some(state.flushed.end)),
-            false => LastShutdown::Unclean { flushed: state.flushed.end },
+        let last_shutdown = if first && self.closed.contains(name) {
+            LastShutdown::Clean(Some(state.flushed.end))
+        } else {
+            LastShutdown::Unclean { flushed: state.flushed.end }
         };
         MovedLog { last_shutdown, high_watermark: state.high_watermark() }
     }

@@ -54,9 +54,10 @@ pub(super) async fn batch_end_before(segment: &Segment, offset: Offset) -> Resul
                 // They also stay if a batch at `offset` follows them: another replica has them.
                 let mut after = BatchScanner::new(file, end.position, end.offset, segment.size(), CHUNK_LONG);
                 let is_found = after.resync(Offset(i64::MAX)).await.map_err(io())?;
-                return Ok(match is_found && after.expected_offset() == offset {
-                    true => BatchEnd { position: after.position(), offset, ..end },
-                    false => BatchEnd { corrupt_until: Some(after.position()), ..end },
+                return Ok(if is_found && after.expected_offset() == offset {
+                    BatchEnd { position: after.position(), offset, ..end }
+                } else {
+                    BatchEnd { corrupt_until: Some(after.position()), ..end }
                 });
             }
             Next::End => return Ok(end.of_file(offset)),

@@ -55,9 +55,10 @@ impl CleanerState {
     ) -> Result<(), LogError> {
         let mut changed = CleanerCheckpoint::clone(&self.checkpoint);
         change(&mut changed);
-        match changed == *self.checkpoint {
-            true => Ok(()),
-            false => self.save(files, changed).await,
+        if changed == *self.checkpoint {
+            Ok(())
+        } else {
+            self.save(files, changed).await
         }
     }
 

@@ -59,9 +59,10 @@ impl LogFiles {
 
     /// Takes the log offline, unless the operation found the disk full and has changed nothing.
     pub fn failed_unless_full(&self, operation: &'static str, path: &str, source: io::Error) -> LogError {
-        match is_full(&source) {
-            true => LogError::io(operation, path)(source),
-            false => self.failed(operation, path, source),
+        if is_full(&source) {
+            LogError::io(operation, path)(source)
+        } else {
+            self.failed(operation, path, source)
         }
     }
 

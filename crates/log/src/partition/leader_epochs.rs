@@ -133,9 +133,10 @@ impl LeaderEpochs {
         let is_wanted =
             || files.group_commit.should_save_epochs() || norn_env::buggify!("epochs are saved early", 0.5);
         let is_save_due = self.unsaved_changes > CHANGES_MAX || (self.unsaved_changes > 0 && is_wanted());
-        match is_recorded && !is_save_due {
-            true => Ok(()),
-            false => self.save(files).await,
+        if is_recorded && !is_save_due {
+            Ok(())
+        } else {
+            self.save(files).await
         }
     }
 

@@ -40,9 +40,10 @@ impl OpenLog {
             && matches!(self.last_shutdown, LastShutdown::Unclean { .. })
             && !self.epochs.is_empty()
             && !entries.iter().any(|entry| entry.name.ends_with(LOG_SUFFIX));
-        match self.recorded_end().max(self.written) > Offset::ZERO || may_have_unflushed {
-            true => Err(self.lost("its directory was removed or emptied")),
-            false => Ok(()),
+        if self.recorded_end().max(self.written) > Offset::ZERO || may_have_unflushed {
+            Err(self.lost("its directory was removed or emptied"))
+        } else {
+            Ok(())
         }
     }
 

@@ -24,9 +24,12 @@ pub(crate) async fn write(disk: &Disk, dir: &str, topic_id: TopicId) -> io::Resu
 /// was corrupted or lost.
 pub(crate) fn is_unfinished(files: &[DirEntry]) -> bool {
     let first = file_name(Offset::ZERO, LOG_SUFFIX);
-    let has_offsets = |file: &DirEntry| match file.name.ends_with(LOG_SUFFIX) {
-        true => file.len > 0 || file.name != first,
-        false => file.name == START_FILE,
+    let has_offsets = |file: &DirEntry| {
+        if file.name.ends_with(LOG_SUFFIX) {
+            file.len > 0 || file.name != first
+        } else {
+            file.name == START_FILE
+        }
     };
     !files.iter().any(has_offsets)
 }

@@ -95,9 +95,10 @@ pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(Partition
     let disk = open.disk.clone();
     let dir = open.dir.clone();
     let opened = LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
-    let (mut log, mut report) = match is_quick {
-        true => disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??,
-        false => opened.await?,
+    let (mut log, mut report) = if is_quick {
+        disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??
+    } else {
+        opened.await?
     };
 
     log.assert_at_rest();
@@ -251,9 +252,10 @@ impl LogOpener {
             let removed = none_if_missing(disk.remove(&name.path(dir, INDEX_SUFFIX)).await);
             removed.map_err(LogError::io("clean up", &**dir))?;
         }
-        match left_over.is_empty() {
-            true => Ok(()),
-            false => disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir)),
+        if left_over.is_empty() {
+            Ok(())
+        } else {
+            disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))
         }
     }
 

@@ -145,10 +145,8 @@ impl RecoveryScan<'_> {
         let position = self.scanner.position();
         let expected = self.scanner.expected_offset();
         let verifies = expected >= self.flushed || position < self.verify_to;
-        let (check, ceiling) = match verifies {
-            true => (Check::Crc, self.bound),
-            false => (Check::Header, self.flushed.min(self.bound)),
-        };
+        let (check, ceiling) =
+            if verifies { (Check::Crc, self.bound) } else { (Check::Header, self.flushed.min(self.bound)) };
         match self.scanner.next_below(ceiling, check).await? {
             // The CRC of this batch confirms its position, so the batch before it needs no second look.
             Next::Batch { header, .. } if expected >= self.flushed && self.has_torn_epoch(&header) => {

@@ -49,9 +49,10 @@ impl Segment {
                     let position = scanner.position();
                     let first = scanner.expected_offset();
                     let resynced = found == Next::Corrupt && scanner.resync(home.next).await.map_err(io())?;
-                    let (end, next) = match resynced {
-                        true => (scanner.position(), scanner.expected_offset()),
-                        false => (home.end, home.next),
+                    let (end, next) = if resynced {
+                        (scanner.position(), scanner.expected_offset())
+                    } else {
+                        (home.end, home.next)
                     };
                     if offset < next || !resynced {
                         return Ok(Err(self.corrupt_bytes(position..end, first..next)));

@@ -91,9 +91,10 @@ impl Writer {
     ) -> io::Result<()> {
         let file = self.segment.file();
         let position = self.segment.size();
-        match sync_early {
-            true => file.write_and_begin_sync(position, bytes).await?,
-            false => file.write_with_others(position, bytes).await?,
+        if sync_early {
+            file.write_and_begin_sync(position, bytes).await?;
+        } else {
+            file.write_with_others(position, bytes).await?;
         }
         let entries = self.segment.publish(headers.iter().copied());
         if self.first_ts.is_none() {

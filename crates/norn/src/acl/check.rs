@@ -70,8 +70,9 @@ pub(super) async fn run(asked: &CheckArgs) -> Result<String, Failed> {
     };
     let json = || json!({ "allowed": explanation.allowed, "reason": explanation.reason.to_string(), "mode": explanation.mode });
     let output = asked.format.either(json, || format!("{explanation}\n"));
-    match explanation.allowed {
-        true => Ok(output),
-        false => Err(Failed { output, error: String::new() }),
+    if explanation.allowed {
+        Ok(output)
+    } else {
+        Err(Failed { output, error: String::new() })
     }
 }

@@ -85,9 +85,10 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
         AclCommand::Remove { selection, dry_run, if_exists, at } => {
             let filters = selection.filters().map_err(Failed::because)?;
             let mut client = at.connect().await?;
-            let acls = match dry_run {
-                true => requests::describe(&mut client, &filters).await?,
-                false => requests::delete(&mut client, &filters).await?,
+            let acls = if dry_run {
+                requests::describe(&mut client, &filters).await?
+            } else {
+                requests::delete(&mut client, &filters).await?
             };
             match (acls.is_empty(), if_exists) {
                 (true, true) => Ok("no ACL matches\n".to_owned()),

@@ -166,11 +166,12 @@ impl Selection {
         let applying = shortcuts.into_iter().filter(|(is_asked, of, _)| *is_asked && *of == kind);
         let operations =
             BTreeSet::from_iter(applying.flat_map(|(_, _, operations)| operations.iter().copied()));
-        match operations.is_empty() {
-            true => Err(format!(
+        if operations.is_empty() {
+            Err(format!(
                 "the shortcut grants nothing on the type {kind}: use --operation in a command of its own"
-            )),
-            false => Ok(each_or_any(operations)),
+            ))
+        } else {
+            Ok(each_or_any(operations))
         }
     }
 }
@@ -203,8 +204,9 @@ pub(super) fn operation(text: &str) -> Result<Operation, String> {
 }
 
 fn host(text: &str) -> Result<String, String> {
-    match text == WILDCARD || text.parse::<IpAddr>().is_ok() {
-        true => Ok(text.to_owned()),
-        false => Err("use an IP address or *; brokers match neither names nor ranges".to_owned()),
+    if text == WILDCARD || text.parse::<IpAddr>().is_ok() {
+        Ok(text.to_owned())
+    } else {
+        Err("use an IP address or *; brokers match neither names nor ranges".to_owned())
     }
 }

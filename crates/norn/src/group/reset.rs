@@ -100,9 +100,10 @@ async fn store(
     is_share: bool,
     offsets: &Offsets,
 ) -> Result<(), ClientError> {
-    match is_share {
-        true => start_offsets::set(client, name, offsets).await,
-        false => Committer::outside(name).commit(client, offsets).await,
+    if is_share {
+        start_offsets::set(client, name, offsets).await
+    } else {
+        Committer::outside(name).commit(client, offsets).await
     }
 }
 

@@ -69,9 +69,10 @@ fn is_in_use(root: &Path) -> bool {
 /// Says which records are lost, and where.
 pub fn describe_loss(CorruptRange { file, position, end, first, next }: &CorruptRange) -> String {
     let offsets = format!("offsets {first} to {}", next.0 - 1);
-    match position == end {
-        true => format!("{file}: {offsets} are missing"),
-        false => format!("{file}: {offsets} are corrupt, in bytes {position} to {}", end - 1),
+    if position == end {
+        format!("{file}: {offsets} are missing")
+    } else {
+        format!("{file}: {offsets} are corrupt, in bytes {position} to {}", end - 1)
     }
 }
 

@@ -142,12 +142,13 @@ fn describe(file: &str, position: u64, Batch { header, bytes }: &Batch, as_json:
         });
         return format!("{line}\n");
     }
-    let producer = match header.producer_id.is_some() {
-        true => format!(
+    let producer = if header.producer_id.is_some() {
+        format!(
             " producer={} producer-epoch={} sequence={}",
             header.producer_id, header.producer_epoch, header.base_sequence
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     let time = if header.max_timestamp < 0 { "-".to_owned() } else { date(header.max_timestamp) };
     format!(

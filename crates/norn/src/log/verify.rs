@@ -71,9 +71,10 @@ pub(super) async fn run(asked: &VerifyArgs) -> Result<String, Failed> {
         format!("{logs}{notes}verified {} with {}: {verdict}\n", count(verified, "log"), size(bytes))
     };
     let output = asked.format.either(json, text);
-    match problems.is_empty() {
-        true => Ok(output),
-        false => Err(Failed { output, error: problems.join("\nerror: ") }),
+    if problems.is_empty() {
+        Ok(output)
+    } else {
+        Err(Failed { output, error: problems.join("\nerror: ") })
     }
 }
 

@@ -123,9 +123,12 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
         MirrorCommand::Promote(args) => promote(args).await,
         MirrorCommand::Status { name: None, format, at } => {
             let all = Session::open(&at).await?.ask(&Command::Status { name: None }).await?.mirrors;
-            let text = || match all.is_empty() {
-                true => "this cluster has no mirrors\n".to_owned(),
-                false => Vec::from_iter(all.iter().map(report::status)).join("\n"),
+            let text = || {
+                if all.is_empty() {
+                    "this cluster has no mirrors\n".to_owned()
+                } else {
+                    Vec::from_iter(all.iter().map(report::status)).join("\n")
+                }
             };
             Ok(format.either(|| json!(all), text))
         }

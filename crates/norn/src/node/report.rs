@@ -152,9 +152,10 @@ fn waits(answer: &Answer) -> String {
 
 fn bytes_left(moves: &[MoveStatus]) -> String {
     let known = size(moves.iter().filter_map(|status| status.bytes_left).sum());
-    match moves.iter().all(|status| status.bytes_left.is_some()) {
-        true => known,
-        false => format!("at least {known}"),
+    if moves.iter().all(|status| status.bytes_left.is_some()) {
+        known
+    } else {
+        format!("at least {known}")
     }
 }
 

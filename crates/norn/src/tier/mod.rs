@@ -109,8 +109,9 @@ async fn ask<T: DeserializeOwned>(
 
 /// The result of a command that has gone on after errors.
 fn outcome(output: String, errors: Vec<String>) -> Result<String, Failed> {
-    match errors.is_empty() {
-        true => Ok(output),
-        false => Err(ClientError::Partial { output, errors }.into()),
+    if errors.is_empty() {
+        Ok(output)
+    } else {
+        Err(ClientError::Partial { output, errors }.into())
     }
 }

@@ -116,11 +116,10 @@ pub async fn delete(client: &mut Client, names: &[String], if_exists: bool) -> R
 fn deletion(names: Vec<String>, version: i16) -> DeleteTopicsRequest {
     let request = DeleteTopicsRequest::default().with_timeout_ms(ADMIN_TIMEOUT_MS);
     let names = names.iter().map(|name| TopicName(str_bytes(name)));
-    match version >= 6 {
-        true => {
-            request.with_topics(names.map(|name| DeleteTopicState::default().with_name(Some(name))).collect())
-        }
-        false => request.with_topic_names(names.collect()),
+    if version >= 6 {
+        request.with_topics(names.map(|name| DeleteTopicState::default().with_name(Some(name))).collect())
+    } else {
+        request.with_topic_names(names.collect())
     }
 }
 

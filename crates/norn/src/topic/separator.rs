@@ -2,8 +2,9 @@
 
 /// Parses the argument. A tab is hard to type in a shell, so `\t` stands for one.
 pub fn parse(text: &str) -> Result<String, String> {
-    match text.is_empty() || text.contains('\n') {
-        true => Err("use at least one character, and no line break".to_owned()),
-        false => Ok(text.replace("\\t", "\t")),
+    if text.is_empty() || text.contains('\n') {
+        Err("use at least one character, and no line break".to_owned())
+    } else {
+        Ok(text.replace("\\t", "\t"))
     }
 }

@@ -127,9 +127,10 @@ impl PlainReader {
             self.at += 1;
             return Ok(byte);
         }
-        match self.refill()? {
-            true => self.byte(),
-            false => Err(WireError::Truncated.into()),
+        if self.refill()? {
+            self.byte()
+        } else {
+            Err(WireError::Truncated.into())
         }
     }
 

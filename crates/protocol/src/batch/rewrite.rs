@@ -89,9 +89,10 @@ impl Batch {
             header.producer_epoch = ProducerEpoch::NONE;
             header.base_sequence = Sequence::NONE;
         }
-        match header == self.header {
-            true => self,
-            false => assemble(header, self.bytes.to_vec()),
+        if header == self.header {
+            self
+        } else {
+            assemble(header, self.bytes.to_vec())
         }
     }
 

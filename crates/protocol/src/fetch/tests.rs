@@ -12,11 +12,12 @@ type Response = FetchResponse<Bytes>;
 
 fn any_part() -> impl Strategy<Value = Part<Bytes>> {
     let bytes = prop::collection::vec(any::<u8>(), 0..100).prop_map(Bytes::from);
-    (bytes, any::<bool>(), 0u64..50).prop_map(|(bytes, file, pos)| match file {
-        false => Part::Bytes(bytes),
-        true => {
+    (bytes, any::<bool>(), 0u64..50).prop_map(|(bytes, file, pos)| {
+        if file {
             let pos = pos.min(bytes.len() as u64);
             Part::File { len: bytes.len() as u64 - pos, file: bytes, pos }
+        } else {
+            Part::Bytes(bytes)
         }
     })
 }

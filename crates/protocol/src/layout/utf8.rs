@@ -82,9 +82,10 @@ impl Rewrite<'_> {
                     present = reader.take(1)? == [1];
                     Ok(())
                 })?;
-                match present {
-                    true => self.structure(fields),
-                    false => Ok(()),
+                if present {
+                    self.structure(fields)
+                } else {
+                    Ok(())
                 }
             }
             Kind::Structs(fields) => (0..self.array()?).try_for_each(|_| self.structure(fields)),

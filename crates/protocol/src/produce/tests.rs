@@ -52,9 +52,10 @@ fn expected(request: &oracle::ProduceRequest, version: i16) -> ProduceRequest {
         records: partition.records.clone(),
     };
     let topic = |topic: &oracle::TopicProduceData| ProduceTopic {
-        topic: match version >= 13 {
-            true => TopicRef::Id(TopicId(topic.topic_id)),
-            false => TopicRef::Name(topic.name.0.clone()),
+        topic: if version >= 13 {
+            TopicRef::Id(TopicId(topic.topic_id))
+        } else {
+            TopicRef::Name(topic.name.0.clone())
         },
         partitions: topic.partition_data.iter().map(partition).collect(),
     };

@@ -200,9 +200,10 @@ impl World {
                 self.pass_event(node, answer.clone())?;
                 let once = self.processes[&node].founding.clone();
                 self.pass_event(node, answer)?;
-                return match self.processes[&node].founding == once {
-                    true => Ok(()),
-                    false => Err(format!("an answer of node {other} counts twice at node {node}")),
+                return if self.processes[&node].founding == once {
+                    Ok(())
+                } else {
+                    Err(format!("an answer of node {other} counts twice at node {node}"))
                 };
             }
             Step::Write(node) => return self.write(node),
@@ -301,9 +302,10 @@ impl World {
             }
             self.disk(node).log = Some(Members::founded_by(&founders));
             let logs = self.disks.values().filter_map(|disk| disk.log.as_ref());
-            return match logs.into_iter().all(|members| *members.founders() == founders) {
-                true => Ok(()),
-                false => Err(format!("two clusters: node {node} founds {founders:?}")),
+            return if logs.into_iter().all(|members| *members.founders() == founders) {
+                Ok(())
+            } else {
+                Err(format!("two clusters: node {node} founds {founders:?}"))
             };
         }
         self.disk(node).had_log = true;

@@ -244,9 +244,10 @@ impl Founding {
         // A node from before a recovery may have answered, and ended since.
         let latest = logs.iter().map(|members| members.recovery()).max();
         logs.retain(|members| Some(members.recovery()) == latest);
-        match logs.windows(2).all(|pair| pair[0].founders() == pair[1].founders()) {
-            true => logs,
-            false => vec![],
+        if logs.windows(2).all(|pair| pair[0].founders() == pair[1].founders()) {
+            logs
+        } else {
+            vec![]
         }
     }
 

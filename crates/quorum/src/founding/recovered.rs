@@ -20,9 +20,10 @@ impl Hello {
         if other.recovery().is_some_and(|theirs| theirs < self.latest_recovery()) {
             return Err(HelloError::BeforeRecovery { node });
         }
-        match self.recovery().is_some_and(|ours| ours < other.latest_recovery()) {
-            true => Err(HelloError::AfterRecovery { node }),
-            false => Ok(()),
+        if self.recovery().is_some_and(|ours| ours < other.latest_recovery()) {
+            Err(HelloError::AfterRecovery { node })
+        } else {
+            Ok(())
         }
     }
 

@@ -77,12 +77,10 @@ impl Check {
     pub fn complete(&self, node: u64, applied: &[(u64, u64)]) -> Result<(), String> {
         let Some((last, _)) = applied.last() else { return Ok(()) };
         let before = self.applied.range(..=*last).count();
-        match before == applied.len() {
-            true => Ok(()),
-            false => Err(format!(
-                "state-machine safety: node {node} skipped commands: {} of {before}",
-                applied.len()
-            )),
+        if before == applied.len() {
+            Ok(())
+        } else {
+            Err(format!("state-machine safety: node {node} skipped commands: {} of {before}", applied.len()))
         }
     }
 

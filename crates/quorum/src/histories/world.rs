@@ -267,9 +267,10 @@ impl World {
             return Ok(());
         }
         let which = self.random.below(self.in_transit.len() as u64) as usize;
-        let envelope = match self.random.below(12) == 0 {
-            true => self.in_transit[which].clone(),
-            false => self.in_transit.swap_remove(which),
+        let envelope = if self.random.below(12) == 0 {
+            self.in_transit[which].clone()
+        } else {
+            self.in_transit.swap_remove(which)
         };
         let link = (envelope.message.from, envelope.message.to);
         let lost = self.partitioned.contains(&link) || self.random.below(100) < self.loss;
@@ -384,9 +385,10 @@ impl World {
         self.totals.reads += 1;
         let known = self.reads.remove(&token).unwrap_or(0);
         self.last_read = self.last_read.max(applied);
-        match applied >= known {
-            true => Ok(()),
-            false => Err(format!("linearizable reads: {applied} was read after {known} was answered")),
+        if applied >= known {
+            Ok(())
+        } else {
+            Err(format!("linearizable reads: {applied} was read after {known} was answered"))
         }
     }
 

@@ -29,9 +29,10 @@ impl SnapshotFiles {
             Err(QuorumError::SnapshotDisk { source, .. })
                 if source.kind() == std::io::ErrorKind::NotFound =>
             {
-                match list(&self.disk, &self.dir).await?.pop() > Some(metadata.index) {
-                    true => Ok(None),
-                    false => Err(QuorumError::SnapshotCorrupt { file: path, what: "the file is missing" }),
+                if list(&self.disk, &self.dir).await?.pop() > Some(metadata.index) {
+                    Ok(None)
+                } else {
+                    Err(QuorumError::SnapshotCorrupt { file: path, what: "the file is missing" })
                 }
             }
             Err(error) => Err(error),

@@ -197,9 +197,10 @@ impl CheckContext {
 
     /// The number of these offsets that flips affect.
     pub fn count_flipped(&self, tp: &TopicPartition, offsets: Range<i64>) -> u64 {
-        match self.flips.iter().any(|flip| flip.covers(tp)) {
-            true => offsets.filter(|offset| self.flipped(tp, *offset, Duration::MAX)).count() as u64,
-            false => 0,
+        if self.flips.iter().any(|flip| flip.covers(tp)) {
+            offsets.filter(|offset| self.flipped(tp, *offset, Duration::MAX)).count() as u64
+        } else {
+            0
         }
     }
 

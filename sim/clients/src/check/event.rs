@@ -40,9 +40,10 @@ impl TopicPartition {
 impl fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)?;
-        match self.id.is_nil() {
-            true => Ok(()),
-            false => write!(f, "[{}]", self.id),
+        if self.id.is_nil() {
+            Ok(())
+        } else {
+            write!(f, "[{}]", self.id)
         }
     }
 }

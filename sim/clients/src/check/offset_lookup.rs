@@ -28,9 +28,10 @@ impl Known<'_> {
     /// The offset from which the leader had all records, when it gave this offset or none as its `answer`. DeleteRecords may have
     /// removed those below `deleted`.
     fn start(&self, deleted: i64, answer: Option<i64>, span: Span) -> i64 {
-        match span.sent < self.later_start_until {
-            true => deleted.max(answer.unwrap_or(i64::MAX)),
-            false => deleted,
+        if span.sent < self.later_start_until {
+            deleted.max(answer.unwrap_or(i64::MAX))
+        } else {
+            deleted
         }
     }
 

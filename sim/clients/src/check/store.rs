@@ -41,9 +41,10 @@ impl StoreFacts {
     /// What the store may have added to the time of a request.
     pub(super) fn delay(&self, route: &Route, span: Span) -> Duration {
         let waits = self.waits_max(route, span).unwrap_or_default();
-        match self.has_fault(route.broker, span) {
-            true => waits,
-            false => waits.min(self.latency_max * ROUND_TRIPS),
+        if self.has_fault(route.broker, span) {
+            waits
+        } else {
+            waits.min(self.latency_max * ROUND_TRIPS)
         }
     }
 

@@ -461,9 +461,10 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
     let mut received = BytesMut::new();
     loop {
         let reads_slowly = waiting.lock().reads_slowly;
-        let read = match reads_slowly {
-            false => reader.read_buf(&mut received).await,
-            true => read_byte(&mut reader, &mut received).await,
+        let read = if reads_slowly {
+            read_byte(&mut reader, &mut received).await
+        } else {
+            reader.read_buf(&mut received).await
         };
         match read {
             Ok(0) | Err(_) => return,

@@ -28,9 +28,10 @@ pub const REWINDING: &str = "offsets-";
 /// Converts between an offset of the history and the one that the broker gets, in both directions. The offsets of a history
 /// rise, which tells the checker their order. But a consumer may rewind, so for some groups and partitions the broker's fall.
 fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
-    match group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 {
-        true => i64::MAX - offset,
-        false => offset,
+    if group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 {
+        i64::MAX - offset
+    } else {
+        offset
     }
 }
 

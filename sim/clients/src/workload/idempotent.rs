@@ -336,8 +336,9 @@ pub fn scatter_ms(rng: &norn_env::seeded::Stream) -> u64 {
 /// A random codec.
 pub fn compression(rng: &norn_env::seeded::Stream, zstd: bool) -> Compression {
     let codecs = if zstd { 5 } else { 4 };
-    match rng.chance(0.5) {
-        true => Compression::None,
-        false => Compression::ALL[rng.below(codecs) as usize],
+    if rng.chance(0.5) {
+        Compression::None
+    } else {
+        Compression::ALL[rng.below(codecs) as usize]
     }
 }

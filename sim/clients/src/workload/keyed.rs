@@ -68,9 +68,10 @@ fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
     let trim = match rng.below(8) {
         0 => TrimPlan::Records,
         1 => {
-            match rng.chance(0.5) {
-                true => set("retention.ms", rng.range(5_000..30_000).to_string()),
-                false => set("retention.bytes", rng.range(5_000..40_000).to_string()),
+            if rng.chance(0.5) {
+                set("retention.ms", rng.range(5_000..30_000).to_string())
+            } else {
+                set("retention.bytes", rng.range(5_000..40_000).to_string())
             };
             TrimPlan::Retention
         }

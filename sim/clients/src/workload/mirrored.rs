@@ -122,9 +122,10 @@ impl TopicClient {
     }
 
     async fn init(&mut self, producer: &mut Producer, any: Arc<Connection>) -> Option<()> {
-        let connection = match producer.is_transactional() {
-            true => self.coordinator(OF_TRANSACTION, &producer.identity.id).await?,
-            false => any,
+        let connection = if producer.is_transactional() {
+            self.coordinator(OF_TRANSACTION, &producer.identity.id).await?
+        } else {
+            any
         };
         let mut request = producer.identity.init(TRANSACTION_TIMEOUT_MS);
         request.transactional_id.take_if(|id| id.is_empty());
@@ -215,9 +216,10 @@ impl TopicClient {
     /// Creates the ACL, or deletes it.
     pub async fn set_acl(&mut self, acl: &Acl, exists: bool) -> Option<()> {
         let connection = self.cluster.any().await;
-        match exists {
-            true => self.call(&connection, 2, acl_creation(acl)).await.map(drop),
-            false => self.call(&connection, 2, acl_deletion(acl)).await.map(drop),
+        if exists {
+            self.call(&connection, 2, acl_creation(acl)).await.map(drop)
+        } else {
+            self.call(&connection, 2, acl_deletion(acl)).await.map(drop)
         }
     }
 

@@ -107,11 +107,10 @@ fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String
     let total = PARTITIONS[1];
     let share = total / up.len() as i32;
     let is_even = preferred.values().all(|count| (share..=share + 1).contains(count));
-    match is_even && preferred.values().sum::<i32>() == total {
-        true => Ok(()),
-        false => {
-            Err(format!("the {total} partitions of {TOPIC} have these preferred leaders: {preferred:?}"))
-        }
+    if is_even && preferred.values().sum::<i32>() == total {
+        Ok(())
+    } else {
+        Err(format!("the {total} partitions of {TOPIC} have these preferred leaders: {preferred:?}"))
     }
 }
 

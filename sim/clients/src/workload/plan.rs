@@ -322,9 +322,10 @@ fn topic(rng: &Stream, i: u64, default_sync: bool, default_append_time: bool) ->
     let trim = match rng.below(6) {
         0 => TrimPlan::Records,
         1 => {
-            match rng.chance(0.5) {
-                true => set("retention.ms", rng.range(3_000..20_000).to_string()),
-                false => set("retention.bytes", rng.range(10_000..100_000).to_string()),
+            if rng.chance(0.5) {
+                set("retention.ms", rng.range(3_000..20_000).to_string())
+            } else {
+                set("retention.bytes", rng.range(10_000..100_000).to_string())
             };
             TrimPlan::Retention
         }

@@ -29,9 +29,10 @@ impl ReadReplicas {
 
     /// The lowest version of Fetch that each broker serves which the consumer asks.
     pub fn version_floor(&self) -> i16 {
-        match self.preferred.is_empty() {
-            true => 0,
-            false => WITH_RACK,
+        if self.preferred.is_empty() {
+            0
+        } else {
+            WITH_RACK
         }
     }
 

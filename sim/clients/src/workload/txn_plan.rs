@@ -74,9 +74,10 @@ impl TxnPlan {
         }
         let plan = Self { partitions: rng.range(1..4) as i32, sync: true, configs, ..Self::default() };
         let mut roles = vec![TxnRole::Write(producer(rng, "alone", false))];
-        match rng.chance(0.5) {
-            true => roles.extend([(); 2].map(|()| TxnRole::Write(producer(rng, "rivals", true)))),
-            false => roles.push(TxnRole::Write(producer(rng, "other", false))),
+        if rng.chance(0.5) {
+            roles.extend([(); 2].map(|()| TxnRole::Write(producer(rng, "rivals", true))));
+        } else {
+            roles.push(TxnRole::Write(producer(rng, "other", false)));
         }
         let copiers = match rng.below(3) {
             0 => vec![],

@@ -99,9 +99,10 @@ impl Operator {
         self.newest.forget_members();
         probes::observe(&Refounded(survivor.node().0 as u64));
         for lost in hosts.iter().filter(|host| host.key != survivor.key) {
-            match is_wiped {
-                true => replace(lost, survivor),
-                false => _ = recover(lost, Some(vec![report.clone()])).await,
+            if is_wiped {
+                replace(lost, survivor)
+            } else {
+                let _ = recover(lost, Some(vec![report.clone()])).await;
             }
         }
         hosts.iter().for_each(|host| host.set_presence(Presence::Member));

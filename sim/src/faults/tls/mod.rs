@@ -79,9 +79,10 @@ impl FaultInjector {
             return;
         };
         self.note(fault);
-        match is_new_authority {
-            true => keys.replace_authority().await,
-            false => keys.renew_all(),
+        if is_new_authority {
+            keys.replace_authority().await
+        } else {
+            keys.renew_all()
         }
     }
 

@@ -34,9 +34,10 @@ impl Presence {
 }
 
 pub(super) fn name_and_ip(index: usize, spec: &BrokerNode) -> (String, Ipv4Addr) {
-    match spec.is_source() {
-        true => (at_source(&broker_name(index)), source_ip(index)),
-        false => (broker_name(index), broker_ip(index)),
+    if spec.is_source() {
+        (at_source(&broker_name(index)), source_ip(index))
+    } else {
+        (broker_name(index), broker_ip(index))
     }
 }
 

@@ -48,9 +48,10 @@ pub(super) fn trust_store(index: usize) -> String {
 
 /// The common name in the certificate of a node.
 pub(super) fn subject(tls: &Tls, index: usize) -> String {
-    match tls.names_peers {
-        true => broker_name(index),
-        false => "node".to_owned(),
+    if tls.names_peers {
+        broker_name(index)
+    } else {
+        "node".to_owned()
     }
 }
 

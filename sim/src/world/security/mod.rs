@@ -49,9 +49,10 @@ impl Secured {
         if tape.world.security.is_off() {
             return;
         }
-        let progress = match tape.is_secured_later() {
-            true => Progress { stage: Stage::Open, uses_old_listener: true, is_incomplete: true },
-            false => Progress::default(),
+        let progress = if tape.is_secured_later() {
+            Progress { stage: Stage::Open, uses_old_listener: true, is_incomplete: true }
+        } else {
+            Progress::default()
         };
         let spec = Arc::new(tape.world.security.clone());
         let keys = spec.tls.clone().map(|tls| Keys::new(tls, tape.world.brokers.len()));

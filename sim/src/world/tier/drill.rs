@@ -81,9 +81,10 @@ impl Drill {
     async fn ask(&mut self, command: Command) -> Result<Value, String> {
         let mut answer =
             self.tools.ask(&json!(command)).await.ok_or_else(|| format!("{command:?} gets no answer"))?;
-        match answer["error_code"] == 0 {
-            true => Ok(answer["result"].take()),
-            false => Err(format!("{command:?} gets {answer}")),
+        if answer["error_code"] == 0 {
+            Ok(answer["result"].take())
+        } else {
+            Err(format!("{command:?} gets {answer}"))
         }
     }
 

@@ -144,9 +144,10 @@ fn last_stable(log: &StoredLog) -> i64 {
     for (header, _) in
         log.batches.iter().filter(|(it, bytes)| it.is_transactional() && verify_crc(bytes).is_ok())
     {
-        match header.is_control() {
-            true => _ = open.remove(&header.producer_id),
-            false => _ = open.entry(header.producer_id).or_insert(header.base_offset.0),
+        if header.is_control() {
+            open.remove(&header.producer_id);
+        } else {
+            let _ = open.entry(header.producer_id).or_insert(header.base_offset.0);
         }
     }
     open.into_values().min().unwrap_or(log.end)

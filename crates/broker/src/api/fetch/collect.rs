@@ -229,9 +229,10 @@ impl Collector {
 
 /// The offset up to which the client may read, according to its response.
 fn readable_end(read: &FetchedPartition<File>, request: PartitionRequest) -> Offset {
-    match request.reads_committed {
-        true => read.last_stable_offset,
-        false => read.high_watermark,
+    if request.reads_committed {
+        read.last_stable_offset
+    } else {
+        read.high_watermark
     }
 }
 

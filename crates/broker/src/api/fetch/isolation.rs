@@ -24,9 +24,10 @@ pub(super) fn readable_end(
     }
     let end = partition.committed_end(view, request.offset)?;
     // Upon an empty response, librdkafka would tell its application that it has read everything.
-    match view.is_stable_lowered && (view.last_stable..view.high_watermark).contains(&request.offset) {
-        true => Err(ErrorCode::KafkaStorageError),
-        false => Ok(end),
+    if view.is_stable_lowered && (view.last_stable..view.high_watermark).contains(&request.offset) {
+        Err(ErrorCode::KafkaStorageError)
+    } else {
+        Ok(end)
     }
 }
 

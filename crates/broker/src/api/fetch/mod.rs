@@ -285,9 +285,10 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         let rules = active.access.rules();
         active.session.lock().subscriptions.follow(rules.clone());
         let enough = collector.collect(replicas, active, limits).await;
-        let deadline = match collector.awaits_tier() {
-            true => limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + TIERED_WAIT)),
-            false => limits.deadline,
+        let deadline = if collector.awaits_tier() {
+            limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + TIERED_WAIT))
+        } else {
+            limits.deadline
         };
         if enough || clock::now() >= deadline {
             break;

@@ -125,9 +125,10 @@ impl<'a> TierReader<'a> {
             }
         }
         if let Some(last) = self.skipped.filter(|_| self.parts.is_empty()) {
-            let empty = match self.hides_markers && self.next == self.log.view.log.end {
-                true => end_marker(&self.log.view.log),
-                false => empty_batch(last.last_offset(), last.next_offset(), last.leader_epoch).bytes,
+            let empty = if self.hides_markers && self.next == self.log.view.log.end {
+                end_marker(&self.log.view.log)
+            } else {
+                empty_batch(last.last_offset(), last.next_offset(), last.leader_epoch).bytes
             };
             self.parts.extend(self.space.admits(0, empty.len() as u64).then_some(Part::Bytes(empty)));
         }

@@ -241,9 +241,10 @@ impl Appender<'_> {
         if partition.is_internal() {
             return Err(ErrorCode::InvalidTopicException.into());
         }
-        let origin = match batch.header.is_transactional() {
-            true => transactional::origin(call.version, self.transactional_id, partition, &batch.header)?,
-            false => Origin::Client,
+        let origin = if batch.header.is_transactional() {
+            transactional::origin(call.version, self.transactional_id, partition, &batch.header)?
+        } else {
+            Origin::Client
         };
         let now = converted_at.unwrap_or_else(|| Millis(clock::wall_ms()));
         let batch = self.validate(partition, batch, now, record_errors_max).await?;
@@ -309,9 +310,10 @@ impl Appender<'_> {
 fn plain_bytes_max(batch: &Batch) -> u64 {
     let codec = batch.header.compression().unwrap_or_default();
     let affordable = DECODER_BYTES_PER_MIB * (batch.bytes.len() as u64).div_ceil(1 << 20);
-    match Decompressor::memory(codec, &batch.bytes.slice(HEADER_LEN..)) as u64 > affordable {
-        true => affordable,
-        false => CLIENT_BUFFER_MAX,
+    if Decompressor::memory(codec, &batch.bytes.slice(HEADER_LEN..)) as u64 > affordable {
+        affordable
+    } else {
+        CLIENT_BUFFER_MAX
     }
 }
 

@@ -32,9 +32,10 @@ pub(in crate::api) fn parse<'a>(
     batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
     is_renew_ack: bool,
 ) -> Result<Acks, AckError> {
-    match is_renew_ack {
-        true => Acks::parse_with_renewals(batches),
-        false => Acks::parse(batches),
+    if is_renew_ack {
+        Acks::parse_with_renewals(batches)
+    } else {
+        Acks::parse(batches)
     }
 }
 

@@ -185,9 +185,10 @@ impl<'a> LongPoll<'a> {
                 bytes += its;
             }
         }
-        match self.want.bytes_min > 0 && (bytes >= self.want.bytes_min || clock::now() >= self.deadline) {
-            true => slots,
-            false => vec![],
+        if self.want.bytes_min > 0 && (bytes >= self.want.bytes_min || clock::now() >= self.deadline) {
+            slots
+        } else {
+            vec![]
         }
     }
 

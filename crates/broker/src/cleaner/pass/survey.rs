@@ -28,9 +28,10 @@ pub(crate) async fn survey(target: &Target, now: Millis) -> Survey {
         next: segment.next_offset(),
         bytes: segment.size(),
         // Records without a timestamp look younger on a replica that has copied them later. Another one has found these old enough.
-        max_timestamp: Millis(match segment.next_offset() <= *wanted {
-            true => segment.max_timestamp(),
-            false => segment.newest_time(),
+        max_timestamp: Millis(if segment.next_offset() <= *wanted {
+            segment.max_timestamp()
+        } else {
+            segment.newest_time()
         }),
     }));
     let Some((active, closed)) = segments.split_last() else { return Survey::default() };

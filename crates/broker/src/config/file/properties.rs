@@ -59,12 +59,15 @@ fn entry(line: usize, logical: &str) -> Result<Entry, SyntaxError> {
     let value = rest.trim_start_matches(is_blank);
     let value = value.strip_prefix(['=', ':']).unwrap_or(value).trim_start_matches(is_blank);
     let key = unescape(key).map_err(|reason| SyntaxError { line, reason })?;
-    let value = unescape(value).map_err(|reason| match is_secret(&key) || mentions_secret(logical) {
-        true => SyntaxError {
-            line,
-            reason: format!("{key} has a malformed \\u escape; write a backslash as \\\\"),
-        },
-        false => SyntaxError { line, reason },
+    let value = unescape(value).map_err(|reason| {
+        if is_secret(&key) || mentions_secret(logical) {
+            SyntaxError {
+                line,
+                reason: format!("{key} has a malformed \\u escape; write a backslash as \\\\"),
+            }
+        } else {
+            SyntaxError { line, reason }
+        }
     })?;
     Ok(Entry { line, key, value })
 }

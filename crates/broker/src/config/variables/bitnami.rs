@@ -133,13 +133,14 @@ fn find_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     let has = |names: [&str; 2]| {
         names.iter().any(|name| translation.layers.iter().any(|layer| layer.key.ends_with(name)))
     };
-    match has([KEY_STORE, "ssl.keystore.key"]) && has([TRUST_STORE, "ssl.truststore.certificates"]) {
-        true => Ok(()),
-        false => Err(format!(
+    if has([KEY_STORE, "ssl.keystore.key"]) && has([TRUST_STORE, "ssl.truststore.certificates"]) {
+        Ok(())
+    } else {
+        Err(format!(
             "a listener has TLS, but its stores are missing: mount kafka.keystore.jks and kafka.truststore.jks in {}, or with \
              KAFKA_TLS_TYPE=PEM kafka.keystore.key, kafka.keystore.pem and kafka.truststore.pem",
             directories[0].value
-        )),
+        ))
     }
 }
 

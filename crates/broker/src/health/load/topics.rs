@@ -51,9 +51,10 @@ impl Totals {
         let all_fit = news.len() <= series_max;
         for (topic, traffic) in news {
             let gets_series = self.named.len() < series_max && (all_fit || traffic != Traffic::default());
-            match gets_series || self.named.contains_key(&topic) {
-                true => self.named.entry(topic).or_default().add(traffic),
-                false => self.other.add(traffic),
+            if gets_series || self.named.contains_key(&topic) {
+                self.named.entry(topic).or_default().add(traffic)
+            } else {
+                self.other.add(traffic)
             }
         }
     }

@@ -123,11 +123,10 @@ impl Reader {
     ) -> Result<Listing, String> {
         let request = self.metadata_request(Some(names)).await?;
         let seen = view_of(self.call(broker, &request).await?)?;
-        match seen.cluster_id == view.cluster_id
-            && (broker.is_none() || seen.brokers.is_subset(&view.brokers))
-        {
-            true => Ok(seen.topics),
-            false => Err("the source's brokers disagree about their cluster".to_owned()),
+        if seen.cluster_id == view.cluster_id && (broker.is_none() || seen.brokers.is_subset(&view.brokers)) {
+            Ok(seen.topics)
+        } else {
+            Err("the source's brokers disagree about their cluster".to_owned())
         }
     }
 

@@ -64,11 +64,10 @@ impl ReplicaToOpen {
         }
         norn_env::sometimes!("log with lost records is replaced");
         self.metrics.log_lost_records();
-        match self.is_replicated {
-            true => warn!(%log, "{lost}. It is copied again from the other replicas"),
-            false => {
-                error!(%log, "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records")
-            }
+        if self.is_replicated {
+            warn!(%log, "{lost}. It is copied again from the other replicas");
+        } else {
+            error!(%log, "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records");
         }
         if let Some(name) = dir.discard_lost(log).await? {
             let root = dir.disk().root().display();

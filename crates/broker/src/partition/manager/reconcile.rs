@@ -49,9 +49,10 @@ impl PartitionManager {
             }
             let indexes = changed.partitions.iter().copied();
             let all = changed.topic.partitions().map(|(index, _)| index);
-            match changed.configs {
-                true => all.for_each(|index| self.reconcile((changed.topic.id, index))),
-                false => indexes.for_each(|index| self.reconcile((changed.topic.id, index))),
+            if changed.configs {
+                all.for_each(|index| self.reconcile((changed.topic.id, index)))
+            } else {
+                indexes.for_each(|index| self.reconcile((changed.topic.id, index)))
             }
         }
         if broker_configs_changed {

@@ -37,12 +37,11 @@ impl PartitionManager {
         while let Some((topic_id, partition)) = self.to_open.pop() {
             let Some(topic) = image.topic(topic_id) else { continue };
             let log = log_id(topic, partition);
-            match self.names.is_reserved(&log) {
-                true => self.names.wait_for(&log),
-                false => {
-                    let config = self.config_of(topic);
-                    self.begin_open(log, config);
-                }
+            if self.names.is_reserved(&log) {
+                self.names.wait_for(&log)
+            } else {
+                let config = self.config_of(topic);
+                self.begin_open(log, config);
             }
         }
     }

@@ -121,9 +121,10 @@ pub(super) fn report_cleaned(log: &PartitionLog, state: &mut PartitionState) {
 /// Stores what the replica has learnt about compaction, if a restart must not lose it.
 pub(super) async fn save_if_due(log: &mut PartitionLog, state: &mut PartitionState) -> Result<(), LogError> {
     let cleaned = state.replica.cleaned();
-    match cleaned.must_replace(&stored_cleaned(log)) {
-        true => Box::pin(save(log, state, cleaned)).await,
-        false => Ok(()),
+    if cleaned.must_replace(&stored_cleaned(log)) {
+        Box::pin(save(log, state, cleaned)).await
+    } else {
+        Ok(())
     }
 }
 

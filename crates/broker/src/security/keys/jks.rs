@@ -75,9 +75,10 @@ pub(super) fn decrypt_key(stored: &[u8], password: &str) -> Result<PrivateKeyDer
         mask = sha1(&[&password, &mask]);
         key.extend(block.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
-    match crypto::equal(check, &sha1(&[&password, &key])) {
-        true => Ok(PrivateKeyDer::Pkcs8(key.into())),
-        false => Err(Cause::WrongKeyPassword),
+    if crypto::equal(check, &sha1(&[&password, &key])) {
+        Ok(PrivateKeyDer::Pkcs8(key.into()))
+    } else {
+        Err(Cause::WrongKeyPassword)
     }
 }
 

@@ -50,9 +50,10 @@ impl PrincipalRules {
             rules.push(rule);
             rest = after.trim_start_matches(is_separator);
         }
-        match rules.is_empty() {
-            true => Err(SYNTAX.to_owned()),
-            false => Ok(PrincipalRules { text: text.to_owned(), rules }),
+        if rules.is_empty() {
+            Err(SYNTAX.to_owned())
+        } else {
+            Ok(PrincipalRules { text: text.to_owned(), rules })
         }
     }
 

@@ -115,10 +115,7 @@ impl Endpoint {
             Endpoint::File(path) => return Ok(files::read(path).await?),
             Endpoint::Http { uri, host, port, has_tls } => (uri, host, *port, *has_tls),
         };
-        let tls = match has_tls {
-            true => Some(client_tls(trust_store, lists, platform).await?),
-            false => None,
-        };
+        let tls = if has_tls { Some(client_tls(trust_store, lists, platform).await?) } else { None };
         let deadline = clock::now() + TIMEOUT;
         let fetch = async {
             let stream = Stream::connect_to(host, port, deadline).await?;

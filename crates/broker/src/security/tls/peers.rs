@@ -97,9 +97,10 @@ impl PeerTransport {
         } else {
             self.activity.failed(format_args!("{host}:{port}"), &error);
         }
-        match is_optional {
-            true => Ok(Stream::connect_to(host, port, deadline).await?.split()),
-            false => Err(error),
+        if is_optional {
+            Ok(Stream::connect_to(host, port, deadline).await?.split())
+        } else {
+            Err(error)
         }
     }
 

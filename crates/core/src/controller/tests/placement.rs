@@ -55,9 +55,10 @@ proptest! {
             let replication_factor = factor.unwrap_or(common).min(brokers as i16);
             CreatableTopic { partitions, replication_factor, ..plain(&format!("t{index}")) }
         }).collect();
-        match together {
-            true => _ = cluster.ask(create_all(asked)),
-            false => asked.into_iter().for_each(|asked| _ = cluster.create(asked).unwrap()),
+        if together {
+            let _ = cluster.ask(create_all(asked));
+        } else {
+            asked.into_iter().for_each(|asked| _ = cluster.create(asked).unwrap());
         }
         let mut replicas: BTreeMap<NodeId, usize> = (1..=brokers).map(|node| (NodeId(node), 0)).collect();
         let mut preferred = replicas.clone();

@@ -22,9 +22,10 @@ fn topic() -> impl Strategy<Value = CreatableTopic> {
         |(name, partitions, replication_factor, by_hand, configs)| {
             let assignments: Vec<_> = (0..).map(PartitionIndex).zip(by_hand).collect();
             let topic = CreatableTopic { assignments, configs, ..plain(&name) };
-            match topic.assignments.is_empty() {
-                true => CreatableTopic { partitions, replication_factor, ..topic },
-                false => topic,
+            if topic.assignments.is_empty() {
+                CreatableTopic { partitions, replication_factor, ..topic }
+            } else {
+                topic
             }
         },
     )
@@ -44,9 +45,12 @@ fn config() -> impl Strategy<Value = (String, Option<String>)> {
 }
 
 fn resource() -> impl Strategy<Value = ResourceEdits> {
-    let edit = (config(), any::<bool>()).prop_map(|((name, value), set)| match set {
-        true => ConfigEdit { name, op: ConfigOp::Set, value },
-        false => ConfigEdit { name, op: ConfigOp::Delete, value: None },
+    let edit = (config(), any::<bool>()).prop_map(|((name, value), set)| {
+        if set {
+            ConfigEdit { name, op: ConfigOp::Set, value }
+        } else {
+            ConfigEdit { name, op: ConfigOp::Delete, value: None }
+        }
     });
     let wanted = prop_oneof![
         prop::collection::vec(edit, 0..3).prop_map(Wanted::Edited),

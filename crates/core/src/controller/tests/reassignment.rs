@@ -38,9 +38,12 @@ impl Cluster {
     /// The request of the partition's present leader for this ISR.
     fn isr_request(&self, members: impl IntoIterator<Item = i32>) -> Request {
         let partition = self.partition(1, 0);
-        let member = |node| match partition.isr.contains(&NodeId(node)) {
-            true => (node, KNOWN_MEMBER.0),
-            false => (node, self.epoch_of(node)),
+        let member = |node| {
+            if partition.isr.contains(&NodeId(node)) {
+                (node, KNOWN_MEMBER.0)
+            } else {
+                (node, self.epoch_of(node))
+            }
         };
         let isr: Vec<(i32, i64)> = members.into_iter().map(member).collect();
         alter_isr(1, partition.leader_epoch.0, partition.partition_epoch.0, &isr)

@@ -334,9 +334,10 @@ impl ConsumerGroup {
         let Some(mut member) = head.members.get(id).cloned() else {
             return ctx.actions.push(asked.rejected(id, ErrorCode::UnknownMemberId));
         };
-        let next = match self.planner.is_target_incomplete() {
-            true => reconcile::provisional(head, &member, asked.claimed.as_ref()),
-            false => reconcile::next(head, &member, asked.claimed.as_ref()),
+        let next = if self.planner.is_target_incomplete() {
+            reconcile::provisional(head, &member, asked.claimed.as_ref())
+        } else {
+            reconcile::next(head, &member, asked.claimed.as_ref())
         };
         let is_reassigned =
             next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));

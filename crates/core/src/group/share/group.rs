@@ -260,9 +260,10 @@ impl ShareGroup {
             }
             None => {}
         }
-        match self.is_dead || !self.staged.accepts() {
-            true => Err(ErrorCode::CoordinatorNotAvailable.into()),
-            false => Ok(member.cloned()),
+        if self.is_dead || !self.staged.accepts() {
+            Err(ErrorCode::CoordinatorNotAvailable.into())
+        } else {
+            Ok(member.cloned())
         }
     }
 

@@ -90,10 +90,8 @@ fn find<'a>(
 
 /// Kafka's error for an id that is free, or that a group of another kind has.
 pub(super) fn not_found(id: &str, is_taken: bool) -> Refusal {
-    let message = match is_taken {
-        true => format!("Group {id} is not a share group."),
-        false => format!("Group {id} not found."),
-    };
+    let message =
+        if is_taken { format!("Group {id} is not a share group.") } else { format!("Group {id} not found.") };
     Refusal::new(ErrorCode::GroupIdNotFound, message)
 }
 

@@ -40,9 +40,10 @@ pub(super) struct Client {
 impl Client {
     pub fn refuse(self, refusal: impl Into<Refusal>, actions: &mut Vec<Action>) {
         let refusal = refusal.into();
-        let response = match self.deletes_group {
-            true => Response::DeleteGroup(Err(refusal.code)),
-            false => Response::Share(ShareResponse::Offsets(Err(refusal))),
+        let response = if self.deletes_group {
+            Response::DeleteGroup(Err(refusal.code))
+        } else {
+            Response::Share(ShareResponse::Offsets(Err(refusal)))
         };
         actions.push(Action::Reply { slot: self.slot, response });
     }
@@ -105,9 +106,10 @@ impl Storage {
     }
 
     pub fn submit(&mut self, client: Client, command: Command, actions: &mut Vec<Action>) {
-        match self.waiting.len() < WAITING_MAX {
-            true => self.waiting.push_back((client, command)),
-            false => client.refuse(ErrorCode::CoordinatorLoadInProgress, actions),
+        if self.waiting.len() < WAITING_MAX {
+            self.waiting.push_back((client, command))
+        } else {
+            client.refuse(ErrorCode::CoordinatorLoadInProgress, actions)
         }
     }
 

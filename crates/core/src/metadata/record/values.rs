@@ -74,9 +74,10 @@ pub(super) fn epoch(epoch: LeaderEpoch) -> Option<i32> {
 
 /// A set of nodes, whose encoding is ascending and names each once.
 pub(super) fn ascending(nodes: Vec<i32>) -> Result<BTreeSet<NodeId>, Invalid> {
-    match nodes.is_sorted_by(|one, next| one < next) {
-        true => Ok(nodes.into_iter().map(NodeId).collect()),
-        false => Err(Invalid("its ISR or ELR is not in order".to_owned())),
+    if nodes.is_sorted_by(|one, next| one < next) {
+        Ok(nodes.into_iter().map(NodeId).collect())
+    } else {
+        Err(Invalid("its ISR or ELR is not in order".to_owned()))
     }
 }
 

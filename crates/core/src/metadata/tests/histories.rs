@@ -109,9 +109,10 @@ fn any_partition() -> impl Strategy<Value = Record> {
             last_unclean_epoch,
             reassignment,
         };
-        match is_new {
-            true => Record::Partition { topic, index, partition },
-            false => Record::PartitionReplicas { topic, index, partition },
+        if is_new {
+            Record::Partition { topic, index, partition }
+        } else {
+            Record::PartitionReplicas { topic, index, partition }
         }
     })
 }

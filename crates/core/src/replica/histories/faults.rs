@@ -94,9 +94,10 @@ impl World {
         self.note(|_| format!("node {id} shuts down"));
         self.cluster.ask(Request::BeginShutdown { node: id, broker_epoch, fence: false });
         let partition = self.cluster.partition();
-        match partition.leader == Some(id) && partition.isr.len() > 1 {
-            true => Err(format!("liveness: node {id} shuts down and leads, though others are in sync")),
-            false => Ok(()),
+        if partition.leader == Some(id) && partition.isr.len() > 1 {
+            Err(format!("liveness: node {id} shuts down and leads, though others are in sync"))
+        } else {
+            Ok(())
         }
     }
 

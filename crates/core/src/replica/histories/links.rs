@@ -74,11 +74,10 @@ impl World {
         let current = self.nodes[leader].replica.as_ref().filter(|replica| replica.leads_in() == Some(epoch));
         let flushed = current.and_then(|replica| replica.flushed_on(*id));
         let counted = flushed.map_or(0, |flushed| flushed.0 as usize).min(self.check.committed.len());
-        match disk.has_all(&self.check.committed[..counted], self.settings.flush_mode == FlushMode::Async) {
-            true => Ok(()),
-            false => {
-                Err(format!("acked-durable: node {} counts records that node {id} has lost", leader + 1))
-            }
+        if disk.has_all(&self.check.committed[..counted], self.settings.flush_mode == FlushMode::Async) {
+            Ok(())
+        } else {
+            Err(format!("acked-durable: node {} counts records that node {id} has lost", leader + 1))
         }
     }
 
@@ -95,9 +94,10 @@ impl World {
             }
             let leader = link / count;
             let follower = link % count;
-            let is_done = match to_follower {
-                true => self.deliver_to_follower(leader, follower, is_lost)?,
-                false => self.deliver_to_leader(leader, follower, is_lost)?,
+            let is_done = if to_follower {
+                self.deliver_to_follower(leader, follower, is_lost)?
+            } else {
+                self.deliver_to_leader(leader, follower, is_lost)?
             };
             if is_done {
                 break;

@@ -151,9 +151,10 @@ impl World {
             if !disk.has_all(&self.check.committed, is_async) {
                 return Err(format!("committed-prefix: node {} may be elected and lacks records", at + 1));
             }
-            match disk.start < self.check.deleted {
-                true => Err(format!("log-start: node {} may be elected and has deleted records", at + 1)),
-                false => Ok(()),
+            if disk.start < self.check.deleted {
+                Err(format!("log-start: node {} may be elected and has deleted records", at + 1))
+            } else {
+                Ok(())
             }
         })
     }
@@ -268,9 +269,10 @@ impl World {
         }
         self.event(at, Event::Tick)?;
         let next = self.nodes[at].replica.as_ref().and_then(Replica::next_deadline);
-        match next.is_some_and(|next| next <= self.now()) {
-            true => Err(format!("liveness: node {} is due again at once", at + 1)),
-            false => Ok(()),
+        if next.is_some_and(|next| next <= self.now()) {
+            Err(format!("liveness: node {} is due again at once", at + 1))
+        } else {
+            Ok(())
         }
     }
 
@@ -378,9 +380,10 @@ impl World {
                 events.push_back(Event::FlushStarted);
             }
         }
-        match self.dice.one_in(16) {
-            true => self.check_complete(at),
-            false => Ok(()),
+        if self.dice.one_in(16) {
+            self.check_complete(at)
+        } else {
+            Ok(())
         }
     }
 
@@ -397,9 +400,10 @@ impl World {
         }
         // What a failed log has of the last operation is not known before its next start.
         let is_known = !replica.is_writing() && !self.nodes[at].has_failed;
-        match !is_known || epochs == self.nodes[at].disk.epochs() {
-            true => Ok(()),
-            false => Err(format!("log-matching: node {} does not have the epochs {epochs:?}", at + 1)),
+        if !is_known || epochs == self.nodes[at].disk.epochs() {
+            Ok(())
+        } else {
+            Err(format!("log-matching: node {} does not have the epochs {epochs:?}", at + 1))
         }
     }
 

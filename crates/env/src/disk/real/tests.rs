@@ -29,9 +29,12 @@ fn tried(failures: usize, code: i32) -> (io::Result<()>, usize) {
     let disk = Disk::open(dir.path()).unwrap();
     let tries = Arc::new(AtomicUsize::new(0));
     let counted = tries.clone();
-    let op = move || match counted.fetch_add(1, Ordering::SeqCst) < failures {
-        true => Err(io::Error::from_raw_os_error(code)),
-        false => Ok(()),
+    let op = move || {
+        if counted.fetch_add(1, Ordering::SeqCst) < failures {
+            Err(io::Error::from_raw_os_error(code))
+        } else {
+            Ok(())
+        }
     };
     let outcome = run(|| async move { disk.run_opening(Lane::Meta, op).await });
     (outcome, tries.load(Ordering::SeqCst))

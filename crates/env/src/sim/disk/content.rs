@@ -141,9 +141,10 @@ impl Content {
                     let end = pos + bytes.len() as u64;
                     self.dirty_bytes -= bytes.len() as u64;
                     // Complete pages are written, but without later changes.
-                    match whole {
-                        true => self.durable.take_pages(&self.cache, pos..end),
-                        false => self.durable.write(pos, &bytes),
+                    if whole {
+                        self.durable.take_pages(&self.cache, pos..end)
+                    } else {
+                        self.durable.write(pos, &bytes)
                     }
                 }
             }

@@ -86,9 +86,10 @@ pub(super) fn persist_some(disk: &mut Image, dirty: Vec<Change>, rng: &Stream) -
 /// The surviving length of a torn write: up to a sector boundary, or up to any byte.
 fn tear(pos: u64, len: usize, rng: &Stream) -> usize {
     let left = rng.below(len as u64);
-    match rng.chance(0.5) {
-        true => ((pos + left) / SECTOR * SECTOR).saturating_sub(pos) as usize,
-        false => left as usize,
+    if rng.chance(0.5) {
+        ((pos + left) / SECTOR * SECTOR).saturating_sub(pos) as usize
+    } else {
+        left as usize
     }
 }
 
@@ -101,13 +102,14 @@ fn scatter(disk: &mut Image, dirty: Vec<Change>, survival: f64, rng: &Stream) ->
     for change in dirty {
         match change {
             Change::Len(_) if cut => {}
-            Change::Len(len) => match rng.chance(survival) {
-                true => {
+            Change::Len(len) => {
+                if rng.chance(survival) {
                     disk.set_len(len);
                     reach = len;
+                } else {
+                    cut = true;
                 }
-                false => cut = true,
-            },
+            }
             Change::Write { bytes, .. } if cut => loss.bytes += bytes.len() as u64,
             Change::Write { pos, bytes } => {
                 let end = pos + bytes.len() as u64;

@@ -44,9 +44,12 @@ impl<T, F: FnOnce(&mut Node, Option<i32>) -> io::Result<T> + Send + 'static> Eff
 impl Process {
     /// Performs `f` at once, without any latency. Fails if the process is dead.
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut Node) -> io::Result<T>) -> io::Result<T> {
-        self.sim.with(self.node, |node| match node.incarnation == self.incarnation {
-            true => f(node),
-            false => Err(errno(libc::ESTALE)),
+        self.sim.with(self.node, |node| {
+            if node.incarnation == self.incarnation {
+                f(node)
+            } else {
+                Err(errno(libc::ESTALE))
+            }
         })
     }
 

@@ -184,9 +184,10 @@ impl Tree {
                 }
             };
         }
-        match self.dirs.contains_key(&dir) {
-            true => Ok(()),
-            false => Err(errno(libc::EEXIST)),
+        if self.dirs.contains_key(&dir) {
+            Ok(())
+        } else {
+            Err(errno(libc::EEXIST))
         }
     }
 
@@ -297,12 +298,11 @@ impl Tree {
         }
         let mut unnames = false;
         for (change, due) in std::mem::take(&mut self.changes).into_iter().zip(due) {
-            match due {
-                true => {
-                    unnames |= !matches!(change, DirChange::Link { .. });
-                    change.apply(&mut self.dirs);
-                }
-                false => self.changes.push(change),
+            if due {
+                unnames |= !matches!(change, DirChange::Link { .. });
+                change.apply(&mut self.dirs);
+            } else {
+                self.changes.push(change)
             }
         }
         // The search examines every name.

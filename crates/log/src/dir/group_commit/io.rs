@@ -95,9 +95,10 @@ async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
 
 /// Writes to the journal, followed by an fdatasync if `synced`.
 async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: bool) -> io::Result<()> {
-    match synced {
-        true => file.write_and_sync(position, buffers).await,
-        false => file.write_at(position, buffers).await,
+    if synced {
+        file.write_and_sync(position, buffers).await
+    } else {
+        file.write_at(position, buffers).await
     }
 }
 

@@ -137,9 +137,10 @@ impl Planner {
             self.is_full = true;
             return;
         };
-        match synced {
-            true => self.unrecorded.sync_begun(&recorded),
-            false => self.unrecorded.write_begun(),
+        if synced {
+            self.unrecorded.sync_begun(&recorded);
+        } else {
+            self.unrecorded.write_begun();
         }
         let files = BTreeMap::new();
         let logs = Vec::new();
@@ -234,9 +235,10 @@ impl Planner {
         if write.has_checkpoint() {
             self.repeat_unflushed(now);
         }
-        match logs.is_empty() {
-            true => norn_env::sometimes!("flushed-offsets-recorded"),
-            false => norn_env::sometimes!("group-commit-through-journal"),
+        if logs.is_empty() {
+            norn_env::sometimes!("flushed-offsets-recorded");
+        } else {
+            norn_env::sometimes!("group-commit-through-journal");
         }
         self.ring.written(&write, &entries, &files);
         self.is_full = false;

@@ -305,9 +305,10 @@ impl Planner {
             let has_earlier = self.logs.get(&commit.log).is_some_and(|log| !log.epochs.is_empty());
             let with_commit = bytes + log_state::changed_epochs_bytes(&commit.log, commit.epoch_changes());
             let has_space = with_commit <= self.config.file_bytes as usize / EPOCHS_SHARE;
-            match has_no_journal || !(has_earlier || has_space) {
-                true => commit.decline_epochs(),
-                false => bytes = with_commit,
+            if has_no_journal || !(has_earlier || has_space) {
+                commit.decline_epochs()
+            } else {
+                bytes = with_commit;
             }
         }
     }

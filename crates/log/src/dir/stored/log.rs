@@ -57,9 +57,10 @@ impl<'a> StoredLog<'a> {
         let cleaner = small.read(CLEANER_FILE, CleanerCheckpoint::decode).await?.unwrap_or_default();
         let start = small.read(START_FILE, |text| std::str::from_utf8(text).ok()?.parse().ok()).await?;
         let start = cleaner.restart_at.unwrap_or(Offset(start.unwrap_or(0)));
-        let epochs = match state.epochs.replaces_file() {
-            true => Some(EpochCache::default()),
-            false => small.read(EPOCHS_FILE, EpochCache::decode).await?,
+        let epochs = if state.epochs.replaces_file() {
+            Some(EpochCache::default())
+        } else {
+            small.read(EPOCHS_FILE, EpochCache::decode).await?
         };
         let mut epochs = epochs.filter(|_| has_epochs);
         epochs.iter_mut().for_each(|epochs| state.epochs.apply(epochs));

@@ -272,9 +272,10 @@ fn an_epoch_below_the_latest_takes_the_log_offline() {
             let (mut log, _) = open(&root, &small(), None).await;
             append(&mut log, 1, 10, 4).await;
             let end = log.end();
-            let rejected = match assigned {
-                true => log.assign_epoch(LeaderEpoch(3), end).await,
-                false => log.append(&[produced(end.0, 1, 10)], LeaderEpoch(3), None).await,
+            let rejected = if assigned {
+                log.assign_epoch(LeaderEpoch(3), end).await
+            } else {
+                log.append(&[produced(end.0, 1, 10)], LeaderEpoch(3), None).await
             };
             assert!(rejected.unwrap_err().to_string().contains("leader epoch 3 is below 4"));
             assert!(log.fault().is_some() && log.end() == end);

@@ -97,19 +97,16 @@ impl World {
     async fn restart(&mut self, is_clean: bool) {
         let logs = std::mem::take(&mut self.logs);
         let expected: Vec<i64> = self.models.iter().map(|model| model.high_watermark).collect();
-        match is_clean {
-            true => {
-                for log in logs {
-                    self.dir.close_log(log).await.unwrap();
-                }
-                assert!(self.dir.close().await.unwrap().has_marker);
+        if is_clean {
+            for log in logs {
+                self.dir.close_log(log).await.unwrap();
             }
-            false => {
-                drop(logs);
-                self.task.abort();
-                // A real process's writes do not continue after its death.
-                clock::sleep(Duration::from_millis(20)).await;
-            }
+            assert!(self.dir.close().await.unwrap().has_marker);
+        } else {
+            drop(logs);
+            self.task.abort();
+            // A real process's writes do not continue after its death.
+            clock::sleep(Duration::from_millis(20)).await;
         }
         let _ = (&mut self.task).await;
         (self.dir, self.task) = open_dir(&self.root).await;

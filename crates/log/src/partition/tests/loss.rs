@@ -115,9 +115,10 @@ async fn verdict_after(
 ) -> Verdict {
     let disk = Disk::open(&root).unwrap();
     for entry in disk.list("").await.unwrap() {
-        match entry.is_dir {
-            true => disk.remove_dir(&entry.name).await.unwrap(),
-            false => disk.remove(&entry.name).await.unwrap(),
+        if entry.is_dir {
+            disk.remove_dir(&entry.name).await.unwrap()
+        } else {
+            disk.remove(&entry.name).await.unwrap()
         }
     }
     let (older, epochs) = history(&root, saves_epochs).await;

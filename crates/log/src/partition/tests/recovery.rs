@@ -225,10 +225,7 @@ fn missing_first_segments_are_a_loss_and_no_deletion() {
             let start = log.start().0;
             let end = log.end().0;
             let bases: Vec<i64> = log.segments.iter().map(|s| s.base().0).collect();
-            let point = match is_clean {
-                true => log.close().await.map(|_| None).unwrap(),
-                false => Some(end),
-            };
+            let point = if is_clean { log.close().await.map(|_| None).unwrap() } else { Some(end) };
             Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(bases[0]))).await.unwrap();
             let (mut log, report) = open(&root, &small(), point).await;
             let lost: Vec<_> = report.corrupt.iter().map(|range| (range.first.0, range.next.0)).collect();

@@ -72,10 +72,8 @@ impl Fetcher {
             return Ok(fetched);
         };
         self.refresh_at = clock::now();
-        let goes_on = match self.is_behind {
-            true => self.retry.failed(error),
-            false => self.retry.pause_after(error).await,
-        };
+        let goes_on =
+            if self.is_behind { self.retry.failed(error) } else { self.retry.pause_after(error).await };
         if matches!(goes_on, Err(ClientError::GaveUp { .. })) {
             // The last commit must not take as long again.
             self.timeout = self.timeout.min(PARTING_TIMEOUT);

@@ -291,9 +291,10 @@ impl BatchWriter {
             self.encoder.write(&self.chunk)?;
             self.chunk.clear();
         }
-        match self.encoder.written() > self.bytes_max {
-            true => Err(UpConvertError::TooLarge),
-            false => Ok(()),
+        if self.encoder.written() > self.bytes_max {
+            Err(UpConvertError::TooLarge)
+        } else {
+            Ok(())
         }
     }
 

@@ -78,9 +78,10 @@ impl Operation {
 impl Acl {
     fn covers(&self, question: &Question) -> bool {
         self.resource == question.resource
-            && match self.is_prefix {
-                true => question.name.starts_with(&self.name),
-                false => self.name == question.name || self.name == WILDCARD,
+            && if self.is_prefix {
+                question.name.starts_with(&self.name)
+            } else {
+                self.name == question.name || self.name == WILDCARD
             }
     }
 
@@ -96,9 +97,10 @@ impl Acl {
 pub fn allows<'a>(acls: impl Iterator<Item = &'a Acl>, question: &Question, by_default: bool) -> bool {
     let of_resource = Vec::from_iter(acls.filter(|acl| acl.covers(question)));
     let has = |allows: bool| of_resource.iter().any(|acl| acl.allows == allows && acl.concerns(question));
-    match of_resource.is_empty() {
-        true => by_default,
-        false => has(true) && !has(false),
+    if of_resource.is_empty() {
+        by_default
+    } else {
+        has(true) && !has(false)
     }
 }
 

@@ -64,9 +64,10 @@ fn draw_acl(rng: &Stream, hosts: &[String]) -> Acl {
         _ => (*rng.pick(&PREFIXES), true),
     };
     let allows = rng.chance(0.75);
-    let principal = match (allows || name.starts_with(PREFIXES[0])) && rng.chance(0.45) {
-        true => EVERYONE.to_owned(),
-        false => format!("User:{}", rng.pick(&[STORED_GUESTS[0].0, STORED_GUESTS[1].0, CONFIGURED_GUEST])),
+    let principal = if (allows || name.starts_with(PREFIXES[0])) && rng.chance(0.45) {
+        EVERYONE.to_owned()
+    } else {
+        format!("User:{}", rng.pick(&[STORED_GUESTS[0].0, STORED_GUESTS[1].0, CONFIGURED_GUEST]))
     };
     let host = if rng.chance(0.75) { WILDCARD.to_owned() } else { rng.pick(hosts).clone() };
     let frequent: &[Operation] = &[Operation::All, Operation::Read];

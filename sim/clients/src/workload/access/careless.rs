@@ -134,16 +134,13 @@ impl Attempt {
         let flaw = *self.rng.pick(&FLAWS);
         let mechanism = if self.rng.chance(0.3) { Mechanism::Plain } else { *self.rng.pick(&SCRAMS) };
         let user = *self.rng.pick(&[FIRST_USER, TOOLS_USER, "nobody"]);
-        let (login, what) = match self.rng.chance(0.5) {
-            true => {
-                let token = Token { flaw: Some(flaw), ..Token::lasting(TOOLS_USER, 0) };
-                (self.realm.login_with(&token, framing), format!("a token with the flaw {flaw:?}"))
-            }
-            false => {
-                let login =
-                    Login { secret: Realm::password(user, 1), ..self.realm.login(user, mechanism, framing) };
-                (login, format!("a wrong password of {user}"))
-            }
+        let (login, what) = if self.rng.chance(0.5) {
+            let token = Token { flaw: Some(flaw), ..Token::lasting(TOOLS_USER, 0) };
+            (self.realm.login_with(&token, framing), format!("a token with the flaw {flaw:?}"))
+        } else {
+            let login =
+                Login { secret: Realm::password(user, 1), ..self.realm.login(user, mechanism, framing) };
+            (login, format!("a wrong password of {user}"))
         };
         let is_accepted = self.log_in(login, Claim::Invalid(what)).await?;
         if !is_accepted {

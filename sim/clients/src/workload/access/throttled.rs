@@ -63,9 +63,10 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
     let bytes_per_s = rng.range(2_000..12_000);
     let changes_topics = rng.chance(0.25);
     let mut rates = vec![(Quota::Requests, rng.chance(0.25).then(|| rng.range(1..100)))];
-    match changes_topics {
-        true => rates.push((Quota::Mutations, Some(rng.range(300..900)))),
-        false => rates.extend([Quota::Produce, Quota::Fetch].map(|quota| (quota, Some(bytes_per_s * 1_000)))),
+    if changes_topics {
+        rates.push((Quota::Mutations, Some(rng.range(300..900))));
+    } else {
+        rates.extend([Quota::Produce, Quota::Fetch].map(|quota| (quota, Some(bytes_per_s * 1_000))));
     }
     for (quota, rate) in rates {
         changes::make(realm, &mut actor.cluster, &leader, Rule::Quota(quota), rate).await.then_some(())?;
@@ -168,16 +169,13 @@ impl<'a> Meter<'a> {
     async fn change_topics(mut self, actor: &mut Actor) -> Option<()> {
         let mut exists = false;
         while self.goes_on(actor) {
-            let error = match exists {
-                false => {
-                    let request = |_| requests::create(requests::topic(SHORT_LIVED, 1));
-                    self.cluster.call(&self.connection, 4, request).await.ok()?.0.topics.first()?.error_code
-                }
-                true => {
-                    let request = |version| requests::delete(version, &[SHORT_LIVED]);
-                    let (response, _) = self.cluster.call(&self.connection, 1, request).await.ok()?;
-                    response.responses.first()?.error_code
-                }
+            let error = if exists {
+                let request = |version| requests::delete(version, &[SHORT_LIVED]);
+                let (response, _) = self.cluster.call(&self.connection, 1, request).await.ok()?;
+                response.responses.first()?.error_code
+            } else {
+                let request = |_| requests::create(requests::topic(SHORT_LIVED, 1));
+                self.cluster.call(&self.connection, 4, request).await.ok()?.0.topics.first()?.error_code
             };
             exists ^= matches!(error, 0 | TOPIC_ALREADY_EXISTS);
             match error {

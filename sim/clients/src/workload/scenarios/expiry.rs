@@ -24,14 +24,13 @@ const OFFSET_WATCHED_FOR: Duration = Duration::from_secs(115);
 /// Checks something that was last used at `used`, and whose expiry the broker examines at this interval.
 fn expires_in_time(what: &str, is_there: bool, used: Instant, interval: Duration) -> Result<(), Stop> {
     let age = clock::now() - used;
-    match is_there {
-        true => ensure(
+    if is_there {
+        ensure(
             age < LIFETIME + interval + 2 * KNOWN_WITHIN,
             format!("{what} stays for {age:?}, not {LIFETIME:?}"),
-        ),
-        false => {
-            ensure(age + KNOWN_WITHIN > LIFETIME, format!("{what} is gone after {age:?}, not {LIFETIME:?}"))
-        }
+        )
+    } else {
+        ensure(age + KNOWN_WITHIN > LIFETIME, format!("{what} is gone after {age:?}, not {LIFETIME:?}"))
     }
 }
 

@@ -31,9 +31,10 @@ pub async fn run(actor: &mut Actor, role: GroupRole) {
     let mut end = End::Left;
     while end != End::AtGoal {
         seat.draw_stay(actor);
-        end = match end == End::Unsupported || actor.cluster.rng().below(100) < classic_percent {
-            true => classic::run(actor, &mut seat).await,
-            false => consumer::run(actor, &mut seat, topics.clone()).await,
+        end = if end == End::Unsupported || actor.cluster.rng().below(100) < classic_percent {
+            classic::run(actor, &mut seat).await
+        } else {
+            consumer::run(actor, &mut seat, topics.clone()).await
         };
         let away = Duration::from_millis(actor.cluster.rng().below(AWAY_MS_MAX));
         actor.rest(away).await;

@@ -204,9 +204,10 @@ impl Run {
                     let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else {
                         continue;
                     };
-                    match self.lost.remove(&slot) {
-                        true => client.sends_all = true,
-                        false => client.receive(&response, self.partitions),
+                    if self.lost.remove(&slot) {
+                        client.sends_all = true;
+                    } else {
+                        client.receive(&response, self.partitions)
                     }
                 }
                 Action::Note { note: Note::Removed { member, .. }, .. } => {

@@ -42,9 +42,10 @@ pub(in crate::group::tests) fn command(world: &mut World, args: &Args) -> Option
         "topic" => {
             let shape = Some((args.number(2), args.number(3))).filter(|(id, _)| *id != 0);
             let event = world.set_topic(args.word(1), shape);
-            match args.has("unreported") {
-                true => Vec::new(),
-                false => [world.step(event), world.advance(Duration::ZERO)].concat(),
+            if args.has("unreported") {
+                Vec::new()
+            } else {
+                [world.step(event), world.advance(Duration::ZERO)].concat()
             }
         }
         _ => return None,
