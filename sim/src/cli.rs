@@ -97,7 +97,9 @@ impl Which {
             }
             None => Tape::draw(self.seed.unwrap_or(1)),
         };
-        self.fork.iter().for_each(|fork| fork.apply(&mut tape));
+        for fork in self.fork.iter() {
+            fork.apply(&mut tape);
+        }
         Ok(if self.no_faults { tape.without_faults() } else { tape })
     }
 
@@ -214,7 +216,9 @@ const WAITS_SHOWN_MAX: usize = 60;
 
 /// Prints the findings of a run.
 pub fn print_findings(report: &Report) {
-    report.findings.iter().for_each(|finding| println!("{finding}"));
+    for finding in report.findings.iter() {
+        println!("{finding}");
+    }
     // Idle tasks explain why something does not happen, and not why something wrong has happened.
     let matters = |wait: &&String| {
         !matches!(report.verdict, Verdict::Correctness | Verdict::NotJudged)

@@ -98,13 +98,19 @@ fn compare(args: &DiffArgs) -> Result<bool> {
     let found = FirstDifference::find(sides.each_ref().map(|side| &side.job), [a, b]);
     let FirstDifference { from, common, events } = &found;
     println!("\nthe first {} events are the same, the last of them:", from + *common as u64);
-    events[0][common.saturating_sub(EVENTS_SHOWN)..*common].iter().for_each(|event| println!("  {event}"));
+    for event in events[0][common.saturating_sub(EVENTS_SHOWN)..*common].iter() {
+        println!("  {event}");
+    }
     let parted = found.differing().into_iter().filter_map(|event| event_at(event?)).min().unwrap_or_default();
     for (side, events) in sides.iter().zip(events) {
         println!("\nthen {}:", side.name);
-        events.iter().skip(*common).take(EVENTS_SHOWN).for_each(|event| println!("  {event}"));
+        for event in events.iter().skip(*common).take(EVENTS_SHOWN) {
+            println!("  {event}");
+        }
         println!("its log around {parted:?}:");
-        side.log_around(parted).iter().for_each(|line| println!("  {line}"));
+        for line in side.log_around(parted).iter() {
+            println!("  {line}");
+        }
     }
     Ok(false)
 }

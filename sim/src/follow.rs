@@ -86,7 +86,9 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
     }
     // Each begins with its time, aligned to the right. Clients' lines come after the brokers' of the same time.
     lines.sort_by(|a, b| a.split('s').next().cmp(&b.split('s').next()));
-    lines.iter().for_each(|line| println!("{line}"));
+    for line in lines.iter() {
+        println!("{line}");
+    }
     println!("{}", report.line());
     Ok(report.verdict)
 }

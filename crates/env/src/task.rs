@@ -154,7 +154,9 @@ impl<T: Send + 'static> Tasks<T> {
 
     /// Aborts all tasks. Each can still be joined, as [`Stopped`] or with its result.
     pub fn abort_all(&mut self) {
-        self.0.iter().for_each(|member| member.0.abort());
+        for member in self.0.iter() {
+            member.0.abort();
+        }
     }
 }
 

@@ -100,10 +100,9 @@ async fn plan_and_carry_out(
 ) -> Result<String, RecoveryError> {
     let node = survivor.report().node;
     for report in reports.iter().filter(|report| report.node != node).chain([survivor.report()]) {
-        report
-            .problems
-            .iter()
-            .for_each(|problem| cli::print(&format!("warning: node {}: {problem}\n", report.node)));
+        for problem in report.problems.iter() {
+            cli::print(&format!("warning: node {}: {problem}\n", report.node));
+        }
     }
     let plan = survivor.plan(reports, asked.force).await?;
     cli::print(&describe(&plan));

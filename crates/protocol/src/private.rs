@@ -49,7 +49,9 @@ fn framed(parts: &[&[u8]]) -> Bytes {
     let len: usize = parts.iter().map(|part| part.len()).sum();
     let mut frame = BytesMut::with_capacity(4 + len);
     frame.put_i32(i32::try_from(len).expect("the bound of the metadata keeps a message far smaller"));
-    parts.iter().for_each(|part| frame.put_slice(part));
+    for part in parts.iter() {
+        frame.put_slice(part);
+    }
     frame.freeze()
 }
 
@@ -65,7 +67,9 @@ mod tests {
         let head = parse_request(&frame).unwrap();
         assert!(is_request(&frame));
         assert_eq!((head.correlation, &head.body[..]), (7, &b"{}"[..]));
-        (0..10).for_each(|len| assert!(parse_request(&frame.slice(..len)).is_err(), "{len}"));
+        for len in 0..10 {
+            assert!(parse_request(&frame.slice(..len)).is_err(), "{len}");
+        }
         assert_eq!(parse_response(&encode_response(7, b"[]").slice(4..)), Ok((7, Bytes::from("[]"))));
     }
 

@@ -207,7 +207,9 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
         (cases[i].evaluate(&report), report)
     });
     let (verdicts, reports): (Vec<_>, Vec<_>) = results.into_iter().unzip();
-    verdicts.iter().for_each(|(_, lines)| println!("{lines}"));
+    for (_, lines) in verdicts.iter() {
+        println!("{lines}");
+    }
     let wrong = || verdicts.iter().map(|(verdict, _)| *verdict).filter(|verdict| *verdict != Verdict::Pass);
     let changed = compare_hashes(&entries, &reports, args.update)?;
     let tapes = entries.len();

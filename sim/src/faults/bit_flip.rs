@@ -280,7 +280,9 @@ impl FaultInjector {
             segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
             let batches = Vec::from_iter(segments.iter().flat_map(|segment| segment.batches(host.key)));
             let valid = batches.iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
-            valid.for_each(|(_, header)| _ = missing.remove(&(header.base_offset, header.crc)));
+            for (_, header) in valid {
+                missing.remove(&(header.base_offset, header.crc));
+            }
             let is_intact = !fault_log
                 .corrupted
                 .iter()

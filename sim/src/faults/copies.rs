@@ -68,7 +68,9 @@ impl FaultInjector {
             else {
                 break;
             };
-            dirs.into_iter().for_each(|(copy, dir)| DiskCtl::current().restore(host.key, &dir, copy));
+            for (copy, dir) in dirs {
+                DiskCtl::current().restore(host.key, &dir, copy);
+            }
             self.log(|log| log.copies.push(host.key));
             // The manual demands this of each drill. Claims protect the store anyway if the originals have restarted since the copy.
             if !is_stopped {

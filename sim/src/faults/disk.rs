@@ -105,7 +105,9 @@ impl FaultInjector {
         };
         let limits: Vec<u64> = host.data_dirs().into_iter().map(limit).collect();
         self.wait_ms(for_ms).await;
-        limits.iter().for_each(|limit| DiskCtl::current().end_limit(host.key, *limit));
+        for limit in limits.iter() {
+            DiskCtl::current().end_limit(host.key, *limit);
+        }
         host.disk_has_space();
         if no_space() > no_space_before {
             self.count(fault);

@@ -88,7 +88,9 @@ impl FaultInjector {
         if point == NO_HIGH_WATERMARK {
             let own = self.brokers[broker].key;
             let others = self.brokers.iter().filter(|other| other.key != own);
-            others.for_each(|other| NetCtl::current().reset_connections(own, Some(other.key)));
+            for other in others {
+                NetCtl::current().reset_connections(own, Some(other.key));
+            }
         }
     }
 }

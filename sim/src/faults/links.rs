@@ -65,7 +65,9 @@ impl FaultInjector {
     fn reset(&self, fault: &Fault, broker: u64, peers: &[u64]) {
         let net = NetCtl::current();
         let before = net.stats().resets;
-        peers.iter().for_each(|peer| net.reset_connections(broker, Some(*peer)));
+        for peer in peers.iter() {
+            net.reset_connections(broker, Some(*peer));
+        }
         if net.stats().resets > before {
             self.note(fault);
         }

@@ -180,7 +180,9 @@ fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
         MetadataHarm::TruncateFile => disks.truncate(host.key, &file.path, position),
         MetadataHarm::FlipBit => disks.flip_bit(host.key, &file.path, position, (choice >> 61) as u8),
         MetadataHarm::EmptyDir | MetadataHarm::RemoveDir => {
-            files.iter().for_each(|file| _ = disks.remove(host.key, &file.path));
+            for file in files.iter() {
+                disks.remove(host.key, &file.path);
+            }
             if harm == MetadataHarm::RemoveDir {
                 disks.remove_empty_dir(host.key, &log_dir(host));
             }

@@ -41,7 +41,9 @@ impl FaultInjector {
         self.log(|log| {
             let active =
                 log.periods.iter().filter(|it| now < *it.span.end() && it.fault.broker() == Some(broker));
-            active.for_each(|period| add(&mut all, &period.fault));
+            for period in active {
+                add(&mut all, &period.fault);
+            }
         });
         store().set_faults(Some(self.brokers[broker].key), all);
     }

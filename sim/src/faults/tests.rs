@@ -113,7 +113,9 @@ fn the_wal_returns_only_durable_records_after_a_failed_sync() {
         fail_a_sync_of(node::current(), "wal/");
         assert!(wal.append(&[record(2)]).await.is_err());
     };
-    (1..30).for_each(|seed| keeps_what_was_found(seed, life, find_in_wal));
+    for seed in 1..30 {
+        keeps_what_was_found(seed, life, find_in_wal);
+    }
 }
 
 /// The log, and the guards that keep its directory open.
@@ -187,7 +189,9 @@ fn a_loss_of_power_takes_nothing_that_a_start_has_found_of_a_log() {
         assert!(!adds || append(&mut log).await);
         (start, log.end(), log.epochs().to_vec())
     };
-    (1..500).for_each(|seed| keeps_what_was_found(seed, move |disk| killed(seed, use_log(disk)), find));
+    for seed in 1..500 {
+        keeps_what_was_found(seed, move |disk| killed(seed, use_log(disk)), find);
+    }
 }
 
 async fn use_wal(disk: Disk) {
@@ -200,8 +204,9 @@ async fn use_wal(disk: Disk) {
 
 #[test]
 fn a_loss_of_power_takes_nothing_that_a_start_has_found_of_the_wal() {
-    (1..500)
-        .for_each(|seed| keeps_what_was_found(seed, move |disk| killed(seed, use_wal(disk)), find_in_wal));
+    for seed in 1..500 {
+        keeps_what_was_found(seed, move |disk| killed(seed, use_wal(disk)), find_in_wal);
+    }
 }
 
 /// A partition on a full disk needs a leader, since only the leader's retention frees space.

@@ -67,7 +67,9 @@ impl DurableCheck {
             Observation::Opens { root, id } => {
                 let key = id.partition_id();
                 let name = id.dir_name();
-                dirs.values_mut().for_each(|dir| _ = dir.logs.remove(&key));
+                for dir in dirs.values_mut() {
+                    dir.logs.remove(&key);
+                }
                 let dir = dirs.entry(root.clone()).or_default();
                 dir.forget(&name);
                 dir.logs.insert(key, Log { dir: absolute(root, &name), ..Log::default() });
@@ -97,7 +99,9 @@ impl Directory {
     fn write_journal(&mut self, host: u64, extent: Extent) -> Checked {
         let JournalFrames { sequence, live_from, ranges, deleted_logs } =
             JournalFrames::decode(&extent.bytes);
-        deleted_logs.iter().for_each(|name| self.forget(name));
+        for name in deleted_logs.iter() {
+            self.forget(name);
+        }
 
         let file = self.journal.entry(extent.path.clone()).or_default();
         let kept = file.partition_point(|frame| frame.extent.end() <= extent.position);
@@ -118,7 +122,11 @@ impl Directory {
         }
 
         match live_from {
-            Some(first) => self.journal.values_mut().for_each(|file| file.retain(|it| it.sequence >= first)),
+            Some(first) => {
+                for file in self.journal.values_mut() {
+                    file.retain(|it| it.sequence >= first);
+                }
+            }
             None if overwrites => {}
             None => return Ok(()),
         }
@@ -258,7 +266,9 @@ mod tests {
                 futures::future::try_join_all(tickets).await.unwrap();
             }
             append(&mut logs[0]).await;
-            last.iter().for_each(|observation| probes::observe(observation));
+            for observation in last.iter() {
+                probes::observe(observation);
+            }
             let found = found.lock();
             found.clone()
         })

@@ -398,7 +398,9 @@ impl Cluster {
             let partitions = self
                 .partitions
                 .range_mut((topic.id, PartitionIndex(0))..=(topic.id, PartitionIndex(i32::MAX)));
-            partitions.for_each(|(_, partition)| _ = partition.assign(None, &image));
+            for (_, partition) in partitions {
+                let _ = partition.assign(None, &image);
+            }
         }
         self.image = image;
         checked

@@ -152,7 +152,9 @@ impl PartitionCheck {
         self.committed = Some((first.min(state.last.end), None));
         self.deleted = None;
         self.committed_before = self.committed_before.max(committed);
-        self.replicas.values_mut().for_each(|replica| replica.kept = replica.kept.min(first));
+        for replica in self.replicas.values_mut() {
+            replica.kept = replica.kept.min(first);
+        }
         Some((first, !has_all))
     }
 
@@ -179,10 +181,10 @@ impl PartitionCheck {
         }
         // What a replica has flushed goes with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
-        moved_away.for_each(|(_, replica)| {
+        for (_, replica) in moved_away {
             replica.state = None;
             replica.kept = Offset::ZERO;
-        });
+        }
         let is_next_of_leader = |former: &Arc<Partition>| {
             // The end of a move begins an epoch without an election.
             let has_moved = former.leader == next.leader && former.replicas.len() > next.replicas.len();

@@ -69,7 +69,9 @@ fn partition() -> PartitionCheck {
     assert_eq!(assign(&mut check, 1, &[1, 2], &[]), None);
     let steps =
         [(1, leader(0, 0)), (1, leader(9, 0)), (2, follower(5, 0)), (3, follower(2, 0)), (1, leader(9, 5))];
-    steps.into_iter().for_each(|(node, state)| assert_eq!(show(&mut check, node, state), None));
+    for (node, state) in steps {
+        assert_eq!(show(&mut check, node, state), None);
+    }
     check
 }
 

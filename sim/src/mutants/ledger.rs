@@ -98,7 +98,9 @@ pub(super) mod tests {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let mut trials = [trial(1, false), trial(2, true)];
         trials[1].run.fork = "9000/7".parse().ok();
-        trials.iter().for_each(|trial| add(&path, trial).unwrap());
+        for trial in trials.iter() {
+            add(&path, trial).unwrap();
+        }
         assert_eq!(read(&path).unwrap(), trials);
     }
 }

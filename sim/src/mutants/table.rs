@@ -12,7 +12,9 @@ const HEAD_OF_TWO: &str =
 
 fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
     let mut all: BTreeMap<&str, Vec<&Trial>> = BTreeMap::new();
-    trials.iter().for_each(|trial| all.entry(&trial.mutant).or_default().push(trial));
+    for trial in trials.iter() {
+        all.entry(&trial.mutant).or_default().push(trial);
+    }
     all
 }
 

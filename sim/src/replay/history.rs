@@ -36,7 +36,9 @@ impl RecordPosition {
             above_start: None,
             lines: vec![],
         };
-        events.iter().for_each(|event| teller.take(event));
+        for event in events.iter() {
+            teller.take(event);
+        }
         if teller.lines.is_empty() {
             return vec![format!(
                 "no client saw anything of {}-{}@{}",

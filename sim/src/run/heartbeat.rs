@@ -27,13 +27,17 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
     loop {
         pulse.beat();
         let now_ms = sim::world().elapsed().as_millis() as u64;
-        reseeds.extract_if(.., |reseed| reseed.at_ms <= now_ms).for_each(|due| sim::reseed(due.salt));
+        for due in reseeds.extract_if(.., |reseed| reseed.at_ms <= now_ms) {
+            sim::reseed(due.salt);
+        }
         let before = chaos_ms.contains(&now_ms).then(sim::probes);
         clock::sleep(BEAT).await;
         let lines = logs::errors(judged);
         judged += lines.len();
         let found = errors::judge(&lines, &fault_log.lock());
-        found.iter().for_each(|finding| sim::probes::observe(finding));
+        for finding in found.iter() {
+            sim::probes::observe(finding);
+        }
         let Some(before) = before else { continue };
         let mut moments = moments.lock();
         for (probe, hits) in sim::probes() {

@@ -74,7 +74,9 @@ fn healthy(seed: u64) -> Tape {
 
 /// Numbers the clients in order.
 fn number(tape: &mut Tape) {
-    tape.clients.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
+    for (number, client) in tape.clients.clients.iter_mut().enumerate() {
+        client.number = number;
+    }
 }
 
 fn acks(tape: Tape) -> BTreeMap<String, norn_clients::check::AckTimes> {

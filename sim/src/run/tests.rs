@@ -20,7 +20,9 @@ fn busy(seed: u64) -> Tape {
     let mut tape = Tape::large(seed).without_faults().with_one_broker();
     tape.clients.clients.retain(|client| matches!(client.role, Role::Idempotent { .. } | Role::Plain { .. }));
     tape.clients.clients.truncate(2);
-    tape.clients.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
+    for (number, client) in tape.clients.clients.iter_mut().enumerate() {
+        client.number = number;
+    }
     tape
 }
 
@@ -45,7 +47,9 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
     tape.remove_tiering();
     tape.clients.replication_factor = 3;
     tape.clients.clients.truncate(1);
-    tape.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
+    for topic in tape.clients.topics.iter_mut() {
+        topic.configs.remove("min.insync.replicas");
+    }
     let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
     let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
     let one = judged(1);

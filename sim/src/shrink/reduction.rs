@@ -51,9 +51,12 @@ impl Part {
             Self::Faults => {
                 left.faults = kept.iter().filter_map(|index| tape.faults.get(*index)).cloned().collect();
             }
-            Self::SourceFaults => left.mirror.iter_mut().for_each(|mirror| {
-                mirror.faults = kept.iter().filter_map(|index| mirror.faults.get(*index)).cloned().collect();
-            }),
+            Self::SourceFaults => {
+                for mirror in left.mirror.iter_mut() {
+                    mirror.faults =
+                        kept.iter().filter_map(|index| mirror.faults.get(*index)).cloned().collect();
+                }
+            }
             Self::Clients => left.clients = tape.clients.with_clients(kept),
             Self::Topics => left.clients = tape.clients.with_topics(kept),
             Self::Operations => operations::keep(&mut left, kept),
@@ -109,7 +112,9 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
     let with_end = |end| {
         let mut tape = tape.clone();
         tape.faults.truncate(count);
-        tape.mirror.iter_mut().for_each(|mirror| mirror.faults.retain(|timed| timed.at_ms < end));
+        for mirror in tape.mirror.iter_mut() {
+            mirror.faults.retain(|timed| timed.at_ms < end);
+        }
         tape.world.phases.chaos_ms = end;
         tape
     };

@@ -61,10 +61,10 @@ impl Simplification {
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
             step("no tiering", Tape::remove_tiering),
             step("no experiments with the store", |tape| {
-                tape.world.store.iter_mut().for_each(|it| {
+                for it in tape.world.store.iter_mut() {
                     it.has_drill = false;
                     it.ends_dead = false;
-                })
+                }
             }),
             step("no TLS", |tape| tape.world.security.tls = None),
             step("no logins", |tape| tape.world.security.auth = None),
@@ -88,10 +88,10 @@ impl Simplification {
             step("the usual limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),
             step("right clocks", |tape| {
-                tape.world.brokers.iter_mut().for_each(|it| {
+                for it in tape.world.brokers.iter_mut() {
                     it.clock_offset_ms = 0;
                     it.clock_drift_ppm = 0;
-                })
+                }
             }),
         ]);
         all.extend(tape.clients.scenarios.iter().map(|&scenario| {
@@ -117,13 +117,19 @@ impl Simplification {
         };
         all.extend(settings.filter(|name| !is_needed(name)).cloned().map(|name| {
             step(format!("default {name}"), move |Tape { world, clients, .. }| {
-                world.brokers.iter_mut().for_each(|broker| _ = broker.config.remove(&name));
-                clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove(&name));
+                for broker in world.brokers.iter_mut() {
+                    broker.config.remove(&name);
+                }
+                for topic in clients.topics.iter_mut() {
+                    topic.configs.remove(&name);
+                }
             })
         }));
         all.extend([1_000, 100].map(|ms| {
             step(format!("faults at multiples of {ms} ms"), move |tape| {
-                tape.faults.iter_mut().for_each(|timed| timed.at_ms -= timed.at_ms % ms)
+                for timed in tape.faults.iter_mut() {
+                    timed.at_ms -= timed.at_ms % ms;
+                }
             })
         }));
         all

@@ -200,7 +200,11 @@ impl<'a> Runs<'a> {
         let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
         let skip = BTreeSet::from_iter(begun.map(|report| report.seed));
         let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
-        guide.iter_mut().for_each(|guide| earlier.iter().for_each(|report| guide.learn(report)));
+        for guide in guide.iter_mut() {
+            for report in earlier.iter() {
+                guide.learn(report);
+            }
+        }
         let seeds = Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed)));
         Self { failed: &ids(false) - &ids(true), seeds, guide }
     }
@@ -232,7 +236,9 @@ fn each_run(
             let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
             let job = job.of(&id);
             let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
-            runs().guide.iter_mut().for_each(|guide| guide.learn(&report));
+            for guide in runs().guide.iter_mut() {
+                guide.learn(&report);
+            }
             stops.fetch_or(args.fail_fast && report.verdict != Verdict::Pass, Relaxed);
             let take = &mut *take.lock();
             take(report, is_twice).inspect_err(|_| stops.store(true, Relaxed))?;

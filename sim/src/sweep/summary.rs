@@ -61,7 +61,9 @@ impl TermsSpent {
     fn of(reports: &[Report]) -> Self {
         let terms = || reports.iter().filter_map(|report| report.terms);
         let mut first_leader = BTreeMap::new();
-        terms().for_each(|terms| *first_leader.entry(terms.first).or_default() += 1);
+        for terms in terms() {
+            *first_leader.entry(terms.first).or_default() += 1;
+        }
         let most = terms().map(|terms| terms.last).max().unwrap_or_default();
         Self { first_leader, median: median(terms().map(|terms| terms.last as f64)), most }
     }
@@ -378,7 +380,9 @@ mod tests {
     #[test]
     fn a_kind_that_three_of_seven_hundred_seeds_apply_passes() {
         let mut reports: Vec<Report> = (0..700).map(|seed| passed(seed, 5_000)).collect();
-        reports.iter_mut().skip(3).for_each(|report| _ = report.faults.remove("disk-restore"));
+        for report in reports.iter_mut().skip(3) {
+            report.faults.remove("disk-restore");
+        }
         assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
     }
 

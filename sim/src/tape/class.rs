@@ -101,12 +101,18 @@ impl Class {
 
     /// Removes partitions and clients. Those of one role stay or go together, since members and contenders need their rivals.
     pub(super) fn reduce(&self, rng: &Stream, plan: &mut Plan) {
-        plan.topics.iter_mut().for_each(|topic| topic.partitions = topic.partitions.min(self.partitions_max));
+        for topic in plan.topics.iter_mut() {
+            topic.partitions = topic.partitions.min(self.partitions_max);
+        }
         let others = plan.clients.split_off(2);
         let roles = others.chunk_by(|one, next| discriminant(&one.role) == discriminant(&next.role));
         plan.clients.extend(roles.filter(|_| rng.chance(self.roles_kept)).flatten().cloned());
-        plan.clients.iter_mut().for_each(|client| client.think_ms = client.think_ms.max(self.think_ms_min));
-        plan.clients.iter_mut().enumerate().for_each(|(number, client)| client.number = number);
+        for client in plan.clients.iter_mut() {
+            client.think_ms = client.think_ms.max(self.think_ms_min);
+        }
+        for (number, client) in plan.clients.iter_mut().enumerate() {
+            client.number = number;
+        }
     }
 
     /// Keeps some of the experiments that the world permits. The scenarios together count as one.

@@ -122,7 +122,9 @@ impl Tape {
             return;
         }
         self.clients.replication_factor = 2;
-        self.clients.topics.iter_mut().for_each(|topic| _ = topic.configs.remove("min.insync.replicas"));
+        for topic in self.clients.topics.iter_mut() {
+            topic.configs.remove("min.insync.replicas");
+        }
         if rng.chance(0.25) {
             self.world.configure(&[("unclean.leader.election.enable".to_owned(), "true".to_owned())].into());
         }
@@ -146,7 +148,9 @@ impl Tape {
     /// thousands of logs, and writing their files takes longer than the checks allow.
     pub(super) fn fit_journals(&mut self) {
         if self.clients.idle_partitions > 0 {
-            self.settings_mut().for_each(|settings| _ = settings.remove(JOURNAL_BYTES));
+            for settings in self.settings_mut() {
+                settings.remove(JOURNAL_BYTES);
+            }
         }
     }
 
@@ -219,7 +223,9 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
     changes.complete(&stream("tape/spares"), &mut brokers, host);
     super::racks::draw_selector(&stream("tape/rack-aware"), &mut brokers);
     let limits = config::distant_limits(&stream("tape/distant-limits"));
-    brokers.iter_mut().for_each(|broker| broker.config.extend(limits.clone()));
+    for broker in brokers.iter_mut() {
+        broker.config.extend(limits.clone());
+    }
     brokers
 }
 

@@ -90,7 +90,9 @@ impl World {
 
     /// Gives all brokers these settings.
     pub(super) fn configure(&mut self, settings: &BTreeMap<String, String>) {
-        self.brokers.iter_mut().for_each(|broker| broker.config.extend(settings.clone()));
+        for broker in self.brokers.iter_mut() {
+            broker.config.extend(settings.clone());
+        }
     }
 }
 

@@ -27,7 +27,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
 /// Caps these hosts at one of the former levels.
 pub(super) fn install_old_build(rng: &Stream, founders: &mut [BrokerNode]) {
     let level = rng.range(1..u64::from(FeatureLevel::HIGHEST.0));
-    founders.iter_mut().for_each(|host| _ = host.config.insert(LEVEL_MAX.to_owned(), level.to_string()));
+    for host in founders.iter_mut() {
+        host.config.insert(LEVEL_MAX.to_owned(), level.to_string());
+    }
 }
 
 /// Restarts the founders with the new build, in some clusters back and forth. Before the last has it, an upgrade must be refused.

@@ -284,7 +284,9 @@ mod tests {
     fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
         let tapes = Vec::from_iter((0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()));
         assert!((300..450).contains(&tapes.len()), "{}", tapes.len());
-        tapes.iter().for_each(|tape| assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed));
+        for tape in tapes.iter() {
+            assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
+        }
         let faults = tapes.iter().flat_map(|tape| &tape.mirror).flat_map(|mirror| &mirror.faults);
         assert_eq!(
             BTreeSet::from_iter(faults.map(|timed| timed.fault.kind())),

@@ -334,7 +334,9 @@ impl Tape {
     #[cfg(test)]
     pub fn large(seed: u64) -> Self {
         let mut tape = Self::of_class(seed, &class::LARGE);
-        tape.clients.clients.iter_mut().for_each(|client| client.idle_ms.clear());
+        for client in tape.clients.clients.iter_mut() {
+            client.idle_ms.clear();
+        }
         tape.remove_mirrored(mirror::PREFIX);
         tape
     }
@@ -356,7 +358,9 @@ impl Tape {
     /// The same world and clients without faults, also without losses in the network.
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
-        self.mirror.iter_mut().for_each(|mirror| mirror.faults.clear());
+        for mirror in self.mirror.iter_mut() {
+            mirror.faults.clear();
+        }
         self.world.net.heal();
         self
     }

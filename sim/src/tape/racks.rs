@@ -11,9 +11,9 @@ const RACK_AWARE: f64 = 0.4;
 /// Turns it on in some clusters.
 pub(super) fn draw_selector(rng: &Stream, brokers: &mut [BrokerNode]) {
     if brokers.len() > 1 && rng.chance(RACK_AWARE) {
-        brokers
-            .iter_mut()
-            .for_each(|broker| _ = broker.config.insert(SELECTOR.0.to_owned(), SELECTOR.1.to_owned()));
+        for broker in brokers.iter_mut() {
+            broker.config.insert(SELECTOR.0.to_owned(), SELECTOR.1.to_owned());
+        }
     }
 }
 

@@ -94,7 +94,9 @@ impl Subject {
         if self.feature == Feature::Metadata
             && clients.clients.iter().all(|client| client.role != Role::Contender)
         {
-            (0..3).for_each(|_| clients.add_client(rng, Role::Contender));
+            for _ in 0..3 {
+                clients.add_client(rng, Role::Contender);
+            }
             world.configure(
                 &[("internal.metadata.snapshot.entries".to_owned(), rng.range(5..40).to_string())].into(),
             );

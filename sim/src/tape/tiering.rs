@@ -46,10 +46,9 @@ impl Tape {
     /// Leaves all records on the disks.
     pub fn remove_tiering(&mut self) {
         self.world.store = None;
-        self.mirror
-            .iter_mut()
-            .flat_map(|mirror| &mut mirror.topics)
-            .for_each(|topic| topic.local_configs.clear());
+        for topic in self.mirror.iter_mut().flat_map(|mirror| &mut mirror.topics) {
+            topic.local_configs.clear();
+        }
         self.faults.retain(|timed| !timed.fault.needs_store());
         let keep_others = |settings: &mut BTreeMap<String, String>| {
             settings.retain(|name, _| {
@@ -57,11 +56,12 @@ impl Tape {
             })
         };
         self.settings_mut().for_each(keep_others);
-        self.mirror
-            .iter_mut()
-            .flat_map(|it| &mut it.topics)
-            .for_each(|it| keep_others(&mut it.local_configs));
-        self.clients.transactions.iter_mut().for_each(|plan| keep_others(&mut plan.configs));
+        for it in self.mirror.iter_mut().flat_map(|it| &mut it.topics) {
+            keep_others(&mut it.local_configs);
+        }
+        for plan in self.clients.transactions.iter_mut() {
+            keep_others(&mut plan.configs);
+        }
     }
 }
 
@@ -71,7 +71,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
         Store { latency_ms: *rng.pick(&[3, 15, 50]), has_drill: rng.chance(0.3), ends_dead: rng.chance(0.3) };
     tape.world.store = Some(store);
     tape.world.configure(&broker_settings(rng, tape.world.phases.chaos_ms));
-    tape.clients.clients.iter_mut().for_each(|client| client.think_ms += client.think_ms / 3);
+    for client in tape.clients.clients.iter_mut() {
+        client.think_ms += client.think_ms / 3;
+    }
     tape.clients.topics.push(trimmed_topic(rng, tape.clients.default_sync));
 
     let is_old = tape.world.may_lack_level();
@@ -133,7 +135,9 @@ fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>
     if clients.topics[last].trim == TrimPlan::Records {
         clients.add_client(rng, Role::Admin { topics: vec![last] });
     }
-    clients.clients[first_added..].iter_mut().for_each(|client| client.think_ms = 200);
+    for client in clients.clients[first_added..].iter_mut() {
+        client.think_ms = 200;
+    }
 }
 
 fn trimmed_topic(rng: &Stream, sync: bool) -> TopicPlan {

@@ -12,7 +12,9 @@ const ASYNC: f64 = 0.15;
 
 /// Gives the world transactions. Its other clients pause longer, so that the seed costs little more.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    tape.clients.clients.iter_mut().for_each(|client| client.think_ms *= 2);
+    for client in tape.clients.clients.iter_mut() {
+        client.think_ms *= 2;
+    }
     let is_offsets_async = !tape.clients.offsets_sync;
     let plan = tape.clients.add_transactions(rng);
     plan.sync = !rng.chance(ASYNC);

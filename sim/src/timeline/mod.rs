@@ -206,7 +206,11 @@ impl Timeline {
             LOSSES => match line.field("broker") {
                 Some(name) => self.losses.push((at, self.end, lanes.named(name), line.message.clone())),
                 // The lost broker returns.
-                None => self.losses.iter_mut().for_each(|(_, to, ..)| *to = at),
+                None => {
+                    for (_, to, ..) in self.losses.iter_mut() {
+                        *to = at;
+                    }
+                }
             },
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);

@@ -187,9 +187,13 @@ pub async fn check_returns(hosts: &[BrokerHost]) -> Option<Finding> {
     if removed.is_empty() {
         return None;
     }
-    removed.iter().for_each(|host| host.set_presence(Presence::Returning));
+    for host in removed.iter() {
+        host.set_presence(Presence::Returning);
+    }
     clock::sleep(RETURN_FOR).await;
     let serving = removed.iter().find(|host| host.served()).map(|host| host.name());
-    removed.iter().for_each(|host| host.set_presence(Presence::Removed));
+    for host in removed.iter() {
+        host.set_presence(Presence::Removed);
+    }
     Some(Finding::new("removal-lasts", format!("{} serves after its removal", serving?)))
 }

@@ -69,7 +69,9 @@ fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
             }
             Event::Acked { tp, first, base, .. } => {
                 let last = observed.entry(tp).or_default().last_batches.get_mut(&first.client);
-                last.into_iter().filter(|(last, _)| last == first).for_each(|(_, offset)| *offset = *base);
+                for (_, offset) in last.into_iter().filter(|(last, _)| last == first) {
+                    *offset = *base;
+                }
             }
             _ => {}
         }

@@ -302,15 +302,21 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
     let own = brokers[index].key;
     let others = || brokers.iter().map(|host| host.key).filter(|key| *key != own);
     let fenced_before = stability::fenced_brokers(brokers);
-    others().for_each(|other| net.cut_both(own, other));
+    for other in others() {
+        net.cut_both(own, other);
+    }
     if resets {
-        others().for_each(|other| net.reset_connections(own, Some(other)));
+        for other in others() {
+            net.reset_connections(own, Some(other));
+        }
     }
     clock::sleep(outage).await;
     let session = brokers.iter().map(BrokerHost::silence_timeout).min()?;
     let is_early =
         outage + latency + SESSION_MARGIN < session && stability::fenced_brokers(brokers) > fenced_before;
-    others().for_each(|other| net.heal_both(own, other));
+    for other in others() {
+        net.heal_both(own, other);
+    }
     clock::sleep(OUTAGE_AGO).await;
     let detail =
         format!("a broker is fenced after {outage:?} without network, and a session lasts {session:?}");
@@ -326,7 +332,9 @@ async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
     match loss {
         Loss::Hung => DiskCtl::current().stall(broker.key, "", clock::now() + 2 * LASTS_MAX),
         Loss::LeftDark => {
-            brokers.iter().for_each(|broker| _ = broker.lose_power());
+            for broker in brokers.iter() {
+                let _ = broker.lose_power();
+            }
             clock::sleep(DARK_FOR).await;
             brokers.iter().filter(|other| other.key != broker.key).for_each(BrokerHost::regain_power);
         }

@@ -58,7 +58,9 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
         let is_flipped = |crc| {
             fault_log.corrupted.iter().any(|it| it.crc == crc && it.path.contains(&format!("/{name}/")))
         };
-        replicas.iter_mut().for_each(|(_, log)| log.batches.retain(|(header, _)| !is_flipped(header.crc)));
+        for (_, log) in replicas.iter_mut() {
+            log.batches.retain(|(header, _)| !is_flipped(header.crc));
+        }
         let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
         let was_corrupted = |offset| fault_log.corrupted_at(topic, partition, offset).next().is_some();
         // A replica may have copied what one has cleaned that has moved away since.

@@ -61,7 +61,9 @@ pub async fn check(
     let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
     let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
     let mut failure = in_time(client, waits).await.is_none().then_some("clients do not go on");
-    brokers.iter().for_each(|broker| DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1)));
+    for broker in brokers.iter() {
+        DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1));
+    }
     tracing::info!(target: logs::LOSSES, "the lost broker is started again");
     lost.heal();
     let deadline = clock::now() + LASTS_MAX;

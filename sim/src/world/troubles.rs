@@ -211,7 +211,9 @@ impl Sampler {
                 log.troubles.samples.1 += u64::from(in_chaos && limit < JUDGED_LIMIT_MAX);
             }
         }
-        sample.0.into_iter().for_each(|(subject, delay)| log.troubles.note(subject, times, delay));
+        for (subject, delay) in sample.0 {
+            log.troubles.note(subject, times, delay);
+        }
         self.image = image;
     }
 
@@ -238,9 +240,9 @@ impl Sampler {
                 .meets(before.saturating_sub(effect::outlasts(&period.fault, &self.tape.world, delay)), now)
             {
                 log.troubles.is_rough |= operator::is_change(period.fault.kind());
-                effect::subjects(&period.fault, image)
-                    .into_iter()
-                    .for_each(|subject| sample.add(subject, delay));
+                for subject in effect::subjects(&period.fault, image) {
+                    sample.add(subject, delay);
+                }
             }
         }
         // The others report a dead node too, which is no trouble of their own.
@@ -290,19 +292,21 @@ impl Sampler {
                 for topic in image.topics().filter(|_| name == SLOW_OPEN) {
                     let new = topic.partitions().filter(|(_, it)| it.leader_epoch.0 == 0);
                     let new = new.map(|(index, _)| Subject::Partition(topic.name.to_string(), index.0));
-                    new.filter(|it| self.outages.contains_key(it)).for_each(|it| sample.add(it, OUTAGE));
+                    for it in new.filter(|it| self.outages.contains_key(it)) {
+                        sample.add(it, OUTAGE);
+                    }
                 }
             }
         }
         if self.is_felt("reset", NetCtl::current().stats().random_resets, Duration::ZERO, times) {
-            (0..self.hosts.len()).for_each(|node| sample.add(Subject::Node(node), OUTAGE));
+            for node in 0..self.hosts.len() {
+                sample.add(Subject::Node(node), OUTAGE);
+            }
         }
         if self.is_felt(COORDINATOR_GIVES_UP, probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, times) {
-            image
-                .topics()
-                .filter(|it| it.is_internal())
-                .flat_map(|it| effect::partitions(it))
-                .for_each(|it| sample.add(it, OUTAGE));
+            for it in image.topics().filter(|it| it.is_internal()).flat_map(|it| effect::partitions(it)) {
+                sample.add(it, OUTAGE);
+            }
         }
     }
 
@@ -418,7 +422,9 @@ impl Sampler {
             }))
         };
         spread.extend(image.topics().flat_map(|topic| of_topic(topic)));
-        spread.into_iter().for_each(|(subject, delay)| sample.add(subject, delay));
+        for (subject, delay) in spread {
+            sample.add(subject, delay);
+        }
     }
 
     /// The node that has been down for longer than a healthy cluster needs to do without it.

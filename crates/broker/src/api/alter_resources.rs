@@ -117,7 +117,9 @@ fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Chan
     let mut change = Change::new(&call.client, format_args!("{verb} the settings of {target}"));
     match wanted {
         Wanted::Exactly(all) => {
-            all.iter().for_each(|(name, value)| change.add_setting("set", name, value.as_deref()))
+            for (name, value) in all.iter() {
+                change.add_setting("set", name, value.as_deref());
+            }
         }
         Wanted::Edited(edits) => {
             for edit in edits {

@@ -174,7 +174,9 @@ mod tests {
             for name in ["ssl.key.password", "listener.name.a.ssl.keystore.key", "unknown"] {
                 change.add_setting("set", name, Some("hunter2"));
             }
-            (0..3).for_each(|_| change.add("€".repeat(TEXT_BYTES_MAX)));
+            for _ in 0..3 {
+                change.add("€".repeat(TEXT_BYTES_MAX));
+            }
             let text = &change.text.0;
             assert!(text.starts_with("alter, set retention.ms=7, ") && !text.contains("hunter2"), "{text}");
             assert!(text.ends_with("€ ...") && text.len() <= TEXT_BYTES_MAX + 4);

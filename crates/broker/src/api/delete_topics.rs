@@ -150,7 +150,9 @@ fn validate(
     id_of: impl Fn(&str) -> Option<TopicId>,
 ) -> (Vec<TopicKey>, Vec<DeletableTopicResult>) {
     let mut counts: BTreeMap<&TopicKey, usize> = BTreeMap::new();
-    keys.iter().for_each(|key| *counts.entry(key).or_default() += 1);
+    for key in keys.iter() {
+        *counts.entry(key).or_default() += 1;
+    }
     let mut invalid = BTreeMap::new();
     let mut also_named = BTreeSet::new();
     for key @ (name, id) in &keys {

@@ -168,7 +168,9 @@ async fn fill(
     };
     let requests = outcomes.keys().map(summarize).collect();
     let answers = states.ask_all(requests, deadline.min(clock::now() + READ_TIMEOUT)).await;
-    outcomes.values_mut().zip(answers).for_each(|(outcome, answer)| *outcome = answer);
+    for (outcome, answer) in outcomes.values_mut().zip(answers) {
+        *outcome = answer;
+    }
     for topic in topics {
         for partition in &mut topic.partitions {
             yielder.tick().await;

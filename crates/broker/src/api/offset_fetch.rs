@@ -288,7 +288,9 @@ impl GroupQuery {
                         continue;
                     }
                 } else if let Err(error) = access.check(Operation::Describe, resource).await {
-                    topic.partitions.iter_mut().for_each(|it| *it = no_offset(it.partition, Some(error)));
+                    for it in topic.partitions.iter_mut() {
+                        *it = no_offset(it.partition, Some(error));
+                    }
                 }
                 match topics.last_mut() {
                     // Two chunks may contain partitions of the same topic.

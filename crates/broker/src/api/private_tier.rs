@@ -46,6 +46,8 @@ fn change(client: &Arc<Client>, asked: &Restore) -> Change {
     if asked.takes_over {
         change.add("take over its objects");
     }
-    asked.configs.iter().for_each(|(name, value)| change.add_setting("set", name, Some(value)));
+    for (name, value) in asked.configs.iter() {
+        change.add_setting("set", name, Some(value));
+    }
     change
 }

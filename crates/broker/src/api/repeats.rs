@@ -137,7 +137,9 @@ impl Repeats for m::AlterPartitionReassignmentsRequest {
             |first, later| first.partitions.extend(later.partitions),
         );
         // Different moves of a partition are carried out in order.
-        self.topics.iter_mut().for_each(|topic| topic.partitions.dedup());
+        for topic in self.topics.iter_mut() {
+            topic.partitions.dedup();
+        }
     }
 }
 

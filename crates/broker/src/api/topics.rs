@@ -107,7 +107,9 @@ impl TopicCreator {
                     .collect(),
                 Err(error) => names.into_iter().map(|name| (name, Err(error.code()))).collect(),
             };
-        changes.into_iter().zip(&results).for_each(|(change, (_, created))| change.end(created.err()));
+        for (change, (_, created)) in changes.into_iter().zip(&results) {
+            change.end(created.err());
+        }
         for name in internal {
             let created = match name.as_str() {
                 OFFSETS_TOPIC => self.create_offsets_topic(deadline).await,

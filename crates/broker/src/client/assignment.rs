@@ -14,7 +14,9 @@ pub fn encode_subscription(topics: &BTreeSet<String>) -> Bytes {
     let mut out = BytesMut::new();
     out.put_i16(VERSION);
     out.put_i32(topics.len() as i32);
-    topics.iter().for_each(|topic| put_name(&mut out, topic));
+    for topic in topics.iter() {
+        put_name(&mut out, topic);
+    }
     out.put_i32(NO_USER_DATA);
     out.freeze()
 }
@@ -37,7 +39,9 @@ pub fn encode_assignment(partitions: &[Partition]) -> Bytes {
     for (topic, indexes) in topics {
         put_name(&mut out, &topic.0);
         out.put_i32(indexes.len() as i32);
-        indexes.into_iter().for_each(|index| out.put_i32(index));
+        for index in indexes {
+            out.put_i32(index);
+        }
     }
     out.put_i32(NO_USER_DATA);
     out.freeze()

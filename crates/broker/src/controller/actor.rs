@@ -193,7 +193,9 @@ impl ControllerActor {
                 // News come before the tick, so that what arrived in time counts even if this task is late.
                 Some(report) = self.reports.recv() => self.report(report),
                 Some(dialed) = self.dials.next(), if !self.dials.is_empty() => {
-                    dialed.into_iter().for_each(|event| self.step(event));
+                    for event in dialed {
+                        self.step(event);
+                    }
                 }
                 _ = clock::sleep_until(self.next_tick) => {
                     self.next_tick = clock::now() + SESSION_TICK;
@@ -253,7 +255,9 @@ impl ControllerActor {
         self.confirmations = FuturesUnordered::new();
         self.dials = FuturesUnordered::new();
         let unanswered: Vec<Ticket> = self.unanswered.keys().copied().collect();
-        unanswered.into_iter().for_each(|ticket| self.answer(ticket, Err(NotController)));
+        for ticket in unanswered {
+            self.answer(ticket, Err(NotController));
+        }
     }
 
     fn request(&mut self, submission: Submission) {

@@ -111,7 +111,9 @@ mod tests {
         let mut newer = machine(2);
         let mut older = machine(1);
         newer.apply(1, &entry).unwrap();
-        newer.snapshot(100).for_each(|chunk| older.restore_chunk(&chunk).unwrap());
+        for chunk in newer.snapshot(100) {
+            older.restore_chunk(&chunk).unwrap();
+        }
         for Fatal(text) in [older.restore_end().unwrap_err(), machine(1).apply(1, &entry).unwrap_err()] {
             assert!(text.contains("is at feature level 2, and this node supports levels up to 1"), "{text}");
         }

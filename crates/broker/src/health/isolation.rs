@@ -29,7 +29,11 @@ impl Isolation {
         let has_new_partitions = self.lasts() && self.table.as_ptr() != Arc::as_ptr(table);
         if self.ended.as_deref() != ended.as_ref() || has_new_partitions {
             *self = Isolation { ended: ended.map(Arc::new), table: Arc::downgrade(table) };
-            task::compute(true, || table.iter().for_each(|partition| partition.isolate(self.ended.clone())));
+            task::compute(true, || {
+                for partition in table.iter() {
+                    partition.isolate(self.ended.clone());
+                }
+            });
         }
     }
 

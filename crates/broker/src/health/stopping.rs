@@ -52,7 +52,9 @@ pub(super) async fn answer_all(
     while task::idle(what, questions.recv_many(&mut asked, QUESTIONS_MAX)).await > 0 {
         let obstacles = examine(controller, config).await;
         // Whoever asked may have left.
-        asked.drain(..).for_each(|question| _ = question.send(obstacles.clone()));
+        for question in asked.drain(..) {
+            let _ = question.send(obstacles.clone());
+        }
     }
 }
 

@@ -156,7 +156,9 @@ async fn watch_cluster(
 /// Logs the internal topics that begin or cease to lack replicas.
 fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
     let lacks = |all: &[ShortTopic], one: &ShortTopic| all.iter().all(|other| other.name != one.name);
-    present.iter().filter(|topic| lacks(logged, topic)).for_each(|topic| warn!("{topic}"));
+    for topic in present.iter().filter(|topic| lacks(logged, topic)) {
+        warn!("{topic}");
+    }
     for topic in logged.iter().filter(|topic| lacks(&present, topic)) {
         info!("{} has as many replicas as the cluster can give it", topic.name);
     }

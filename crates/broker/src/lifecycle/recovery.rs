@@ -153,7 +153,9 @@ impl QuorumStart<'_> {
             )
             .await?;
         let current = self.run(&mut Some(port), dirs).await?;
-        current.peers.iter().for_each(|peers| peers.context.repairs.count_replaced_log());
+        for peers in current.peers.iter() {
+            peers.context.repairs.count_replaced_log();
+        }
         Ok(current)
     }
 

@@ -49,6 +49,8 @@ impl GroupMetrics {
                 &self.failed_writes,
             ),
         ];
-        counters.into_iter().for_each(|(name, help, counter)| registry.register(name, help, counter.clone()));
+        for (name, help, counter) in counters {
+            registry.register(name, help, counter.clone());
+        }
     }
 }

@@ -37,7 +37,9 @@ impl TxnCoordinatorMetrics {
                 &self.blocked_loads,
             ),
         ];
-        gauges.into_iter().for_each(|(name, help, gauge)| registry.register(name, help, gauge.clone()));
+        for (name, help, gauge) in gauges {
+            registry.register(name, help, gauge.clone());
+        }
         let counters = [
             (
                 "norn_transactions_committed",
@@ -56,7 +58,9 @@ impl TxnCoordinatorMetrics {
                 &self.marker_retries,
             ),
         ];
-        counters.into_iter().for_each(|(name, help, counter)| registry.register(name, help, counter.clone()));
+        for (name, help, counter) in counters {
+            registry.register(name, help, counter.clone());
+        }
     }
 
     /// The lines for the broker's health.

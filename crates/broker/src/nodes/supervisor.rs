@@ -164,7 +164,9 @@ struct Warnings(Vec<String>);
 
 impl Warnings {
     fn set(&mut self, present: Vec<String>) {
-        present.iter().filter(|text| !self.0.contains(text)).for_each(|text| warn!("{text}"));
+        for text in present.iter().filter(|text| !self.0.contains(text)) {
+            warn!("{text}");
+        }
         self.0 = present;
     }
 

@@ -120,7 +120,9 @@ impl PendingAcks {
         log_start: Offset,
     ) {
         if let Some(reply) = self.deleting.remove(&slot) {
-            result.iter().for_each(|start| context.observe(|| ReplicaObservation::Deleted(*start)));
+            for start in result.iter() {
+                context.observe(|| ReplicaObservation::Deleted(*start));
+            }
             // The sender may have timed out.
             let _ = reply.send(result);
         } else if let Some((acks, response)) = self.written.remove(&slot) {

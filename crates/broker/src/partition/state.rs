@@ -207,7 +207,9 @@ impl PartitionState {
     fn execute_actions(&mut self) {
         self.context.observe(|| ReplicaObservation::State(self.replica.state()));
         let mut actions = std::mem::take(&mut self.actions);
-        actions.drain(..).for_each(|action| self.execute(action));
+        for action in actions.drain(..) {
+            self.execute(action);
+        }
         self.actions = actions;
     }
 

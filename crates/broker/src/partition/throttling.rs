@@ -74,7 +74,9 @@ impl Paces {
 
 impl Drop for Paces {
     fn drop(&mut self) {
-        self.followers.values().for_each(|pace| pace.set(None));
+        for pace in self.followers.values() {
+            pace.set(None);
+        }
     }
 }
 

@@ -137,7 +137,9 @@ impl Addresses {
     pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
         match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
             Some(answer) => {
-                answer.members().into_iter().for_each(|members| self.learn(members));
+                for members in answer.members() {
+                    self.learn(members);
+                }
                 self.reached(node, endpoint);
             }
             None => self.failed(node, &endpoint),

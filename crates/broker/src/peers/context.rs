@@ -109,7 +109,9 @@ impl PeerContext {
     ) -> (PeerContext, Received) {
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
-        hello.members().into_iter().for_each(|members| addresses.learn(members));
+        for members in hello.members() {
+            addresses.learn(members);
+        }
         addresses.greeted(hello.member(), endpoint.clone());
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),

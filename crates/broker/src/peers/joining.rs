@@ -258,7 +258,9 @@ impl Joining {
             }
         }
         if is_accepted {
-            members.iter().for_each(|members| self.context.with_addresses(|known| known.learn(members)));
+            for members in members.iter() {
+                self.context.with_addresses(|known| known.learn(members));
+            }
             self.context.admit(&hello, None);
             self.context.set_endpoint(member.clone(), endpoint);
             if let Some(raft_id) = raft_id {

@@ -61,7 +61,9 @@ impl Processes {
     /// Notes that the chosen members are no longer reached.
     pub fn lost(&mut self, is_chosen: impl Fn(&Member) -> bool) {
         let chosen = self.0.iter_mut().filter(|(member, _)| is_chosen(member));
-        chosen.for_each(|(_, process)| process.reached_at = None);
+        for (_, process) in chosen {
+            process.reached_at = None;
+        }
     }
 
     pub fn is_admitted(&self, member: &Member, incarnation: Uuid) -> bool {

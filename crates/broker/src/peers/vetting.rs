@@ -156,7 +156,9 @@ impl PeerContext {
         let addresses = self.addresses.borrow();
         self.processes.send_modify(|processes| {
             processes.admit(&member, hello.from.incarnation, addresses.members());
-            reached_at.into_iter().for_each(|endpoint| processes.reached(&member, endpoint));
+            for endpoint in reached_at {
+                processes.reached(&member, endpoint);
+            }
         });
     }
 

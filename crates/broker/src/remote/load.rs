@@ -71,7 +71,9 @@ pub(super) enum Piece {
 impl Piece {
     pub fn chunk(object: &Object, chunk: Chunk) -> Piece {
         let mut aborted = Aborted::default();
-        object.footer.aborted.overlapping(chunk.first, chunk.next).for_each(|it| aborted.add(*it));
+        for it in object.footer.aborted.overlapping(chunk.first, chunk.next) {
+            aborted.add(*it);
+        }
         Piece::Chunk(chunk, aborted)
     }
 

@@ -318,7 +318,9 @@ impl<V: Clone> Table<V> {
         }
         if let State::Loading { waiters, .. } = &entry.state {
             let present = waiters.iter().filter_map(|(set, slot)| Some((set.upgrade()?, *slot)));
-            present.for_each(|(set, slot)| set.add(slot));
+            for (set, slot) in present {
+                set.add(slot);
+            }
         }
         Some(entry)
     }

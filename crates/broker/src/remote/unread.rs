@@ -50,7 +50,9 @@ mod tests {
     fn the_oldest_keys_are_forgotten_by_count_and_by_time() {
         let mut unread = Unread::new();
         let now = clock::now();
-        (0..=KEYS_MAX).for_each(|key| unread.add(key, now));
+        for key in 0..=KEYS_MAX {
+            unread.add(key, now);
+        }
         assert_eq!([0, 2, 2].map(|key| unread.take(key, now)), [false, true, false]);
 
         let later = now + REMEMBERED_FOR;

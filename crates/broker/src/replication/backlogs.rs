@@ -264,7 +264,9 @@ impl Acknowledgements {
     pub fn pass_to(&self, backlogs: &mut Backlogs) {
         self.is_wanted.store(!backlogs.is_empty(), Ordering::Relaxed);
         let newest = std::mem::take(&mut *self.newest.lock());
-        newest.into_iter().for_each(|(partition, flushed)| backlogs.acknowledged(partition, flushed));
+        for (partition, flushed) in newest {
+            backlogs.acknowledged(partition, flushed);
+        }
     }
 
     pub async fn wait(&self) {
@@ -342,7 +344,9 @@ mod tests {
             let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
             let limits = rates.limits(Throttle { is_move: true, ..Throttle::default() });
             let mut backlogs = Backlogs::new(1, 1);
-            (1..=4).for_each(|partition| backlogs.pause(message(partition, 1), limits));
+            for partition in 1..=4 {
+                backlogs.pause(message(partition, 1), limits);
+            }
             assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
             assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
             assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
@@ -402,11 +406,13 @@ mod tests {
     fn all_partitions_together_have_a_limit() {
         run(|| async {
             let mut backlogs = Backlogs::new(1, 1);
-            (0..100).for_each(|partition| {
-                _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)))
-            });
+            for partition in 0..100 {
+                _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
+            }
             assert!(backlogs.next().is_none());
-            (0..100).for_each(|partition| backlogs.acknowledged(P(partition), Offset(1)));
+            for partition in 0..100 {
+                backlogs.acknowledged(P(partition), Offset(1));
+            }
             assert_eq!(send(&mut backlogs, 2).len(), ALL_PARTS_MAX);
         });
     }

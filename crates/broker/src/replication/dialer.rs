@@ -60,7 +60,9 @@ async fn keep_connected(node: NodeId, context: Connections) {
             }
             Err(error) => Some(error),
         };
-        error.iter().for_each(|error| reach.failed(error));
+        for error in error.iter() {
+            reach.failed(error);
+        }
         debug!(%node, ?error, "no connection for replication");
         backoff.pause(&format!("replicate to node {node}")).await;
     }

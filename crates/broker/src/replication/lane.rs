@@ -51,8 +51,9 @@ mod tests {
     fn the_partitions_of_one_leader_use_all_lanes() {
         for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, 16)] {
             let mut loads = vec![0; count];
-            (0..100 * count as i32)
-                .for_each(|led| loads[lane_of((TOPIC, PartitionIndex(led * brokers)), count)] += 1);
+            for led in 0..100 * count as i32 {
+                loads[lane_of((TOPIC, PartitionIndex(led * brokers)), count)] += 1;
+            }
             assert!(loads.iter().all(|load| (80..120).contains(load)), "{loads:?}");
         }
     }

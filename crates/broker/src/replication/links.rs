@@ -278,7 +278,9 @@ impl Link {
         watchers.epoch = epoch;
         watchers.partitions.retain(|(_, control)| {
             let control = control.upgrade();
-            control.iter().for_each(|control| control.connection_changed(self.node, epoch));
+            for control in control.iter() {
+                control.connection_changed(self.node, epoch);
+            }
             control.is_some()
         });
         self.partition_count.store(watchers.partitions.len(), Relaxed);
@@ -302,7 +304,9 @@ impl Link {
     pub fn accepted_changed(&self, lane: Lane) {
         let watchers = self.watchers();
         let of_lane = watchers.partitions.iter().filter(|(partition, _)| lane.carries(*partition));
-        of_lane.filter_map(|(_, control)| control.upgrade()).for_each(|control| control.accepted_changed());
+        for control in of_lane.filter_map(|(_, control)| control.upgrade()) {
+            control.accepted_changed();
+        }
     }
 }
 

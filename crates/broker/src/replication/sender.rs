@@ -238,7 +238,10 @@ async fn push(
             }
             (None, Some(limits)) if !limits.is_empty() => {
                 backlogs.pause(outgoing, limits);
-                return waiting.into_iter().for_each(|later| _ = backlogs.add(later));
+                for later in waiting {
+                    let _ = backlogs.add(later);
+                }
+                return;
             }
             (released, _) => released.unwrap_or_default(),
         };
@@ -256,7 +259,9 @@ async fn push(
         let is_complete = rest.is_none();
         waiting.extend(backlogs.sent(partition, end, rest));
         if !is_complete {
-            waiting.drain(..).for_each(|later| _ = backlogs.add(later));
+            for later in waiting.drain(..) {
+                let _ = backlogs.add(later);
+            }
         }
     }
 }

@@ -62,7 +62,11 @@ impl TailMemory {
         let mut bytes = BytesMut::with_capacity(kept);
         match rest {
             Some(_) => bytes.extend_from_slice(header),
-            None => batches.iter().flat_map(|it| &it.bytes).for_each(|piece| bytes.extend_from_slice(piece)),
+            None => {
+                for piece in batches.iter().flat_map(|it| &it.bytes) {
+                    bytes.extend_from_slice(piece);
+                }
+            }
         }
         let last = EpochEnd { epoch: last.header.leader_epoch, end: last.header.next_offset() };
         Some(Chunk {

@@ -116,7 +116,9 @@ mod tests {
     fn a_broker_that_sends_no_receipts_delays_nothing_and_costs_little() {
         let transit = Transit::default();
         let start = norn_env::clock::now();
-        (0..10_000).for_each(|second| transit.sent(1, start + second * SECOND));
+        for second in 0..10_000 {
+            transit.sent(1, start + second * SECOND);
+        }
         assert_eq!(transit.delay(start + 10_000 * SECOND), Duration::ZERO);
         assert_eq!(transit.state().writes.len(), WRITES_MAX);
     }

@@ -87,7 +87,9 @@ impl Clients {
             // An error that the other node has sent has no source.
             Err(status) if earlier.is_some() && status.source().is_some() => {
                 debug!(%node, "a call is repeated on a new connection: {status}");
-                earlier.iter().for_each(|broken| self.forget(node, broken));
+                for broken in earlier.iter() {
+                    self.forget(node, broken);
+                }
                 self.attempt(to, request, deadline).await
             }
             answer => answer,

@@ -86,14 +86,20 @@ impl Members {
     /// The member that has waited longest is woken first, so that they take turns.
     pub fn wake_waiting(&mut self) {
         self.is_waiting.clear();
-        std::mem::take(&mut self.waiting).into_iter().for_each(|holder| self.wake(holder));
+        for holder in std::mem::take(&mut self.waiting) {
+            self.wake(holder);
+        }
     }
 
     pub fn wake_postponed(&mut self) {
-        std::mem::take(&mut self.postponed).into_iter().for_each(|holder| self.wake(holder));
+        for holder in std::mem::take(&mut self.postponed) {
+            self.wake(holder);
+        }
     }
 
     pub fn wake_all(&self) {
-        self.members.values().for_each(|member| member.waker.wake());
+        for member in self.members.values() {
+            member.waker.wake();
+        }
     }
 }

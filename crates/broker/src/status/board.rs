@@ -82,7 +82,9 @@ impl Board {
 
     pub fn awaiting_repair(&self) -> Partitions {
         let mut partitions = Partitions::default();
-        self.awaiting_repair.borrow().iter().for_each(|log| partitions.add(log));
+        for log in self.awaiting_repair.borrow().iter() {
+            partitions.add(log);
+        }
         partitions
     }
 
@@ -103,7 +105,9 @@ impl Board {
 
     pub fn stalled_shares(&self) -> Partitions {
         let mut stalled = Partitions::default();
-        self.stalled_shares.borrow().iter().for_each(|name| stalled.add(name));
+        for name in self.stalled_shares.borrow().iter() {
+            stalled.add(name);
+        }
         stalled
     }
 
@@ -121,7 +125,9 @@ impl Board {
     pub fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {
         let mut by_node: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         for (log, followers) in self.stuck().iter() {
-            followers.iter().for_each(|node| by_node.entry(*node).or_default().add(log));
+            for node in followers.iter() {
+                by_node.entry(*node).or_default().add(log);
+            }
         }
         by_node
     }

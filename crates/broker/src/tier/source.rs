@@ -185,6 +185,8 @@ async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<
         all.map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it })),
     );
     let mut aborted = Aborted::default();
-    by_marker.into_values().for_each(|transaction| aborted.add(transaction));
+    for transaction in by_marker.into_values() {
+        aborted.add(transaction);
+    }
     Ok(aborted)
 }

@@ -60,7 +60,9 @@ impl Supervisor {
         self.image = image;
         for topic in &delta.deleted {
             if self.topics.remove(&topic.id) {
-                topic.partitions().for_each(|(index, _)| drop(self.leaders.remove(&(topic.id, index))));
+                for (index, _) in topic.partitions() {
+                    drop(self.leaders.remove(&(topic.id, index)));
+                }
             }
         }
         for changed in &delta.changed {
@@ -71,9 +73,13 @@ impl Supervisor {
                 continue;
             }
             if changed.configs {
-                topic.partitions().for_each(|(index, _)| self.reconcile(topic, index))
+                for (index, _) in topic.partitions() {
+                    self.reconcile(topic, index);
+                }
             } else {
-                changed.partitions.iter().for_each(|index| self.reconcile(topic, *index))
+                for index in changed.partitions.iter() {
+                    self.reconcile(topic, *index);
+                }
             }
         }
 

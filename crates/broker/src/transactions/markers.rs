@@ -92,7 +92,9 @@ impl Delivery<'_> {
                 () = &mut rerouted => None,
             };
             let Some(outcomes) = answered else { return };
-            outcomes.into_iter().for_each(|(partition, outcome)| self.answered(partition, outcome));
+            for (partition, outcome) in outcomes {
+                self.answered(partition, outcome);
+            }
         }
     }
 
@@ -124,7 +126,9 @@ impl Delivery<'_> {
 
     fn log_overdue(&self, id: &str) {
         let mut partitions = Partitions::default();
-        self.left.iter().for_each(|(topic, index)| partitions.add(format_args!("{topic}-{index}")));
+        for (topic, index) in self.left.iter() {
+            partitions.add(format_args!("{topic}-{index}"));
+        }
         warn!(
             transactional_id = ?id,
             "a transaction cannot end, and holds back read_committed consumers: {partitions} did not take its marker ({}). Check \

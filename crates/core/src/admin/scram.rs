@@ -34,7 +34,9 @@ pub fn described_users<'a>(
     named: impl Iterator<Item = &'a str>,
 ) -> impl Iterator<Item = (&'a str, Described)> {
     let mut times: BTreeMap<&str, usize> = BTreeMap::new();
-    named.for_each(|name| *times.entry(name).or_default() += 1);
+    for name in named {
+        *times.entry(name).or_default() += 1;
+    }
     if times.is_empty() {
         times = users.iter().map(|(name, ..)| (name, 1)).collect();
     }

@@ -30,7 +30,9 @@ impl Group {
     fn of(members: usize, counts: &[u32]) -> Group {
         let partitions = (0..).map(topic).zip(counts.iter().copied()).collect();
         let mut group = Group { members: vec![], partitions };
-        (0..members).for_each(|_| group.join());
+        for _ in 0..members {
+            group.join();
+        }
         group
     }
 
@@ -168,7 +170,9 @@ fn a_thousand_members_share_ten_thousand_partitions() {
     for assignor in [Assignor::Range, Assignor::Uniform] {
         let mut group = Group::of(1, &[1000; 10]);
         group.assign(assignor);
-        (1..1000).for_each(|_| group.join());
+        for _ in 1..1000 {
+            group.join();
+        }
         assert_eq!(group.assign(assignor), 9990);
         assert_eq!(group.loads(), [10; 1000]);
     }

@@ -36,7 +36,9 @@ impl<'a> Draft<'a> {
         if before == 0 && !records.is_empty() {
             self.last = Batch::begin();
         }
-        records.iter().for_each(|record| put_record(record, &mut self.last));
+        for record in records.iter() {
+            put_record(record, &mut self.last);
+        }
         if self.last.len() > BATCH_BYTES_MAX {
             self.last.truncate(before);
             return Err(ControllerError::BatchTooLarge);
@@ -63,7 +65,9 @@ impl<'a> Draft<'a> {
     pub fn write_splitting_before(&mut self, records: &[Record]) {
         let Some((first, rest)) = records.split_first() else { return };
         self.write_splitting(first);
-        rest.iter().for_each(|record| self.write_last(record));
+        for record in rest.iter() {
+            self.write_last(record);
+        }
     }
 
     /// Writes a small record, such as the outcome of the request, at the end of the last batch. The batch still fits an entry.

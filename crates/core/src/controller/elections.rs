@@ -179,6 +179,13 @@ impl Leadership {
                 changes.extend(unclean_records(&image, &self.sessions, (topic.id, index), partition));
             }
         }
-        self.write(|draft| changes.iter().for_each(|records| draft.write_splitting_before(records)), actions);
+        self.write(
+            |draft| {
+                for records in changes.iter() {
+                    draft.write_splitting_before(records);
+                }
+            },
+            actions,
+        );
     }
 }

@@ -167,7 +167,9 @@ fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
     let acls = image.acls_of_mirror(&name).map(|acl| MirrorRecord::Acl { acl: acl.clone(), mirror: None });
     let mut records: Vec<_> = acls.chain(topics).collect();
     records.push(MirrorRecord::Mirror { name, mirror: None });
-    records.into_iter().for_each(|record| draft.write_splitting(&Record::Mirror(record)));
+    for record in records {
+        draft.write_splitting(&Record::Mirror(record));
+    }
     Ok(())
 }
 
@@ -271,7 +273,9 @@ fn replace_acls(
         let mark = MirrorRecord::Acl { acl: acl.clone(), mirror: Some(mirror.to_owned()) };
         draft.write_splitting_before(&[Record::Acl { acl, is_removed: false }, Record::Mirror(mark)]);
     }
-    removed.into_iter().for_each(|(_, acl)| draft.write_splitting(&Record::Acl { acl, is_removed: true }));
+    for (_, acl) in removed {
+        draft.write_splitting(&Record::Acl { acl, is_removed: true });
+    }
     Ok(())
 }
 

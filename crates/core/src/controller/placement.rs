@@ -192,7 +192,9 @@ impl Placement {
 
     fn count_for_topic(&mut self, replicas: &[NodeId]) {
         for (index, node) in replicas.iter().enumerate() {
-            self.brokers.get_mut(node).into_iter().for_each(|load| load.count_for_topic(index == 0));
+            for load in self.brokers.get_mut(node) {
+                load.count_for_topic(index == 0);
+            }
         }
     }
 

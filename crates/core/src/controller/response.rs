@@ -112,8 +112,12 @@ impl Response {
         if fields.encoded_len() > OUTCOME_BYTES_MAX {
             if let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind {
                 for item in &mut items.items {
-                    item.failure.iter_mut().for_each(|failure| failure.message.clear());
-                    item.topic.iter_mut().for_each(|topic| topic.configs.clear());
+                    for failure in item.failure.iter_mut() {
+                        failure.message.clear();
+                    }
+                    for topic in item.topic.iter_mut() {
+                        topic.configs.clear();
+                    }
                 }
             }
         }

@@ -93,7 +93,9 @@ impl Sessions {
         let silent_ticks_max = ticks(config.broker_silence_timeout);
         let mut sessions: BTreeMap<_, _> =
             image.registrations().map(|broker| (broker.node, Session::new(broker.epoch))).collect();
-        sessions.values_mut().for_each(|session| session.suspicion = Some(Suspicion::default()));
+        for session in sessions.values_mut() {
+            session.suspicion = Some(Suspicion::default());
+        }
         Sessions { own: config.node, unheard_ticks_max, silent_ticks_max, sessions }
     }
 
@@ -111,7 +113,9 @@ impl Sessions {
             Some(session) => {
                 session.unheard_ticks = 0;
                 session.silent_ticks = 0;
-                session.suspicion.iter_mut().for_each(|suspicion| suspicion.is_heard = true);
+                for suspicion in session.suspicion.iter_mut() {
+                    suspicion.is_heard = true;
+                }
             }
             None => _ = self.sessions.insert(node, Session::new(epoch)),
         }
@@ -190,11 +194,15 @@ impl Leadership {
         match event {
             SessionEvent::Heard => self.sessions.heard(self.state.image(), node, epoch),
             SessionEvent::Runs => {
-                self.sessions.of(node, epoch).into_iter().for_each(|session| session.silent_ticks = 0);
+                for session in self.sessions.of(node, epoch) {
+                    session.silent_ticks = 0;
+                }
             }
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
                 self.sessions.heard(self.state.image(), node, epoch);
-                self.sessions.of(node, epoch).into_iter().for_each(|session| session.suspicion = None);
+                for session in self.sessions.of(node, epoch) {
+                    session.suspicion = None;
+                }
             }
             // The process that was registered is gone: its address is another's.
             SessionEvent::Hello { .. } => self.end_session(config, node, epoch, actions),

@@ -76,7 +76,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::Purged(topic), _) => vec![Record::DeletedTier { topic, is_purged: true }],
         _ => vec![],
     };
-    records.iter().for_each(|record| draft.write_splitting(record));
+    for record in records.iter() {
+        draft.write_splitting(record);
+    }
     Ok(Response::Done)
 }
 

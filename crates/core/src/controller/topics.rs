@@ -213,7 +213,9 @@ pub(super) fn check_capacity(
     assignments: &[Vec<NodeId>],
 ) -> Result<(), ControllerError> {
     let mut added: BTreeMap<NodeId, usize> = BTreeMap::new();
-    assignments.iter().flatten().for_each(|node| *added.entry(*node).or_default() += 1);
+    for node in assignments.iter().flatten() {
+        *added.entry(*node).or_default() += 1;
+    }
     for (node, logs) in added {
         let registered = || Some(image.broker(node)?.logs_max? as usize);
         let logs_max = match capacity {

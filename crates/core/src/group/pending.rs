@@ -61,7 +61,9 @@ impl PendingOffsets {
     /// A record outside of transactions follows the pending ones of its key.
     pub(super) fn replace(&mut self, group: &str, partition: &Partition) {
         if let Some(of_key) = self.of_key_mut(group, partition) {
-            of_key.iter_mut().for_each(|pending| pending.is_replaced = true);
+            for pending in of_key.iter_mut() {
+                pending.is_replaced = true;
+            }
         }
     }
 
@@ -86,7 +88,9 @@ impl PendingOffsets {
             let Some(at) = of_key.iter().position(|pending| pending.producer == producer) else { continue };
             let ended = of_key.remove(at);
             if is_commit {
-                of_key[..at].iter_mut().for_each(|earlier| earlier.is_replaced = true);
+                for earlier in of_key[..at].iter_mut() {
+                    earlier.is_replaced = true;
+                }
             }
             if of_key.is_empty() {
                 self.delete(&group, &partition);

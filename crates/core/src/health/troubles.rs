@@ -238,7 +238,9 @@ impl<'a> Facts<'a> {
         let (first, cause) = self.frozen.first_key_value()?;
         let cause = cause.chars().take(CAUSE_CHARS_MAX).collect::<String>().replace(char::is_control, " ");
         let mut names = Partitions::default();
-        self.frozen.keys().for_each(|name| names.add(name));
+        for name in self.frozen.keys() {
+            names.add(name);
+        }
         let text = format!(
             "this node cannot honour the settings of {names}, so it accepts no records there and deletes none: correct the \
              setting, or upgrade this node ({first}: {cause})"

@@ -83,7 +83,9 @@ impl PartitionSummary {
                 Some(_) => _ = self.moving.remove(&(topic, index)),
                 None => {}
             }
-            partition.directories.iter().for_each(|id| *directories.entry(*id).or_default() += by);
+            for id in partition.directories.iter() {
+                *directories.entry(*id).or_default() += by;
+            }
             for (position, node) in partition.replicas.iter().enumerate() {
                 let (all, preferred) = changes.entry(*node).or_default();
                 *all += by;

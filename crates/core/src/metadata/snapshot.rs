@@ -319,7 +319,9 @@ mod tests {
             let restored = State::restore([corrupted]);
             assert!(matches!(restored, Err(RestoreError::Checksum { .. })), "bit {bit}: {restored:?}");
         }
-        (0..whole.len()).for_each(|end| assert!(State::restore([&whole[..end]]).is_err(), "{end} bytes"));
+        for end in 0..whole.len() {
+            assert!(State::restore([&whole[..end]]).is_err(), "{end} bytes");
+        }
     }
 
     #[test]

@@ -131,7 +131,9 @@ proptest! {
 /// Converts three batches of two records each, after a change of their bytes. The change gets the length of one batch.
 fn changed(last_stable: i64, change: impl FnOnce(&mut [u8], usize)) -> Result<i64, ConvertError> {
     let mut source = Source::default();
-    (0..3).for_each(|_| source.produce(2, 2));
+    for _ in 0..3 {
+        source.produce(2, 2);
+    }
     let fetched = source.fetch(Offset::ZERO, usize::MAX);
     let mut records = fetched.records.to_vec();
     change(&mut records, source.batches[0].bytes.len());

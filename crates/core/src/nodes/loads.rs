@@ -64,7 +64,9 @@ impl<'a> Loads<'a> {
         };
         let brokers = layout.hosts.iter().map(|(node, host)| (*node, load(host))).collect();
         let mut loads = Loads { brokers, of_topics: BTreeMap::new() };
-        layout.partitions.iter().for_each(|partition| loads.count(partition, 1));
+        for partition in layout.partitions.iter() {
+            loads.count(partition, 1);
+        }
         loads
     }
 

@@ -143,7 +143,9 @@ fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
     for ((topic, _), partition) in image.planned_moves() {
         let wait = image.move_wait(partition, image.min_insync_replicas_of(topic));
         if matches!(wait, Some(MoveWait::Copy(_) | MoveWait::Handover)) {
-            partition.adding().chain(partition.leader).for_each(|node| *counts.entry(node).or_default() += 1);
+            for node in partition.adding().chain(partition.leader) {
+                *counts.entry(node).or_default() += 1;
+            }
         }
     }
     counts
@@ -163,12 +165,16 @@ fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMo
         let sender = planned.added().next().map(|_| leader);
         let busy: Vec<NodeId> = planned.added().chain(sender).collect();
         if busy.iter().all(|node| counts.get(node).is_none_or(|count| *count < MOVES_PER_BROKER)) {
-            busy.into_iter().for_each(|node| *counts.entry(node).or_default() += 1);
+            for node in busy {
+                *counts.entry(node).or_default() += 1;
+            }
             ready.push(planned);
         } else {
             waiting.push(planned);
         }
     }
-    waiting.into_iter().rev().for_each(|planned| queue.push_front(planned));
+    for planned in waiting.into_iter().rev() {
+        queue.push_front(planned);
+    }
     ready
 }

@@ -46,10 +46,12 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
         for node in planned.added() {
             let host = next.hosts.get_mut(&node).unwrap();
             assert_eq!(host.role, Role::Available, "{planned:?}");
-            host.space
-                .iter_mut()
-                .for_each(|space| space.free = space.free.checked_sub(partition.bytes).unwrap());
-            host.spare_logs.iter_mut().for_each(|spare| *spare = spare.checked_sub(1).unwrap());
+            for space in host.space.iter_mut() {
+                space.free = space.free.checked_sub(partition.bytes).unwrap();
+            }
+            for spare in host.spare_logs.iter_mut() {
+                *spare = spare.checked_sub(1).unwrap();
+            }
         }
         freed.extend(
             planned.from.iter().filter(|it| !planned.to.contains(it)).map(|it| (*it, partition.bytes)),
@@ -58,8 +60,12 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
     }
     for (node, bytes) in freed {
         let host = next.hosts.get_mut(&node).unwrap();
-        host.space.iter_mut().for_each(|space| space.free += bytes);
-        host.spare_logs.iter_mut().for_each(|spare| *spare += 1);
+        for space in host.space.iter_mut() {
+            space.free += bytes;
+        }
+        for spare in host.spare_logs.iter_mut() {
+            *spare += 1;
+        }
     }
     next
 }
@@ -142,8 +148,10 @@ proptest! {
 
     #[test]
     fn without_limits_one_plan_is_enough(mut layout in layouts()) {
-        layout.hosts.values_mut().for_each(|host| { host.space = None;
-        host.spare_logs = None; });
+        for host in layout.hosts.values_mut() {
+            host.space = None;
+        host.spare_logs = None;
+        }
         prop_assert_eq!(plan(&after(&layout, &plan(&layout, true)), true).moves, vec![]);
     }
 
@@ -160,7 +168,9 @@ proptest! {
 
     #[test]
     fn a_balance_leaves_dead_brokers_and_moving_partitions_alone(mut layout in layouts()) {
-        layout.hosts.values_mut().filter(|host| host.role == Role::Leaving).for_each(|host| host.role = Role::Down);
+        for host in layout.hosts.values_mut().filter(|host| host.role == Role::Leaving) {
+            host.role = Role::Down;
+        }
         for (old, new) in layout.partitions.iter().zip(after(&layout, &plan(&layout, true)).partitions) {
             prop_assert!(old.mobility == Mobility::Free || *old == new);
             let mut dead = old.replicas.iter().filter(|node| layout.hosts[*node].role == Role::Down);
@@ -209,7 +219,9 @@ fn racks_come_before_space_and_space_before_counts() {
 #[test]
 fn brokers_that_share_one_full_disk_are_balanced_too() {
     let mut layout = founded(&[Role::Available; 4], &[(12, 10)]);
-    layout.hosts.values_mut().for_each(|host| host.space = Some(Space { total: DISK, free: DISK / 10 }));
+    for host in layout.hosts.values_mut() {
+        host.space = Some(Space { total: DISK, free: DISK / 10 });
+    }
     assert_eq!(counts(&after(&layout, &plan(&layout, true)), 3, |_| true), [9; 4]);
 }
 

@@ -230,7 +230,9 @@ impl ProducerTable {
     /// Corrupt or deleted batches follow those in the table, and any producer may have written them. Until each producer
     /// sends again, a gap in its sequence is accepted.
     pub fn accept_gaps(&mut self) {
-        self.producers.values_mut().for_each(|entry| entry.may_have_gap = true);
+        for entry in self.producers.values_mut() {
+            entry.may_have_gap = true;
+        }
     }
 
     /// Records a batch that was corrupt when the log was recovered, and is valid again. Later ones may have been recorded.
@@ -241,7 +243,9 @@ impl ProducerTable {
 
     /// All corrupt batches are restored, so that no gap in a sequence is accepted any more.
     pub fn all_restored(&mut self) {
-        self.producers.values_mut().for_each(|entry| entry.may_have_gap &= entry.batches.is_empty());
+        for entry in self.producers.values_mut() {
+            entry.may_have_gap &= entry.batches.is_empty();
+        }
     }
 
     /// Truncates the table with the log: a batch at or above `offset` must not count as a duplicate's original any

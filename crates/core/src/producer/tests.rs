@@ -44,10 +44,14 @@ fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and
     let batches =
         [batch(1, 0, 0, 1), batch(2, 0, 0, 1), batch(2, 0, 1, 1), batch(3, 0, 0, 1), batch(3, 1, 0, 1)];
     let mut leader = ProducerTable::new();
-    batches.iter().for_each(|header| append(&mut leader, *header, NOW));
+    for header in batches.iter() {
+        append(&mut leader, *header, NOW);
+    }
     for start in 0..=batches.len() {
         let mut late = ProducerTable::decode(&leader.before(Offset(start as i64)).encode()).unwrap();
-        batches[start..].iter().for_each(|header| append(&mut late, *header, NOW));
+        for header in batches[start..].iter() {
+            append(&mut late, *header, NOW);
+        }
         assert_eq!(late, leader, "from {start}");
     }
     let mut rebuilt = ProducerTable::new();
@@ -154,7 +158,9 @@ fn restored_batches_are_known_as_if_they_had_never_been_corrupt() {
     let log: Vec<BatchHeader> = (0..7).map(|n| at(n * 2, batch(1, 3, n as i32 * 2, 2))).collect();
     let log: Vec<BatchHeader> = log.into_iter().chain([at(14, batch(2, 0, 0, 2))]).collect();
     let mut whole = ProducerTable::new();
-    log.iter().for_each(|header| whole.visit(header, NOW));
+    for header in log.iter() {
+        whole.visit(header, NOW);
+    }
     for corrupt in 0u32..1 << log.len() {
         let is_corrupt = |n: usize| corrupt >> n & 1 == 1;
         let mut table = ProducerTable::new();
@@ -302,7 +308,9 @@ fn rebuild(snapshots: &[(Offset, bytes::Bytes)], model: &Model) -> ProducerTable
         Some((_, bytes)) => ProducerTable::decode(bytes).unwrap(),
         None => ProducerTable::new(),
     };
-    model.log.iter().for_each(|kept| table.visit(kept, NOW));
+    for kept in model.log.iter() {
+        table.visit(kept, NOW);
+    }
     table
 }
 

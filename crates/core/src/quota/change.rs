@@ -84,7 +84,9 @@ impl QuotaChange {
 
     /// The entity's quotas afterwards.
     pub fn applied_to(&self, mut rates: Rates) -> Rates {
-        self.edits.iter().for_each(|(kind, rate)| rates.set(*kind, *rate));
+        for (kind, rate) in self.edits.iter() {
+            rates.set(*kind, *rate);
+        }
         rates
     }
 }

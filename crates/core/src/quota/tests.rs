@@ -175,11 +175,15 @@ fn many_client_ids_fill_a_bounded_table_and_then_share_by_user() {
             .delay();
         (delay, buckets.count())
     };
-    (0..10).for_each(|client| assert_eq!(charge("flood", client, Duration::ZERO).0, SECOND));
+    for client in 0..10 {
+        assert_eq!(charge("flood", client, Duration::ZERO).0, SECOND);
+    }
     assert_eq!(charge("flood", 10, Duration::ZERO), (SECOND, 11));
     assert_eq!(charge("flood", 11, Duration::ZERO), (SECOND * 5 / 2, 11));
     assert_eq!(charge("other", 12, Duration::ZERO), (SECOND, 12));
-    (0..100).for_each(|user| assert!(charge(&user.to_string(), 13, Duration::ZERO).1 <= 21));
+    for user in 0..100 {
+        assert!(charge(&user.to_string(), 13, Duration::ZERO).1 <= 21);
+    }
     assert_eq!(charge("flood", 14, 3600 * SECOND), (SECOND, 1));
 }
 
@@ -223,7 +227,9 @@ proptest! {
         let mut sent = 0.0;
         while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
             let now = next[at];
-            turns[at].iter().for_each(|turn| buckets.end_turn(turn, now));
+            for turn in turns[at].iter() {
+                buckets.end_turn(turn, now);
+            }
             let turn = buckets.take_turn(&limit, "u", sizes[at] * 1000.0, now);
             next[at] += turn.pause + Duration::from_millis(1);
             turns[at] = Some(turn);

@@ -25,7 +25,9 @@ pub(super) struct Epochs(Vec<EpochStart>);
 impl Epochs {
     pub fn new(starts: Vec<EpochStart>) -> Epochs {
         let mut epochs = Epochs::default();
-        starts.into_iter().for_each(|start| epochs.assign(start));
+        for start in starts {
+            epochs.assign(start);
+        }
         epochs
     }
 

@@ -28,7 +28,9 @@ impl Replica {
             assert!(!actions.iter().any(follows), "a leader's log changes only by its own records");
             self.assert_leader(epoch, led_in);
         }
-        actions.iter().for_each(|action| self.assert_message(action));
+        for action in actions.iter() {
+            self.assert_message(action);
+        }
     }
 
     fn assert_leader(&self, epoch: LeaderEpoch, led_in: Option<LeaderEpoch>) {

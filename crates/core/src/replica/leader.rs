@@ -166,7 +166,9 @@ impl Leader {
         // The same leader epoch: the controller found no successor, so the leader may resign again.
         self.has_resigned = false;
         self.followers.retain(|node, _| partition.replicas.contains(node));
-        self.followers.values_mut().for_each(|follower| follower.follow_image(self.lead, now, actions));
+        for follower in self.followers.values_mut() {
+            follower.follow_image(self.lead, now, actions);
+        }
         for node in partition.replicas.iter().copied().filter(|node| *node != shared.node) {
             let follower = self.followers.entry(node).or_insert_with(|| {
                 let broker_epoch = shared.connections.get(&node).copied();
@@ -230,7 +232,9 @@ impl Leader {
 
     /// Notes which followers are caught up before new records arrive: their lag begins now, not at their last acknowledgement.
     pub fn before_append(&mut self, log_end: Offset, now: Instant) {
-        self.followers.values_mut().for_each(|follower| follower.update_caught_up(log_end, now));
+        for follower in self.followers.values_mut() {
+            follower.update_caught_up(log_end, now);
+        }
     }
 
     pub fn await_records(
@@ -263,7 +267,9 @@ impl Leader {
                 actions.push(Action::Answer { slot, result: Err(ErrorCode::RequestTimedOut) });
             }
         }
-        self.followers.values_mut().for_each(|follower| follower.tick(self.lead, now, actions));
+        for follower in self.followers.values_mut() {
+            follower.tick(self.lead, now, actions);
+        }
         if self.resigns_at(shared).is_some_and(|at| at <= now) {
             self.resign(actions);
         }

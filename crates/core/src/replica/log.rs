@@ -71,7 +71,9 @@ impl Log {
     pub fn written(&mut self, end: Offset) {
         assert!(end >= self.end, "offsets rise");
         let write = self.write.take().expect("a write that ends has begun");
-        write.epochs.into_iter().for_each(|start| self.epochs.assign(start));
+        for start in write.epochs {
+            self.epochs.assign(start);
+        }
         self.end = end;
     }
 

@@ -56,7 +56,9 @@ impl Loader {
     /// Passes records that cannot be read. They may have the start offset that a leader has chosen for any state so far, and a second
     /// choice by `share.auto.offset.reset` could skip records.
     pub fn skip_lost_records(&mut self) {
-        std::mem::take(&mut self.undecided).iter().for_each(|key| self.table.default_to_zero(key));
+        for key in std::mem::take(&mut self.undecided).iter() {
+            self.table.default_to_zero(key);
+        }
         self.has_lost_records = true;
     }
 
@@ -248,7 +250,9 @@ impl Coordinator {
             if records.iter().any(|record| record.value.is_some() && !exists(record.key.topic_id)) {
                 self.sweep.wake(now);
             }
-            records.into_iter().for_each(|record| self.table.apply(record));
+            for record in records {
+                self.table.apply(record);
+            }
         }
         match reply {
             Some((slot, outcomes)) => {

@@ -179,9 +179,13 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
         (&None, &undecided, None),
     ] {
         let mut loader = Loader::default();
-        before.iter().for_each(|record| loader.apply(record.clone()));
+        for record in before.iter() {
+            loader.apply(record.clone());
+        }
         loader.skip_lost_records();
-        after.iter().for_each(|record| loader.apply(record.clone()));
+        for record in after.iter() {
+            loader.apply(record.clone());
+        }
         rig.core = loader.finish_loading(rig.now);
         let found = rig.read().unwrap();
         assert_eq!(found.progress.start_offset, start.map(Offset));

@@ -63,7 +63,9 @@ pub(super) fn put_list<T>(
     put: impl Fn(&mut Vec<u8>, T),
 ) {
     out.put_u32(items.len() as u32);
-    items.for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 /// The list grows with the items that are there, whatever its count claims.

@@ -135,8 +135,12 @@ impl Manifest {
     pub fn moved_to(&self, prefix: Prefix, is_owned: bool) -> Manifest {
         let mut moved = Manifest { prefix, ..self.clone() };
         moved.origins.insert(0, Origin { prefix: self.prefix.clone(), is_owned });
-        moved.origins.iter_mut().for_each(|origin| origin.is_owned &= is_owned);
-        moved.objects.iter_mut().for_each(|object| object.origin += 1);
+        for origin in moved.origins.iter_mut() {
+            origin.is_owned &= is_owned;
+        }
+        for object in moved.objects.iter_mut() {
+            object.origin += 1;
+        }
         moved
     }
 

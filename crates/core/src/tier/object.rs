@@ -105,7 +105,9 @@ impl ObjectBuilder {
         let ObjectBuilder { first, next, mut parts, chunks, epochs, .. } = self;
         let max_timestamp = chunks.iter().map(|chunk| chunk.max_timestamp).max().unwrap_or(-1);
         let mut footer = Footer { chunks, aborted: Aborted::default() };
-        aborted.overlapping(first, next).for_each(|transaction| footer.aborted.add(*transaction));
+        for transaction in aborted.overlapping(first, next) {
+            footer.aborted.add(*transaction);
+        }
         let footer = footer.encode(id);
         let footer_bytes = footer.len() as u32;
         parts.push(footer);

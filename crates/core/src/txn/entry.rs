@@ -164,7 +164,9 @@ impl Entry {
         match result {
             Ok(first) => self.commit(*change, first, ctx),
             Err(error) => {
-                change.replies.iter().for_each(|(slot, _)| ctx.reply(*slot, Err(of_append(error))));
+                for (slot, _) in change.replies.iter() {
+                    ctx.reply(*slot, Err(of_append(error)));
+                }
                 // The request that waits for this abort would order it again at once.
                 if let Some(init) = self.waiting.pop_front_if(|_| change.note == Some(Note::Fenced)) {
                     ctx.reply(init.slot, Err(of_append(error)));
@@ -344,7 +346,9 @@ impl Entry {
         if let Some(note) = note {
             ctx.note(&self.id, note);
         }
-        replies.into_iter().for_each(|(slot, response)| ctx.reply(slot, response));
+        for (slot, response) in replies {
+            ctx.reply(slot, response);
+        }
     }
 
     fn complete(&mut self, ctx: &mut StepContext) {

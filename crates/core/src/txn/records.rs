@@ -64,7 +64,9 @@ fn encode_value(txn: &Transaction) -> Bytes {
     for (topic, indexes) in topics {
         writer.compact_string(topic);
         writer.compact_array_len(Some(indexes.len()));
-        indexes.into_iter().for_each(|index| writer.i32(index));
+        for index in indexes {
+            writer.i32(index);
+        }
         writer.tags(&[]);
     }
     writer.i64(txn.updated_at.0);

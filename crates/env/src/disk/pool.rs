@@ -105,7 +105,9 @@ impl Pool {
     }
 
     pub(super) fn set_threads(&self, threads: DiskThreads) {
-        self.lanes.iter().for_each(|queue| queue.lock().limits = threads);
+        for queue in self.lanes.iter() {
+            queue.lock().limits = threads;
+        }
     }
 
     pub(super) fn closer(&self) -> Closer {

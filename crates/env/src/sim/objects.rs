@@ -305,7 +305,9 @@ impl Backend {
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
         let request = Request::begin_change(&self.url).await?;
-        names.iter().for_each(|name| request.store.queue(request.due, name, None));
+        for name in names.iter() {
+            request.store.queue(request.due, name, None);
+        }
         request.answer(|_| ()).await
     }
 }

@@ -171,6 +171,8 @@ pub fn add_observer(observer: impl Fn(&dyn Any) + Send + Sync + 'static) {
 /// Passes a value to all observers.
 pub fn observe(value: &dyn Any) {
     if let Some(world) = try_world() {
-        world.probes.observers.lock().iter().for_each(|observer| observer(value));
+        for observer in world.probes.observers.lock().iter() {
+            observer(value);
+        }
     }
 }

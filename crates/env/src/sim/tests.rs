@@ -250,7 +250,9 @@ fn there_is_no_world_outside_of_one() {
 fn draws_polls_and_timers_change_the_trace() {
     let trace = |draws: u64, sleeps: u64, polls: u64| {
         in_world(move || async move {
-            (0..draws).for_each(|_| _ = crate::rand::u64());
+            for _ in 0..draws {
+                let _ = crate::rand::u64();
+            }
             for _ in 0..sleeps {
                 sleep(us(1)).await;
             }
@@ -276,7 +278,9 @@ fn each_poll_of_a_main_task_and_each_draw_of_a_traced_stream_is_an_event() {
                     madsim::task::yield_now().await;
                 }
                 let rng = Stream::traced(7, "dice");
-                (0..draws).for_each(|_| _ = rng.u64());
+                for _ in 0..draws {
+                    let _ = rng.u64();
+                }
                 assert_eq!(snapshot().await[0].node, "broker1");
             });
             let before = world().trace().hash().events;

@@ -36,7 +36,11 @@ pub enum Event {
 impl Event {
     /// Folds the event into the hash. The first word gives the number of the following ones.
     fn fold_into(&self, lanes: &mut Lanes) {
-        let mut fold = |words: &[u64]| words.iter().for_each(|word| lanes.fold(*word));
+        let mut fold = |words: &[u64]| {
+            for word in words.iter() {
+                lanes.fold(*word);
+            }
+        };
         match *self {
             Self::Poll { node, task } => fold(&[1, node, task]),
             Self::Timer { node } => fold(&[2, node]),
@@ -96,7 +100,9 @@ pub fn digest(bytes: &[u8]) -> u64 {
     if !blocks.is_empty() {
         let mut apart = [Lanes::START; BLOCK / 8];
         for block in blocks.chunks_exact(BLOCK) {
-            apart.iter_mut().zip(block.chunks_exact(8)).for_each(|(lanes, bytes)| lanes.fold(word(bytes)));
+            for (lanes, bytes) in apart.iter_mut().zip(block.chunks_exact(8)) {
+                lanes.fold(word(bytes));
+            }
         }
         for Lanes(a, b) in apart {
             lanes.fold(a);
@@ -248,7 +254,9 @@ mod tests {
 
     fn hash(events: &[Event]) -> u64 {
         let trace = Trace::detached();
-        events.iter().for_each(|e| trace.fold(e.clone()));
+        for e in events.iter() {
+            trace.fold(e.clone());
+        }
         trace.hash().hash
     }
 
@@ -308,7 +316,9 @@ mod tests {
         let hash = |times: &[u64]| {
             let trace = Trace::detached();
             let events = one_of_each().into_iter().zip(times);
-            events.for_each(|(event, at)| trace.fold_at(Duration::from_nanos(*at), event));
+            for (event, at) in events {
+                trace.fold_at(Duration::from_nanos(*at), event);
+            }
             trace.hash().hash
         };
         let times = [10, 20, 30, 40, 50];

@@ -30,7 +30,9 @@ pub fn recorded_recovery_points(files: &[(&str, Bytes)]) -> Vec<(String, Recover
         Some(marker) => marker.closed.into_iter().chain(marker.unopened).collect(),
         None => {
             let mut found: Vec<(u64, JournalFrame)> = Vec::new();
-            files.iter().for_each(|(_, bytes)| read_ring_file(bytes, &mut found));
+            for (_, bytes) in files.iter() {
+                read_ring_file(bytes, &mut found);
+            }
             found.sort_by_key(|(sequence, _)| *sequence);
             found.dedup_by_key(|(sequence, _)| *sequence);
             replay_plan::plan(found).logs
@@ -61,7 +63,9 @@ impl JournalFrames {
             match frame {
                 JournalFrame::Checkpoint { live_from, .. } => decoded.live_from = Some(live_from),
                 JournalFrame::GroupCommit(entries) => {
-                    entries.into_iter().for_each(|entry| decoded.add(entry))
+                    for entry in entries {
+                        decoded.add(entry);
+                    }
                 }
             }
         }
@@ -107,7 +111,9 @@ mod tests {
             let entry = Entry { log: "t-0".into(), change: Change::Flushed(point(position)) };
             let pieces = encode_group_commit(&[entry]);
             let mut bytes = frames::header(sequence, &pieces).to_vec();
-            pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
+            for piece in pieces.iter() {
+                bytes.extend_from_slice(piece);
+            }
             bytes
         };
         let first = [frame(1, 10), frame(2, 20)].concat();

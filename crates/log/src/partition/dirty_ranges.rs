@@ -57,7 +57,9 @@ impl DirtyRanges {
 
     /// Frees the bytes in memory. The ranges will be synced in place.
     pub fn drop_bytes(&mut self) {
-        self.ranges.iter_mut().for_each(|range| range.bytes = Vec::new());
+        for range in self.ranges.iter_mut() {
+            range.bytes = Vec::new();
+        }
     }
 
     pub fn take(&mut self) -> Vec<DirtyRange> {

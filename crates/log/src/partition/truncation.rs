@@ -223,7 +223,9 @@ impl PartitionLog {
         }
         self.remove_first_segments(count).await?;
         let closed = self.segments.len() - 1;
-        self.segments[..closed].iter().for_each(|segment| segment.unload_idle_index());
+        for segment in self.segments[..closed].iter() {
+            segment.unload_idle_index();
+        }
         self.in_operation = false;
         Ok(Deleted { segments: count, bytes, start: self.start })
     }

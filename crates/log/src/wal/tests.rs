@@ -13,7 +13,9 @@ fn segment_bytes(first_sequence: u64, batches: &[Vec<Record>]) -> Vec<u8> {
     for (n, batch) in batches.iter().enumerate() {
         let pieces = segment::encode_batch(batch);
         out.extend_from_slice(&frames::header(first_sequence + n as u64, &pieces));
-        pieces.iter().for_each(|piece| out.extend_from_slice(piece));
+        for piece in pieces.iter() {
+            out.extend_from_slice(piece);
+        }
     }
     out
 }

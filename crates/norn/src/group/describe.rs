@@ -115,7 +115,9 @@ fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
     });
     let mut owners: BTreeMap<&Partition, Vec<&Member>> = committed.keys().map(|it| (it, vec![])).collect();
     for member in &group.members {
-        member.partitions.iter().for_each(|partition| owners.entry(partition).or_default().push(member));
+        for partition in member.partitions.iter() {
+            owners.entry(partition).or_default().push(member);
+        }
     }
     for (partition, members) in owners {
         let (topic, index) = partition;

@@ -216,7 +216,9 @@ mod tests {
         file.set(usize::MAX, false);
         let queue = queue(&file);
         let logged: String = (0..1000).map(|i| format!("line {i}\n")).collect();
-        logged.split_inclusive('\n').for_each(|line| queue.push(line.as_bytes()));
+        for line in logged.split_inclusive('\n') {
+            queue.push(line.as_bytes());
+        }
         queue.flush(TIMEOUT);
         assert_eq!(file.content(), logged);
     }

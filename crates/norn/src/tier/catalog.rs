@@ -58,7 +58,9 @@ impl Catalog {
             Failed::because(printable(&text))
         };
         if !named.is_empty() {
-            catalog.errors.drain(..).for_each(|error| warn(&error));
+            for error in catalog.errors.drain(..) {
+                warn(&error);
+            }
             catalog.topics.retain(|it| named.iter().any(|word| is_called(it, word)));
         }
         match named.iter().find(|word| !catalog.topics.iter().any(|it| is_called(it, word))) {

@@ -83,7 +83,9 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
         meter.show(|| format!("restoring {name}"));
         match ask(client, None, &command(asked, found)).await {
             Ok(Restored { topic: it, warnings }) => {
-                warnings.iter().for_each(|warning| warn(&format!("topic {name}: {warning}")));
+                for warning in warnings.iter() {
+                    warn(&format!("topic {name}: {warning}"));
+                }
                 columns.values(json!([it.name, it.partitions, it.replication_factor, it.offsets, it.bytes]));
             }
             Err(error) => errors.push(error.to_string()),

@@ -75,7 +75,9 @@ impl Writer {
     fn structure(&mut self, fields: &[Field]) {
         let (tagged, plain): (Vec<&Field>, Vec<&Field>) =
             fields.iter().filter(|field| field.is_in(self.version)).partition(|field| field.tag.is_some());
-        plain.iter().for_each(|field| self.value(field.kind));
+        for field in plain.iter() {
+            self.value(field.kind);
+        }
         if self.flexible {
             self.tags(tagged);
         }
@@ -123,7 +125,9 @@ impl Writer {
             }
             Kind::List(element) => {
                 let len = self.array();
-                (0..len).for_each(|_| self.value(*element));
+                for _ in 0..len {
+                    self.value(*element);
+                }
             }
             Kind::Struct(fields) => self.structure(fields),
             Kind::Nullable(fields) => {
@@ -132,7 +136,9 @@ impl Writer {
             }
             Kind::Structs(fields) => {
                 let len = self.array();
-                (0..len).for_each(|_| self.structure(fields));
+                for _ in 0..len {
+                    self.structure(fields);
+                }
             }
         }
     }

@@ -58,7 +58,9 @@ mod tests {
     fn losing_leadership_answers_every_pending_proposal() {
         let mut pending = Pending::default();
         let mut actions = vec![];
-        (1..4).for_each(|index| pending.insert(index, 1, index));
+        for index in 1..4 {
+            pending.insert(index, 1, index);
+        }
         pending.fail_all(Some(2), &mut actions);
         assert_eq!((pending.len(), actions.len()), (0, 3));
         let is_rejected = |action: &Action| {

@@ -54,7 +54,9 @@ impl Reads {
 
     /// Repeats every unanswered request, since the leader may have changed.
     pub fn repeat_all(&mut self) {
-        self.requests.values_mut().for_each(|request| request.sent_at = None);
+        for request in self.requests.values_mut() {
+            request.sent_at = None;
+        }
     }
 
     /// Fails the reads that have timed out.
@@ -69,7 +71,9 @@ impl Reads {
             });
         };
         expire(&mut self.gathering);
-        self.requests.values_mut().for_each(|request| expire(&mut request.readers));
+        for request in self.requests.values_mut() {
+            expire(&mut request.readers);
+        }
         self.requests.retain(|_, request| !request.readers.is_empty());
     }
 

@@ -57,7 +57,9 @@ impl World {
         let leaving = if self.size() > 1 { self.size() } else { 0 };
         for at in 0..leaving {
             self.make(Change::End(at as u64))?;
-            (0..self.size()).for_each(|at| self.crash(at));
+            for at in 0..self.size() {
+                self.crash(at);
+            }
             self.replace_disk(at);
             self.make(Change::Promote(at as u64))?;
         }

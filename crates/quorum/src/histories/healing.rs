@@ -62,7 +62,9 @@ impl World {
         if !self.nodes.iter().all(|node| node.core.as_ref().is_some_and(is_counted)) {
             return Err(format!("liveness: node {first} does not vote with its new disk{}", self.states()));
         }
-        (0..self.nodes.len()).for_each(|at| self.crash(at));
+        for at in 0..self.nodes.len() {
+            self.crash(at);
+        }
         let second = (first + 1 + self.random.below(count - 1) as usize) % self.nodes.len();
         self.replace_disk(second);
         self.heal()

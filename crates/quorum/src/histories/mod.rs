@@ -68,7 +68,9 @@ fn a_seed_always_gives_the_same_history() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    (1..20).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
+    for seed in 1..20 {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
 }
 
 #[test]

@@ -94,8 +94,12 @@ fn a_silent_leader_is_replaced_after_the_fetch_timeout_and_an_ended_one_at_once(
             world.ticks_without_leader(is_reported).unwrap()
         })
     };
-    ticks(false).for_each(|ticks| assert!((35..110).contains(&ticks), "after {ticks} ticks"));
-    ticks(true).for_each(|ticks| assert!(ticks < 6, "after {ticks} ticks"));
+    for ticks in ticks(false) {
+        assert!((35..110).contains(&ticks), "after {ticks} ticks");
+    }
+    for ticks in ticks(true) {
+        assert!(ticks < 6, "after {ticks} ticks");
+    }
 }
 
 #[test]

@@ -48,7 +48,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             expired: BTreeMap::new(),
             found: vec![],
         };
-        log.events.iter().for_each(|event| readers.follow(event));
+        for event in log.events.iter() {
+            readers.follow(event);
+        }
         found.extend(readers.found.into_iter().map(|finding| format!("{tp}: {finding}")));
     }
     found

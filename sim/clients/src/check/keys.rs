@@ -76,7 +76,9 @@ impl<'a> Keys<'a> {
                 }
                 Event::Rejected { tp, first, count, .. } if counts(tp) => {
                     let sent = sent.entry(tp).or_default();
-                    batch(*first, *count).for_each(|content| _ = sent.remove(&content));
+                    for content in batch(*first, *count) {
+                        sent.remove(&content);
+                    }
                 }
                 Event::Acked { tp, first, count, base: Some(base), .. } if counts(tp) => {
                     placed.entry(tp).or_default().extend((*base..).zip(batch(*first, *count)));
@@ -139,7 +141,9 @@ mod tests {
     #[test]
     fn a_few_keys_are_frequent_and_many_are_rare() {
         let mut counts = std::collections::BTreeMap::<u32, u32>::new();
-        (0..2_000).for_each(|counter| *counts.entry(content(counter).key()).or_default() += 1);
+        for counter in 0..2_000 {
+            *counts.entry(content(counter).key()).or_default() += 1;
+        }
         assert!(counts[&0] > 200 && counts[&1] > 200, "{counts:?}");
         assert!(counts.values().filter(|count| **count <= 3).count() > 100, "{counts:?}");
         assert!((400..600).contains(&(0..2_000).filter(|counter| content(*counter).is_tombstone()).count()));

@@ -149,10 +149,10 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
         of.records.sort_by_key(|seen| seen.offset);
         of.high_watermarks.sort_unstable();
         let mut most = 0;
-        of.high_watermarks.iter_mut().for_each(|(_, hw)| {
+        for (_, hw) in of.high_watermarks.iter_mut() {
             most = most.max(*hw);
             *hw = most;
-        });
+        }
     }
     known
 }

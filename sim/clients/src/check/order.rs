@@ -121,7 +121,9 @@ impl<'a> Starts<'a> {
                 starts.entry(tp).or_default().push((span.sent, *start));
             }
         }
-        starts.values_mut().for_each(|starts| starts.sort_unstable());
+        for starts in starts.values_mut() {
+            starts.sort_unstable();
+        }
         Self(starts)
     }
 

@@ -85,7 +85,9 @@ pub fn encode(records: &[Record], compression: Compression, producer: Option<Seq
     batch.put_i32(base);
     batch.put_i32(records.len() as i32);
     compress(compression, &mut batch, |out| {
-        records.iter().for_each(|record| put_record(out, record, first_timestamp))
+        for record in records.iter() {
+            put_record(out, record, first_timestamp);
+        }
     });
     seal(batch)
 }
@@ -218,7 +220,9 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     let mut records = records.filter(|_| plain.is_empty()).ok_or("records that do not match their batch")?;
     let has_append_time = attributes & APPEND_TIME != 0;
     if has_append_time {
-        records.iter_mut().for_each(|record| record.timestamp = at(MAX_TIMESTAMP_AT).get_i64());
+        for record in records.iter_mut() {
+            record.timestamp = at(MAX_TIMESTAMP_AT).get_i64();
+        }
     }
     let last_offset = base + i64::from(at(LAST_DELTA_AT).get_i32());
     Ok(Batch { leader_epoch: at(EPOCH_AT).get_i32(), last_offset, has_append_time, records })

@@ -229,7 +229,9 @@ impl Cluster {
 
     /// Closes all connections.
     pub fn hang_up(&mut self) {
-        self.connections.values().for_each(|connection| connection.close());
+        for connection in self.connections.values() {
+            connection.close();
+        }
         self.connections.clear();
     }
 

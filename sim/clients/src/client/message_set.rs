@@ -15,7 +15,9 @@ const APPEND_TIME: u8 = 1 << 3;
 /// Encodes records without their headers: in format v1 if `has_timestamps`, else in v0.
 pub fn encode(records: &[Record], compression: Compression, has_timestamps: bool) -> Bytes {
     let mut set = BytesMut::new();
-    records.iter().for_each(|record| put_message(&mut set, record, Compression::None, has_timestamps));
+    for record in records.iter() {
+        put_message(&mut set, record, Compression::None, has_timestamps);
+    }
     if compression == Compression::None {
         return set.freeze();
     }

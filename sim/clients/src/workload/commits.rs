@@ -112,7 +112,9 @@ pub async fn send_commit_from<'a>(
         .with_member_id(StrBytes::from_string(by.member.clone()))
         .with_group_instance_id(by.instance.clone().map(StrBytes::from_string))
         .with_topics(topics.into_iter().map(of_topic).collect());
-    request.topics.iter_mut().zip(ids.iter().flatten()).for_each(|(topic, (id, _))| topic.topic_id = *id);
+    for (topic, (id, _)) in request.topics.iter_mut().zip(ids.iter().flatten()) {
+        topic.topic_id = *id;
+    }
     let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
     Ok(Commit { pending: connection.send_at(version, &request).await?, numbers, ids })
 }
@@ -121,7 +123,9 @@ impl Commit<'_> {
     /// Waits for the response and records it. Returns the first error code, or 0.
     pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
         let (mut response, span) = self.pending.answer(actor.cluster.deadline()).await?;
-        response.topics.iter_mut().for_each(|it| it.name = name_of(&self.ids, it.topic_id, &it.name));
+        for it in response.topics.iter_mut() {
+            it.name = name_of(&self.ids, it.topic_id, &it.name);
+        }
         Ok(record(actor, &self.numbers, &response, span))
     }
 }
@@ -246,11 +250,15 @@ pub async fn fetch_committed(
     let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
     let mut request = fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
     let asked = request.groups.first_mut().and_then(|it| it.topics.as_mut()).into_iter().flatten();
-    asked.zip(ids.iter().flatten()).for_each(|(topic, (id, _))| topic.topic_id = *id);
+    for (topic, (id, _)) in asked.zip(ids.iter().flatten()) {
+        topic.topic_id = *id;
+    }
     let pending = connection.send_at(version, &request).await?;
     let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
     let answered = response.groups.iter_mut().flat_map(|it| &mut it.topics);
-    answered.for_each(|it| it.name = name_of(&ids, it.topic_id, &it.name));
+    for it in answered {
+        it.name = name_of(&ids, it.topic_id, &it.name);
+    }
     let Some(found) = offsets_in(&response) else { return Ok(None) };
     let mut committed = BTreeMap::new();
     let broker = connection.broker();

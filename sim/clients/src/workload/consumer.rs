@@ -33,7 +33,9 @@ pub async fn run(actor: &mut Actor) {
         }
         reading.reconnected();
         if !matches!(read(actor, &mut reading, &partitions).await, Ok(true)) {
-            partitions.iter().for_each(|tp| actor.cluster.forget(&tp.topic));
+            for tp in partitions.iter() {
+                actor.cluster.forget(&tp.topic);
+            }
             actor.cluster.pause().await;
         }
     }

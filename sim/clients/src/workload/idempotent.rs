@@ -140,10 +140,10 @@ impl Producer<'_> {
         let Producer { actor, partitions, id, first_sequence, .. } = self;
         id.1 += 1;
         *first_sequence = 0;
-        partitions.iter_mut().for_each(|at| {
+        for at in partitions.iter_mut() {
             at.stream = actor.new_stream();
             at.next = 0;
-        });
+        }
     }
 
     /// Creates a batch for a random partition.

@@ -58,7 +58,9 @@ impl Plan {
             self.add_paced(rng, role, think_ms);
         };
         add_producer(rng.range(2..6) as usize, *rng.pick(&[2, 6, 12]), *rng.pick(&[20, 100]), 300);
-        (0..3).for_each(|_| add_producer(1, 1, 20, DORMANT_MS));
+        for _ in 0..3 {
+            add_producer(1, 1, 20, DORMANT_MS);
+        }
     }
 }
 

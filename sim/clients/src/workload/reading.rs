@@ -149,9 +149,9 @@ impl Reading {
         let request = fetcher.request(&want, FetchLimits { partition_max_bytes, ..limits });
         let request = self.replicas.with_rack(request, fetcher.version());
         let pending = connection.send_at(fetcher.version(), &request).await?;
-        want.values_mut()
-            .filter(|_| fetcher.version() < WITH_LEADER_EPOCH)
-            .for_each(|from| from.leader_epoch = -1);
+        for from in want.values_mut().filter(|_| fetcher.version() < WITH_LEADER_EPOCH) {
+            from.leader_epoch = -1;
+        }
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
         let (response, span) = pending.answer(deadline).await?;
         note_early(actor, &response, span, limits);
@@ -458,7 +458,9 @@ pub async fn read_to(
         }
         while self::behind(reading, ends).is_some() {
             if !matches!(reading.poll(actor, limits).await, Ok(Polled { stale: false, .. })) {
-                reading.partitions.keys().for_each(|(topic, _)| actor.cluster.forget(topic));
+                for (topic, _) in reading.partitions.keys() {
+                    actor.cluster.forget(topic);
+                }
                 reading.reconnected();
                 actor.cluster.pause().await;
                 break;

@@ -71,7 +71,9 @@ impl Plan {
 
     pub(super) fn add_paced(&mut self, rng: &Stream, role: Role, think_ms: u64) {
         self.add_client(rng, role);
-        self.clients.iter_mut().rev().take(1).for_each(|client| client.think_ms = think_ms);
+        for client in self.clients.iter_mut().rev().take(1) {
+            client.think_ms = think_ms;
+        }
     }
 
     fn share_group(&self, rng: &Stream, number: u64, may_lack_level: bool) -> ShareGroupPlan {

@@ -283,10 +283,10 @@ async fn delete(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let request = |version: i16| {
         let mut request = requests::delete(version, &[&*tp.topic]);
         // The versions that have this list take the id instead of the name.
-        request.topics.iter_mut().for_each(|topic| {
+        for topic in request.topics.iter_mut() {
             topic.name = None;
             topic.topic_id = tp.id;
-        });
+        }
         request
     };
     let Ok((response, span)) = actor.cluster.call(&connection, 1, request).await else { return false };

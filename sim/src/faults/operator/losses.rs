@@ -83,7 +83,9 @@ impl Operator {
             log.needs_all_voters = true;
             log.unclean = log.unclean.max(Unclean::OnRequest);
         });
-        hosts.iter().for_each(|host| host.set_presence(Presence::Lost));
+        for host in hosts.iter() {
+            host.set_presence(Presence::Lost);
+        }
         // The checks of the metadata know no losses, so the survivor has the newest.
         let mut ranked = vec![];
         for host in &hosts {
@@ -105,7 +107,9 @@ impl Operator {
                 let _ = recover(lost, Some(vec![report.clone()])).await;
             }
         }
-        hosts.iter().for_each(|host| host.set_presence(Presence::Member));
+        for host in hosts.iter() {
+            host.set_presence(Presence::Member);
+        }
         while !hosts.iter().all(|host| host.monitor().is_some()) || is_wiped && self.elect_uncleanly().await {
             pause().await;
         }
@@ -151,7 +155,9 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
 /// Gives a lost node empty disks. Its settings must name the survivor, since initial voters that are all empty bootstrap a new cluster.
 fn replace(lost: &BrokerHost, survivor: &BrokerHost) {
     const VOTERS: &str = "controller.quorum.voters";
-    lost.data_dirs().iter().for_each(|dir| DiskCtl::current().replace(lost.key, dir));
+    for dir in lost.data_dirs().iter() {
+        DiskCtl::current().replace(lost.key, dir);
+    }
     let voter = format!("{}@{}:5001", survivor.node(), survivor.name());
     if let Some(voters) = lost.setting(VOTERS).filter(|voters| !voters.contains(&voter)) {
         lost.change_settings(&[(VOTERS.to_owned(), format!("{voters},{voter}"))].into());

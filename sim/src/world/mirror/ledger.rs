@@ -61,9 +61,9 @@ impl Ledger {
     pub fn observe_source(&mut self, host: u64, observation: &Observation) {
         match observation {
             Observation::Image(image) if image.applied() > self.source.applied() => {
-                image
-                    .topics()
-                    .for_each(|topic| _ = self.policies.entry(topic.id).or_default().insert(policy(topic)));
+                for topic in image.topics() {
+                    self.policies.entry(topic.id).or_default().insert(policy(topic));
+                }
                 self.source = image.clone();
             }
             Observation::Replica(log, observation) if log.topic.starts_with(PREFIX) => {

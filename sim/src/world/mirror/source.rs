@@ -41,9 +41,9 @@ impl Source {
             "watcher of the source",
             recovery::Watcher::new(&tape, hosts.clone(), fault_log.clone()).run(),
         );
-        hosts
-            .iter()
-            .for_each(|host| managers.spawn(format!("manager of {}", host.name()), host.clone().manage()));
+        for host in hosts.iter() {
+            managers.spawn(format!("manager of {}", host.name()), host.clone().manage());
+        }
         Ok(Self { cluster: Cluster { hosts, fault_log }, tape, invariants, _managers: Mutex::new(managers) })
     }
 

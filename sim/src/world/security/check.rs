@@ -58,7 +58,9 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
 
 /// Open connections outlive their certificates, so only new ones show whether the nodes dial with the new keys.
 async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
-    nodes.iter().for_each(|host| NetCtl::current().reset_connections(host.key, None));
+    for host in nodes.iter() {
+        NetCtl::current().reset_connections(host.key, None);
+    }
     let deadline = clock::now() + CONNECTED_WITHIN;
     clock::sleep(POLL_INTERVAL).await;
     let mut closed = Busy::now(|table| {

@@ -161,7 +161,9 @@ impl Keys {
 
     /// Renews the certificates of all brokers and clients.
     pub fn renew_all(&self) {
-        (0..self.hosts).for_each(|index| self.renew(index));
+        for index in 0..self.hosts {
+            self.renew(index);
+        }
         self.with(|state| state.clients.clear());
     }
 
@@ -187,7 +189,9 @@ impl Keys {
     }
 
     fn trust(&self, trusted: String) {
-        (0..self.hosts).for_each(|index| write(&trust_store(index), &trusted));
+        for index in 0..self.hosts {
+            write(&trust_store(index), &trusted);
+        }
         self.with(|state| {
             state.trusted = trusted;
             state.clients = BTreeMap::new();

@@ -134,9 +134,9 @@ impl Subscriptions {
     /// Sets the isolation level of all partitions, which each request of a session names anew.
     pub fn set_isolation(&mut self, reads_committed: bool) {
         if self.slots.values().next().is_some_and(|first| first.request.reads_committed != reads_committed) {
-            self.slots
-                .values_mut()
-                .for_each(|subscription| subscription.request.reads_committed = reads_committed);
+            for subscription in self.slots.values_mut() {
+                subscription.request.reads_committed = reads_committed;
+            }
             self.pending.extend(self.slots.keys());
         }
     }
@@ -151,7 +151,9 @@ impl Subscriptions {
 
     /// The next request authorizes and reads each partition.
     pub fn check_all(&mut self) {
-        self.slots.values_mut().for_each(|subscription| subscription.is_granted = false);
+        for subscription in self.slots.values_mut() {
+            subscription.is_granted = false;
+        }
         self.pending.extend(self.slots.keys());
     }
 

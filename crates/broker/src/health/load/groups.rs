@@ -63,7 +63,9 @@ async fn count(
             state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE)
         };
         let (listed, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
-        listed.iter().for_each(|group| *counts.entry((group.kind.name(), group.state)).or_default() += 1);
+        for group in listed.iter() {
+            *counts.entry((group.kind.name(), group.state)).or_default() += 1;
+        }
         if last.is_none() {
             return Ok(());
         }

@@ -72,7 +72,9 @@ fn lines<'a>(findings: impl Iterator<Item = (&'a Option<String>, &'a String)>) -
     let mut by_text: BTreeMap<(bool, &String), Partitions> = BTreeMap::new();
     for (topic, text) in findings {
         let names = by_text.entry((topic.is_some(), text)).or_default();
-        topic.iter().for_each(|topic| names.add(topic));
+        for topic in topic.iter() {
+            names.add(topic);
+        }
     }
     shortened(by_text.into_iter().map(|((_, text), names)| match names.count {
         0 => text.clone(),

@@ -121,9 +121,9 @@ impl<'a> GroupReader<'a> {
                 self.described(&group.group_id, group.error_code, group.members.len());
                 for member in &group.members {
                     let assigned = member.assignment.topic_partitions.iter().map(|it| &it.topic_name);
-                    assigned
-                        .chain(&member.subscribed_topic_names)
-                        .for_each(|topic| self.reads(&group.group_id, topic));
+                    for topic in assigned.chain(&member.subscribed_topic_names) {
+                        self.reads(&group.group_id, topic);
+                    }
                 }
             }
         } else if matches!(kind, "classic" | "") {
@@ -134,9 +134,9 @@ impl<'a> GroupReader<'a> {
                     if member.member_metadata.is_empty() {
                         self.unknown.extend(self.active.get(&group.group_id).cloned());
                     }
-                    subscribed_topics(&member.member_metadata)
-                        .iter()
-                        .for_each(|topic| self.reads(&group.group_id, topic));
+                    for topic in subscribed_topics(&member.member_metadata).iter() {
+                        self.reads(&group.group_id, topic);
+                    }
                 }
             }
         }

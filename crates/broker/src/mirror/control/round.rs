@@ -269,7 +269,9 @@ impl Round<'_> {
             };
             let known = self.memory.report.source_ends.entry(topic.id).or_default();
             known.resize(known.len().max(ends.len()), None);
-            known.iter_mut().zip(&ends).for_each(|(known, end)| *known = end.or(*known));
+            for (known, end) in known.iter_mut().zip(&ends) {
+                *known = end.or(*known);
+            }
             if origin.is_copying() {
                 readings.insert(
                     topic.name.to_string(),

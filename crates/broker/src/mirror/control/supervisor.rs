@@ -200,7 +200,11 @@ impl Supervisor {
             let before = all.get(name).map_or(0, |former| former.problems.len());
             match health.problems.len() {
                 0 if before > 0 => info!("mirror {name} has no problems with its source any more"),
-                now if now > before => health.problems.iter().for_each(|problem| warn!("{problem}")),
+                now if now > before => {
+                    for problem in health.problems.iter() {
+                        warn!("{problem}");
+                    }
+                }
                 _ => {}
             }
             all.insert(name.clone(), health);

@@ -99,7 +99,9 @@ mod tests {
         let mut queue = OpenQueue::new(2, 4);
         let mut opened = [0, 0];
         // Odd partitions are in directory 1, where no opening ever ends.
-        (0..200).for_each(|n| queue.insert(id(n)));
+        for n in 0..200 {
+            queue.insert(id(n));
+        }
         while let Some(next) = queue.pop() {
             let (_, index) = next;
             let dir = index.0 as usize % 2;
@@ -121,7 +123,9 @@ mod tests {
     #[test]
     fn a_partition_that_goes_elsewhere_leaves_its_place_to_the_next() {
         let mut queue = OpenQueue::new(2, 4);
-        (0..100).for_each(|n| queue.insert(id(n)));
+        for n in 0..100 {
+            queue.insert(id(n));
+        }
         while let Some(next) = queue.pop() {
             queue.begin(next, 0);
         }

@@ -50,14 +50,20 @@ impl PartitionManager {
             let indexes = changed.partitions.iter().copied();
             let all = changed.topic.partitions().map(|(index, _)| index);
             if changed.configs {
-                all.for_each(|index| self.reconcile((changed.topic.id, index)))
+                for index in all {
+                    self.reconcile((changed.topic.id, index));
+                }
             } else {
-                indexes.for_each(|index| self.reconcile((changed.topic.id, index)))
+                for index in indexes {
+                    self.reconcile((changed.topic.id, index));
+                }
             }
         }
         if broker_configs_changed {
             let open: BTreeSet<PartitionId> = self.open.keys().copied().collect();
-            open.into_iter().for_each(|id| self.reconcile(id));
+            for id in open {
+                self.reconcile(id);
+            }
         }
     }
 

@@ -29,7 +29,10 @@ pub(in crate::partition) async fn append(
         }
     };
     if state.context.is_mirrored() {
-        return requests.into_iter().for_each(|request| answer_unwritten(state, request));
+        for request in requests {
+            answer_unwritten(state, request);
+        }
+        return;
     }
     // A shutdown sends its handover only to the partitions that lead when it begins.
     if let Some(handover) = state.standing.shutdown() {

@@ -29,7 +29,9 @@ pub(in crate::partition) async fn append_mirrored(
     let MirroredAppend { epoch, run, permit: _permit, deadline, reply } = request;
     let mut write = Write::new(&state.context.config, clock::wall_ms(), 1);
     write.log_append_time = None;
-    run.batches().for_each(|batch| state.appender.add_mirrored(&mut state.producers, batch, &mut write));
+    for batch in run.batches() {
+        state.appender.add_mirrored(&mut state.producers, batch, &mut write);
+    }
     let first = run.first;
     let last = state.appender.next_offset().plus(-1);
     let response = PendingResponse { reply, log_append_time: None, is_duplicate: false };

@@ -129,7 +129,9 @@ impl Logins {
 
     /// Closes the connections of all listeners that make no progress in their logins.
     pub fn displace_stalled(&self) {
-        self.listeners.values().for_each(|listener| listener.pending.displace_stalled());
+        for listener in self.listeners.values() {
+            listener.pending.displace_stalled();
+        }
     }
 }
 

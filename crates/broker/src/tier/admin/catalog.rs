@@ -59,7 +59,11 @@ pub(super) async fn describe(
     for some in partitions.chunks(if is_brief { 1 } else { PARTITIONS_AT_ONCE }) {
         let reads = Vec::from_iter(some.iter().map(|partition| newest(store, prefix_of(source, *partition))));
         match try_join_all(reads).await {
-            Ok(manifests) => manifests.iter().flatten().for_each(|manifest| topic.add(manifest)),
+            Ok(manifests) => {
+                for manifest in manifests.iter().flatten() {
+                    topic.add(manifest);
+                }
+            }
             // Another partition knows the topic's name too.
             Err(error) if is_brief && error.is_lost_object() => unreadable = Some(error),
             Err(error) => return Err(error),

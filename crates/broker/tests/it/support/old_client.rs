@@ -109,7 +109,9 @@ impl Client {
 
     pub async fn send_old_fetch(&mut self, fetch: OldFetch<'_>) {
         let mut body = vec![];
-        [-1, fetch.wait_ms, 1].into_iter().for_each(|field| body.put_i32(field));
+        for field in [-1, fetch.wait_ms, 1] {
+            body.put_i32(field);
+        }
         if fetch.version == 3 {
             body.put_i32(fetch.max_bytes);
         }

@@ -37,7 +37,9 @@ impl World {
         cluster
             .create(CreatableTopic { partitions, replication_factor: 3, id: id(1), ..plain("orders") })
             .unwrap();
-        (4..=brokers).for_each(|node| _ = cluster.start(register(node, node as u128)));
+        for node in 4..=brokers {
+            let _ = cluster.start(register(node, node as u128));
+        }
         let members: BTreeSet<NodeId> = (1..=brokers).map(NodeId).collect();
         let roster = Roster { voters: members.clone(), members, controller: None };
         #[allow(clippy::disallowed_methods, reason = "some instant to count from")]

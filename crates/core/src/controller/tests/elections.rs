@@ -64,7 +64,9 @@ fn a_topic_that_permits_it_is_led_by_a_replica_that_was_not_in_sync() {
     // Its setting changes later, while no broker comes or goes.
     let permit = edit("unclean.leader.election.enable", ConfigOp::Set, Some("true"));
     cluster.ask(alter_topic("refuses", &[permit]));
-    (0..=1200).for_each(|_| tick(&mut cluster));
+    for _ in 0..=1200 {
+        tick(&mut cluster);
+    }
     assert_eq!(cluster.led(2).0, Some(2));
 }
 
@@ -127,7 +129,9 @@ fn a_leader_that_has_not_handed_over_is_not_replaced_by_the_preferred_one() {
     cluster.fence(1);
     cluster.ask(unfence(1, 1));
     cluster.ask(alter_isr(1, 1, 1, &[(1, 1), (2, 2)]));
-    (0..1400).for_each(|_| tick(&mut cluster));
+    for _ in 0..1400 {
+        tick(&mut cluster);
+    }
     assert_eq!(cluster.led(1), (Some(2), 1, 2, vec![1, 2]));
 }
 

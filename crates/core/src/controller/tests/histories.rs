@@ -137,7 +137,11 @@ impl World {
                 let incarnation = self.registered[index.index(self.registered.len())];
                 self.delayed(self.registrations[&incarnation].clone());
             }
-            Op::Commit(count) => (0..count).for_each(|_| self.commit()),
+            Op::Commit(count) => {
+                for _ in 0..count {
+                    self.commit();
+                }
+            }
             Op::Depose(count) => self.depose(count),
             Op::Silence(node) => {
                 let actions = self.cluster.silence(node);
@@ -180,7 +184,9 @@ impl World {
         answered.extend(actions.into_iter().filter_map(|action| self.proposed(action)));
         let id = header.map(|header| header.id);
         self.pending.insert(ticket, Pending { id, after: self.proposed, wrote, items });
-        answered.into_iter().for_each(|action| self.answered(action));
+        for action in answered {
+            self.answered(action);
+        }
     }
 
     /// Takes a batch in flight; gives an action that is none.
@@ -258,7 +264,9 @@ impl World {
         let Some(batch) = self.apply_oldest() else { return };
         self.committed += 1;
         let actions = self.cluster.step(Event::Committed { batch });
-        actions.into_iter().for_each(|action| self.answered(action));
+        for action in actions {
+            self.answered(action);
+        }
     }
 
     fn depose(&mut self, committed: usize) {
@@ -267,7 +275,9 @@ impl World {
             assert!(self.pending.remove(&ticket).is_some(), "one answer for each request");
         }
         assert!(self.pending.is_empty(), "everything pending is answered");
-        (0..committed).for_each(|_| _ = self.apply_oldest());
+        for _ in 0..committed {
+            let _ = self.apply_oldest();
+        }
         self.in_flight.clear();
         self.speculative = self.names.clone();
         self.proposed = 0;
@@ -299,7 +309,9 @@ proptest! {
         ops in prop::collection::vec(any_op(), 0..80),
     ) {
         let mut world = World::new();
-        ops.into_iter().for_each(|op| world.run(op));
+        for op in ops {
+            world.run(op);
+        }
         world.finish();
     }
 }

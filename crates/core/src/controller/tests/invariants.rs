@@ -13,7 +13,9 @@ pub fn check_image(image: &Image) {
         assert_eq!(image.topic_by_name(&topic.name).map(|found| found.id), Some(topic.id));
         for (_, partition) in topic.partitions() {
             check_partition(image, partition);
-            partition.directories.iter().for_each(|id| *directories.entry(*id).or_default() += 1);
+            for id in partition.directories.iter() {
+                *directories.entry(*id).or_default() += 1;
+            }
             for (place, node) in partition.replicas.iter().enumerate() {
                 let count = counts.entry(*node).or_default();
                 count.all += 1;

@@ -58,12 +58,16 @@ proptest! {
         if together {
             let _ = cluster.ask(create_all(asked));
         } else {
-            asked.into_iter().for_each(|asked| _ = cluster.create(asked).unwrap());
+            for asked in asked {
+                let _ = cluster.create(asked).unwrap();
+            }
         }
         let mut replicas: BTreeMap<NodeId, usize> = (1..=brokers).map(|node| (NodeId(node), 0)).collect();
         let mut preferred = replicas.clone();
         for (_, partition) in cluster.image().topics().flat_map(|topic| topic.partitions()) {
-            partition.replicas.iter().for_each(|node| *replicas.get_mut(node).unwrap() += 1);
+            for node in partition.replicas.iter() {
+                *replicas.get_mut(node).unwrap() += 1;
+            }
             *preferred.get_mut(&partition.replicas[0]).unwrap() += 1;
         }
         let spread = |counts: &BTreeMap<NodeId, usize>| {
@@ -84,7 +88,9 @@ proptest! {
         let earlier: Vec<&[i32]> = earlier.iter().map(std::slice::from_ref).collect();
         cluster.assign("earlier", 1, &earlier).unwrap();
         let up = (brokers - down).max(1);
-        (up + 1..=brokers).for_each(|node| cluster.fence(node));
+        for node in up + 1..=brokers {
+            cluster.fence(node);
+        }
         let replication_factor = factor.min(brokers as i16);
         cluster.create(CreatableTopic { partitions, replication_factor, ..plain("t") }).unwrap();
         cluster.item(grow("t", partitions + added, None)).unwrap();
@@ -134,7 +140,9 @@ fn brokers_in_equal_racks_get_equal_shares_of_each_topic_also_when_it_grows() {
             cluster.item(grow(&name, 2 * partitions, None)).unwrap();
             let mut counts = vec![0; racks.len()];
             for (index, partition) in cluster.image().topic_by_name(&name).unwrap().partitions() {
-                partition.replicas.iter().for_each(|node| counts[node.0 as usize] += 1);
+                for node in partition.replicas.iter() {
+                    counts[node.0 as usize] += 1;
+                }
                 let is_even = counts.iter().all(|count| *count == counts[0]);
                 assert!(is_even || (index.0 + 1) % partitions != 0, "{racks}, {name}: {counts:?}");
             }

@@ -71,7 +71,9 @@ fn a_strict_request_is_rejected_until_the_debt_is_paid() {
     assert_eq!(outcome(cluster.ask(by("alice", true, delete(1)))), (1250, vec![THROTTLED]));
     assert_eq!(outcome(cluster.ask(by("alice", true, grow("1", 7, None)))), (1250, vec![THROTTLED]));
     assert_eq!(outcome(cluster.ask(by("bob", true, topics(10..14)))), (0, vec![None; 4]));
-    (0..4).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
+    for _ in 0..4 {
+        assert!(cluster.step(Event::Tick).is_empty());
+    }
     assert_eq!(outcome(cluster.ask(by("alice", true, delete(1)))), (0, vec![None]));
     assert_eq!(outcome(cluster.ask(by("alice", true, topics(3..4)))), (6250, vec![THROTTLED]));
 }

@@ -147,7 +147,9 @@ pub fn aim(image: &Image, request: &mut Request) {
     match request {
         Request::AssignDirectories { node, broker_epoch, replicas } => {
             *broker_epoch = epoch_of(node);
-            replicas.iter_mut().for_each(|(id, ..)| *id = aimed(id).map_or(*id, |topic| topic.id));
+            for (id, ..) in replicas.iter_mut() {
+                *id = aimed(id).map_or(*id, |topic| topic.id);
+            }
         }
         Request::UnfenceBroker { node, broker_epoch }
         | Request::BeginShutdown { node, broker_epoch, .. }
@@ -157,11 +159,15 @@ pub fn aim(image: &Image, request: &mut Request) {
             for asked in moves {
                 let Some(found) = aimed(&asked.topic) else { continue };
                 asked.topic = found.id;
-                asked.target.iter_mut().for_each(|target| target.truncate(found.replication_factor()));
+                for target in asked.target.iter_mut() {
+                    target.truncate(found.replication_factor());
+                }
             }
         }
         Request::DeleteTopics { ids } => {
-            ids.iter_mut().for_each(|id| *id = aimed(id).map_or(*id, |topic| topic.id));
+            for id in ids.iter_mut() {
+                *id = aimed(id).map_or(*id, |topic| topic.id);
+            }
         }
         Request::ResignLeadership { topic, node, broker_epoch, leader_epoch, .. } => {
             if let Some(found) = aimed(topic) {
@@ -185,7 +191,9 @@ pub fn aim(image: &Image, request: &mut Request) {
                 *partition_epoch = partition.partition_epoch;
                 isr.extend(partition.leader.map(|leader| (leader, BrokerEpoch(0))));
             }
-            isr.iter_mut().for_each(|(node, epoch)| *epoch = epoch_of(node));
+            for (node, epoch) in isr.iter_mut() {
+                *epoch = epoch_of(node);
+            }
         }
         _ => {}
     }

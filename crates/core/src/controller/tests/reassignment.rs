@@ -233,7 +233,9 @@ proptest! {
         }
         prop_assert_eq!(&State::restore(cluster.state.snapshot(64)).unwrap(), &cluster.state);
         let target = cluster.partition(1, 0).target().to_vec();
-        (1..=BROKERS).for_each(|node| run(&mut cluster, Op::Restart(node)));
+        for node in 1..=BROKERS {
+            run(&mut cluster, Op::Restart(node));
+        }
         let replicas = cluster.moving().0;
         prop_assert!(cluster.set_isr(&replicas));
         if cluster.moving().1 == Some(MoveWait::Handover) {

@@ -156,7 +156,9 @@ fn register_with(node: i32, incarnation: u128, min_insync_replicas: u32) -> Requ
 /// Three replicas of a topic without settings, on brokers that each want two in sync.
 fn with_min_isr_of_brokers() -> Cluster {
     let mut cluster = Cluster::with(settings());
-    (1..=3).for_each(|node| _ = cluster.start(register_with(node, node as u128, 2)));
+    for node in 1..=3 {
+        let _ = cluster.start(register_with(node, node as u128, 2));
+    }
     cluster.assign("t", 1, &[&[1, 2, 3]]).unwrap();
     cluster
 }
@@ -211,7 +213,9 @@ fn nobody_stays_eligible_who_may_have_lost_records_with_the_power() {
 #[test]
 fn the_last_replica_leads_again_although_it_may_have_lost_records_with_the_power() {
     let mut cluster = with_min_isr_of_brokers();
-    (1..=3).for_each(|node| cluster.fence(node));
+    for node in 1..=3 {
+        cluster.fence(node);
+    }
     for node in 1..=3 {
         cluster.start(register_after_power_loss(node, 10 + node as u128, FlushMode::Async));
     }

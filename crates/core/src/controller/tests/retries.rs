@@ -93,7 +93,9 @@ fn a_registration_is_not_kept_for_the_incarnation_that_it_ends() {
 #[test]
 fn outcomes_are_dropped_below_what_their_sender_has_and_never_carried_out_again() {
     let mut cluster = Cluster::of(1);
-    (0..5).for_each(|counter| _ = ask(&mut cluster, 1, counter, 0));
+    for counter in 0..5 {
+        let _ = ask(&mut cluster, 1, counter, 0);
+    }
     ask(&mut cluster, 1, 5, 3);
     let dropped = |counter| Response::Failed(failed(ControllerError::OutcomeDropped { counter }));
     for counter in 0..3 {

@@ -123,18 +123,26 @@ fn a_broker_that_refuses_dials_and_is_heard_is_dialed_for_a_while_only() {
 #[test]
 fn a_request_of_a_broker_is_a_frame_as_any_other() {
     let mut cluster = Cluster::of(1);
-    (0..TIMEOUT).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
+    for _ in 0..TIMEOUT {
+        assert!(cluster.step(Event::Tick).is_empty());
+    }
     cluster.ask_for(header(1, 1, 0, 0), Request::Barrier);
-    (0..TIMEOUT).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
+    for _ in 0..TIMEOUT {
+        assert!(cluster.step(Event::Tick).is_empty());
+    }
     assert!(!cluster.step(Event::Tick).is_empty());
 }
 
 #[test]
 fn a_new_controller_gives_every_broker_a_full_time_out_and_dials_it() {
     let mut cluster = Cluster::of(2);
-    (0..TIMEOUT).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
+    for _ in 0..TIMEOUT {
+        assert!(cluster.step(Event::Tick).is_empty());
+    }
     cluster.elect();
-    (0..TIMEOUT).for_each(|_| assert!(cluster.step(Event::Tick).is_empty()));
+    for _ in 0..TIMEOUT {
+        assert!(cluster.step(Event::Tick).is_empty());
+    }
     cluster.elect();
     for refused in 0..2 {
         let node = NodeId(2);

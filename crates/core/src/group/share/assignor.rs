@@ -50,7 +50,9 @@ impl Target {
 pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Assignment> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (member, (topics, _)) in members.iter().enumerate() {
-        topics.iter().for_each(|topic_id| subscribers.entry(*topic_id).or_default().push(member));
+        for topic_id in topics.iter() {
+            subscribers.entry(*topic_id).or_default().push(member);
+        }
     }
     let mut pools: BTreeMap<Vec<usize>, Vec<(TopicId, PartitionIndex)>> = BTreeMap::new();
     for (topic_id, of_topic) in subscribers {
@@ -83,7 +85,9 @@ fn pair(members: usize, partitions: usize, mut former: Vec<(usize, usize)>) -> V
     if members > partitions {
         return spread(members, partitions, &former).into_iter().enumerate().collect();
     }
-    former.iter_mut().for_each(|pair| *pair = (pair.1, pair.0));
+    for pair in former.iter_mut() {
+        *pair = (pair.1, pair.0);
+    }
     spread(partitions, members, &former).into_iter().zip(0..).collect()
 }
 

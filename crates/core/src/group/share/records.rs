@@ -163,7 +163,9 @@ fn write_member(writer: &mut Writer, member: &MemberMetadata) {
     writer.compact_string(&member.client_id);
     writer.compact_string(&member.client_host);
     writer.compact_array_len(Some(member.topic_names.len()));
-    member.topic_names.iter().for_each(|name| writer.compact_string(name));
+    for name in member.topic_names.iter() {
+        writer.compact_string(name);
+    }
 }
 
 fn read_member(reader: &mut Reader) -> Result<MemberMetadata, RecordError> {
@@ -198,7 +200,9 @@ fn write_stored(writer: &mut Writer, stored: &StoredPartitions) {
         for (topic_id, partitions) in list {
             write_topic(writer, topic_id);
             writer.compact_array_len(Some(partitions.len()));
-            partitions.iter().for_each(|partition| writer.i32(partition.0));
+            for partition in partitions.iter() {
+                writer.i32(partition.0);
+            }
             let count = stored.original_counts.get(topic_id);
             writer.tags(count.map(|count| (ORIGINAL_COUNT_TAG, count.to_be_bytes().to_vec())).as_slice());
         }

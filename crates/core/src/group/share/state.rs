@@ -32,7 +32,9 @@ impl ShareState {
     /// The state of these records, which may be any subset of those that the group has written.
     pub fn of(records: &[ShareRecord]) -> ShareState {
         let mut state = ShareState::default();
-        records.iter().for_each(|record| state.replay(record));
+        for record in records.iter() {
+            state.replay(record);
+        }
         let epochs = state.members.values().map(|member| member.current.epoch);
         state.epoch = epochs.fold(state.epoch.max(1), i32::max);
         state
@@ -53,7 +55,9 @@ impl ShareState {
 
     pub fn after(&self, records: &[ShareRecord]) -> ShareState {
         let mut next = self.clone();
-        records.iter().for_each(|record| next.replay(record));
+        for record in records.iter() {
+            next.replay(record);
+        }
         next
     }
 

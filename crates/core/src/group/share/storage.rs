@@ -243,7 +243,9 @@ impl Storage {
         if has_more || !deleted.is_empty() {
             // Members may have subscribed to a topic whose deletion was left.
             self.is_due |= !deleted.is_empty();
-            deleted.into_iter().for_each(|topic_id| stored.forget(topic_id));
+            for topic_id in deleted {
+                stored.forget(topic_id);
+            }
             let epoch = (has_more && !state.members.is_empty()).then(|| state.next_epoch(&[], ctx.topics));
             let records = [ShareRecord::Stored(Some(Arc::new(stored)))].into_iter().chain(epoch);
             staged.stage(None, records_of(&self.group, records));

@@ -348,7 +348,9 @@ fn describe(world: &World, group: &str) -> String {
 fn list(world: &World, args: &Args) -> String {
     let line = |group: ListedGroup| format!("{} [{}] {}\n", group.group_id, group.protocol_type, group.state);
     let mut wanted = StateFilter::default();
-    args.words[1..].iter().filter(|word| !word.contains('=')).for_each(|state| wanted.add(state));
+    for state in args.words[1..].iter().filter(|word| !word.contains('=')) {
+        wanted.add(state);
+    }
     let after = args.get("after").map(Arc::from);
     let (groups, last) = world.coordinator.list_groups(&wanted, after.as_ref(), args.or("most", usize::MAX));
     let last = last.filter(|_| args.get("most").is_some()).map(|id| format!("after {id} ..\n"));

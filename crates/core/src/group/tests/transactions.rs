@@ -227,7 +227,9 @@ proptest! {
             model.run(op);
         }
         // Once all transactions have ended, everything expires.
-        (0..3).for_each(|producer| model.run(Op::Marker { producer, is_commit: true }));
+        for producer in 0..3 {
+            model.run(Op::Marker { producer, is_commit: true });
+        }
         for _ in 0..8 {
             model.run(Op::CommitAppends { count: usize::MAX });
             model.run(Op::Advance { minutes: 70 });

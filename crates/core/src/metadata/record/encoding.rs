@@ -43,7 +43,9 @@ impl Batch {
     /// Format, then the records.
     pub fn encode(&self) -> Bytes {
         let mut out = Batch::begin();
-        self.records.iter().for_each(|record| put_record(record, &mut out));
+        for record in self.records.iter() {
+            put_record(record, &mut out);
+        }
         out.into()
     }
 

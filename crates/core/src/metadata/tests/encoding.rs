@@ -9,7 +9,9 @@ use super::*;
 /// A batch of one record of this kind, version and body.
 fn encoded(kind: u64, version: u64, body: &[u8]) -> Vec<u8> {
     let mut out = vec![0, 2];
-    [kind, version, body.len() as u64].into_iter().for_each(|number| encode_varint(number, &mut out));
+    for number in [kind, version, body.len() as u64] {
+        encode_varint(number, &mut out);
+    }
     out.extend_from_slice(body);
     out
 }

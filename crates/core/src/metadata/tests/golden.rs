@@ -155,7 +155,9 @@ fn split(mut bytes: &[u8]) -> Vec<&[u8]> {
 
 fn state_of(entries: &[Batch]) -> State {
     let mut state = State::new();
-    (1..).zip(entries).for_each(|(index, batch)| state.apply(index, batch).unwrap());
+    for (index, batch) in (1..).zip(entries) {
+        state.apply(index, batch).unwrap();
+    }
     state
 }
 

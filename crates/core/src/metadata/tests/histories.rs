@@ -210,7 +210,9 @@ fn any_quota() -> impl Strategy<Value = Record> {
     let rate = (prop::sample::select(QuotaKind::ALL.to_vec()), any::<f64>());
     (entity, prop::collection::vec(rate, 0..4)).prop_map(|(entity, values)| {
         let mut rates = Rates::default();
-        values.into_iter().for_each(|(kind, value)| rates.set(kind, Rate::new(value)));
+        for (kind, value) in values {
+            rates.set(kind, Rate::new(value));
+        }
         Record::ClientQuota { entity, rates }
     })
 }

@@ -148,7 +148,9 @@ impl Log {
     /// Brokers 1 to `brokers`, in the epochs of the same numbers.
     fn of(brokers: i32) -> Log {
         let mut log = Log::default();
-        (1..=brokers).for_each(|node| log.apply([broker(node, node.into())]).unwrap());
+        for node in 1..=brokers {
+            log.apply([broker(node, node.into())]).unwrap();
+        }
         log
     }
 

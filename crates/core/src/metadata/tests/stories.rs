@@ -106,7 +106,9 @@ fn settings_of_brokers_are_kept_by_node_and_for_all() {
 #[test]
 fn outcomes_are_kept_until_their_sender_has_them_and_through_a_snapshot() {
     let mut log = Log::of(1);
-    (0..5).for_each(|counter| log.apply([outcome(1, 1, counter, 0)]).unwrap());
+    for counter in 0..5 {
+        log.apply([outcome(1, 1, counter, 0)]).unwrap();
+    }
     log.apply([outcome(1, 1, 7, 3)]).unwrap();
     let restored = State::restore(log.state.snapshot(64)).unwrap();
     for state in [&log.state, &restored] {

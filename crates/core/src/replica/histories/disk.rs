@@ -115,7 +115,9 @@ impl Disk {
         self.durable = self.durable.min(end);
         self.submitted = self.submitted.min(end);
         self.high_watermark = self.high_watermark.min(end);
-        self.flushes.iter_mut().for_each(|flush| flush.valid_to = flush.valid_to.min(end));
+        for flush in self.flushes.iter_mut() {
+            flush.valid_to = flush.valid_to.min(end);
+        }
     }
 
     pub fn delete_before(&mut self, start: i64) {

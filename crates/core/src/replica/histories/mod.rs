@@ -64,5 +64,7 @@ fn a_history_is_the_same_each_time() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    (1..20).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
+    for seed in 1..20 {
+        assert_eq!(run(seed), run(seed), "seed {seed}");
+    }
 }

@@ -48,10 +48,9 @@ impl World {
 
     /// The node's replica has ended. Its requests stay on their way, and nobody waits for their answers.
     pub fn forget_requests_of(&mut self, at: usize) {
-        self.requests
-            .iter_mut()
-            .filter(|pending| pending.from == at)
-            .for_each(|pending| pending.number = None);
+        for pending in self.requests.iter_mut().filter(|pending| pending.from == at) {
+            pending.number = None;
+        }
     }
 
     pub fn carry_out_all(&mut self) -> Result<(), String> {

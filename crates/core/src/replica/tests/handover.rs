@@ -98,7 +98,9 @@ fn producers_wait_for_followers_only_while_the_preferred_replica_may_be_elected(
 fn an_isolated_leader_serves_only_if_no_other_replica_can_have_been_elected() {
     let service = |isr: &[i32], connected: &[i32], is_unclean, ended: &[i32]| {
         let mut node = Node::leading(sync(), isr, &[1, 3, 2]);
-        connected.iter().for_each(|follower| _ = node.acked(*follower, 5, 0));
+        for follower in connected.iter() {
+            let _ = node.acked(*follower, 5, 0);
+        }
         node.replica.isolated_service(is_unclean, &ended.iter().copied().map(NodeId).collect())
     };
     let redirect = |node| Service::Redirect(NodeId(node));

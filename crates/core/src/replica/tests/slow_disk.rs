@@ -47,7 +47,9 @@ impl Replicas {
         self.partition_epoch += 1;
         let image =
             partition(Some(self.leader), self.leader_epoch, self.partition_epoch, &self.isr, &[1, 2, 3]);
-        (1..=3).for_each(|node| self.step(node, image.clone()));
+        for node in 1..=3 {
+            self.step(node, image.clone());
+        }
     }
 
     fn step(&mut self, node: i32, event: Event) {
@@ -89,7 +91,9 @@ impl Replicas {
             let end = self.nodes[self.leader as usize - 1].bounds().end.plus(1);
             self.step(self.leader, Event::WriteStarted);
             self.step(self.leader, Event::Appended { end });
-            (1..=3).for_each(|node| self.step(node, Event::FlushStarted));
+            for node in 1..=3 {
+                self.step(node, Event::FlushStarted);
+            }
             for (time, node) in times.into_iter().zip(1..).collect::<BTreeSet<_>>() {
                 self.now = began + time;
                 self.step(node, Event::Flushed { end });
@@ -158,7 +162,9 @@ fn a_slow_replica_is_better_than_none() {
 fn a_disk_is_slow_only_beside_all_others_and_most_of_the_time() {
     let stays = |settings, rounds: &[[Duration; 3]]| {
         let mut all = Replicas::new(settings);
-        rounds.iter().cycle().take(30).for_each(|times| all.produce(1, *times));
+        for times in rounds.iter().cycle().take(30) {
+            all.produce(1, *times);
+        }
         all.partition_epoch == 1 && all.reported.is_empty()
     };
     assert!(stays(sync(), &[[SLOW, SLOW, FAST]]));

@@ -237,7 +237,9 @@ impl World {
     fn release(&mut self, is_over: impl Fn(Holder, Instant) -> bool) -> usize {
         let over = |at: &usize| matches!(self.records[*at], Record::Locked { holder, until, .. } if is_over(holder, until));
         let released: Vec<usize> = (0..self.records.len()).filter(over).collect();
-        released.iter().for_each(|at| self.unlock(*at, true));
+        for at in released.iter() {
+            self.unlock(*at, true);
+        }
         released.len()
     }
 
@@ -285,7 +287,9 @@ proptest! {
         steps in prop::collection::vec(step(), 0..120),
     ) {
         let mut world = World::new(locks_max, delivery_limit);
-        steps.into_iter().for_each(|step| world.step(step));
+        for step in steps {
+            world.step(step);
+        }
         // A member that never acknowledges gets each record up to the limit.
         world.step(Step::Wait { seconds: LOCK.as_secs() });
         while world.real.start() < world.end() {

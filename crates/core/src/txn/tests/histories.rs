@@ -161,7 +161,9 @@ impl World {
             written.epoch = marker.producer_epoch;
             let ended = std::mem::take(&mut written.open);
             assert!(ended.len() <= 1, "one marker ends {ended:?}");
-            ended.into_iter().for_each(|label| self.decided(label, marker.is_commit));
+            for label in ended {
+                self.decided(label, marker.is_commit);
+            }
         }
     }
 
@@ -200,7 +202,9 @@ proptest! {
             old_markers: vec![],
             old_requests: vec![],
         };
-        steps.into_iter().for_each(|(kind, choice)| world.act(kind, choice));
+        for (kind, choice) in steps {
+            world.act(kind, choice);
+        }
         world.drain();
     }
 }

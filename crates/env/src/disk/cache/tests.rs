@@ -74,7 +74,9 @@ fn readers_that_are_not_polled_keep_no_other_file_from_opening() {
         let root = tempfile::tempdir().unwrap();
         let (disk, _files) = closed(root.path(), &["index"]).await;
         let mut stalled = Vec::from_iter((0..100).map(|_| Box::pin(disk.open_cached("index", Open::Read))));
-        stalled.iter_mut().for_each(|open| _ = open.now_or_never());
+        for open in stalled.iter_mut() {
+            let _ = open.now_or_never();
+        }
         let deadline = clock::now() + Duration::from_secs(60);
         assert!(clock::timeout_at(deadline, write(&disk, "new", "records")).await.is_ok());
     });

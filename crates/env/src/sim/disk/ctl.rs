@@ -142,7 +142,9 @@ impl DiskCtl {
     /// Yields the changes of names on these nodes that are unsynced now, and then each new one.
     pub fn watch_names(&self, nodes: &[u64]) -> mpsc::Receiver<NameChange> {
         let (watcher, changes) = mpsc::channel(QUEUED_MAX);
-        nodes.iter().for_each(|node| self.0.with(*node, |node| node.watch_names(watcher.clone())));
+        for node in nodes.iter() {
+            self.0.with(*node, |node| node.watch_names(watcher.clone()));
+        }
         changes
     }
 
@@ -202,7 +204,9 @@ impl DiskCtl {
     /// Makes all changes on the node's disks durable.
     pub fn sync_all(&self, node: u64) {
         self.0.with(node, |node| {
-            node.volumes.values_mut().for_each(|volume| volume.tree.sync_all(&node.crash_rng))
+            for volume in node.volumes.values_mut() {
+                volume.tree.sync_all(&node.crash_rng);
+            }
         });
     }
 

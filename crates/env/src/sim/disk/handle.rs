@@ -262,10 +262,14 @@ impl File {
                 Some(_) => rng.below(fits.unwrap_or(len).min(len) + 1),
                 None => len,
             };
-            prefix(pos, &bufs, done).for_each(|(pos, bytes)| content.write(pos, bytes));
+            for (pos, bytes) in prefix(pos, &bufs, done) {
+                content.write(pos, bytes);
+            }
             node.stats.writes += 1;
             node.stats.bytes_written += done;
-            prefix(pos, &bufs, done).for_each(|(pos, bytes)| node.trace("write", &full, pos, &bytes));
+            for (pos, bytes) in prefix(pos, &bufs, done) {
+                node.trace("write", &full, pos, &bytes);
+            }
             match error {
                 None => Ok(()),
                 Some(code) => {

@@ -159,8 +159,12 @@ impl Node {
             };
             let parts: Vec<(u64, Bytes)> = prefix(write.pos, &write.bufs, done).collect();
             if let Ok(content) = self.volume(&write.root).tree.content(write.ino) {
-                parts.iter().for_each(|(pos, bytes)| content.write(*pos, bytes.clone()));
-                parts.iter().for_each(|(pos, bytes)| self.trace("died in", &write.full, *pos, bytes));
+                for (pos, bytes) in parts.iter() {
+                    content.write(*pos, bytes.clone());
+                }
+                for (pos, bytes) in parts.iter() {
+                    self.trace("died in", &write.full, *pos, bytes);
+                }
             }
         }
         for volume in self.volumes.values_mut() {

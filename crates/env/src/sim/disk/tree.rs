@@ -317,7 +317,9 @@ impl Tree {
             change.apply(&mut self.dirs);
         }
         self.forget_unnamed();
-        self.files.values_mut().for_each(|node| node.content.sync(node.content.changes(), rng));
+        for node in self.files.values_mut() {
+            node.content.sync(node.content.changes(), rng);
+        }
     }
 
     /// All files by path, as a process sees them.
@@ -353,7 +355,9 @@ impl Tree {
 
     /// Closes all handles, since the process is dead.
     pub(super) fn close_all(&mut self) {
-        self.files.values_mut().for_each(|node| node.opens = 0);
+        for node in self.files.values_mut() {
+            node.opens = 0;
+        }
         self.forget_unnamed();
     }
 
@@ -447,9 +451,13 @@ impl Tree {
             // Indexed by inode number, since a set of inodes would cost most of the time of a busy disk.
             let mut named = vec![false; self.next as usize];
             named[ROOT as usize] = true;
-            self.changes.iter().for_each(|change| named[change.ino() as usize] = true);
+            for change in self.changes.iter() {
+                named[change.ino() as usize] = true;
+            }
             for dir in self.dirs.values() {
-                dir.names.values().chain(dir.durable.values()).for_each(|ino| named[*ino as usize] = true);
+                for ino in dir.names.values().chain(dir.durable.values()) {
+                    named[*ino as usize] = true;
+                }
             }
             self.files.retain(|ino, node| node.opens > 0 || named[*ino as usize]);
             let before = self.dirs.len();

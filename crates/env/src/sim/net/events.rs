@@ -195,7 +195,9 @@ impl State {
                     self.now + self.random.duration(self.config.retransmit.clone()) + self.delay(src, dst);
                 let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
                 pipe.last_arrival = pipe.last_arrival.max(at);
-                pipe.flight.iter_mut().for_each(|(arrival, _)| *arrival = at.max(*arrival));
+                for (arrival, _) in pipe.flight.iter_mut() {
+                    *arrival = at.max(*arrival);
+                }
                 pipe.delivery = true;
                 self.schedule(at, Event::Deliver { id, side });
             }

@@ -237,7 +237,9 @@ impl State {
             }
             let by = self.now + self.delay(src, dst);
             let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
-            pipe.flight.iter_mut().for_each(|(arrival, _)| *arrival = by.min(*arrival));
+            for (arrival, _) in pipe.flight.iter_mut() {
+                *arrival = by.min(*arrival);
+            }
             pipe.last_arrival = pipe.last_arrival.min(by);
             pipe.wire_free = self.now;
             pipe.delivery = false;

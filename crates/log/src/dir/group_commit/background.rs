@@ -90,6 +90,8 @@ impl Background {
 
     /// A log was removed. The failure of its sync must not strike a new log with that name.
     pub fn forget_log(&mut self, name: &Arc<str>) {
-        self.syncs.iter_mut().for_each(|((log, _), has_log)| *has_log &= log != name);
+        for ((log, _), has_log) in self.syncs.iter_mut() {
+            *has_log &= log != name;
+        }
     }
 }

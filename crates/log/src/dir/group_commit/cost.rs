@@ -36,7 +36,9 @@ pub(super) fn copies(dirty: &[DirtyBytes], waiting: usize, bytes_max: u64) -> Ve
     // Simulations use the journal more often, since it is hardly tested otherwise.
     let copies_few = norn_env::buggify!("few files through the journal", 0.5);
     if !copies_few && waiting + copies.iter().filter(|copy| **copy).count() < JOURNAL_FILES_MIN {
-        copies.iter_mut().zip(dirty).for_each(|(copy, file)| *copy &= file.bytes <= FEW_FILES_BYTES_MAX);
+        for (copy, file) in copies.iter_mut().zip(dirty) {
+            *copy &= file.bytes <= FEW_FILES_BYTES_MAX;
+        }
     }
     copies
 }

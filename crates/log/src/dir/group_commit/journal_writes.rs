@@ -37,7 +37,9 @@ impl Planner {
         let dirty = Vec::from_iter(ready.values().flat_map(|commit| &commit.files).map(|file| file.dirty));
         let copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
         let files = ready.values_mut().flat_map(|commit| &mut commit.files);
-        files.zip(copies).for_each(|(file, is_copied)| file.is_copied = is_copied);
+        for (file, is_copied) in files.zip(copies) {
+            file.is_copied = is_copied;
+        }
     }
 
     /// Begins the journal's write for this group commit, unless one is in flight or nothing needs it. Each log that needs the write
@@ -242,7 +244,9 @@ impl Planner {
         }
         self.ring.written(&write, &entries, &files);
         self.is_full = false;
-        logs.into_iter().for_each(|log| self.io_done(log, now));
+        for log in logs {
+            self.io_done(log, now);
+        }
         Ok(())
     }
 }

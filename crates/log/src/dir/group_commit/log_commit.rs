@@ -88,7 +88,9 @@ impl LogCommit {
                         position: last.position + last.len,
                         end: request.end,
                     });
-                    request.ranges.into_iter().for_each(|range| commit.add_range(range));
+                    for range in request.ranges {
+                        commit.add_range(range);
+                    }
                     commit.operations.extend(reached.map(Operation::Flushed));
                     commit.replies.push(Reply::Sync(reply, request.end));
                 }
@@ -144,7 +146,9 @@ impl LogCommit {
 
     /// The journal cannot take the ranges now.
     pub fn sync_in_place(&mut self) {
-        self.files.iter_mut().for_each(|file| file.is_copied = false);
+        for file in self.files.iter_mut() {
+            file.is_copied = false;
+        }
     }
 
     /// The changes of the log's files.

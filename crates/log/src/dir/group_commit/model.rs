@@ -321,14 +321,18 @@ impl World {
         let deadline = self.planner.next_deadline().filter(|_| !self.is_offline);
         assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
         let submit = Submit(self.queue.clone());
-        self.logs.iter_mut().for_each(|log| log.resume(&submit, self.is_offline));
+        for log in self.logs.iter_mut() {
+            log.resume(&submit, self.is_offline);
+        }
     }
 
     /// Checks what a start would find if the process died now. After a power loss, `files` and the segments are the
     /// synced ones.
     fn check(&self, files: &BTreeMap<String, Vec<u8>>, has_power: bool) {
         let mut frames = Vec::new();
-        files.values().for_each(|bytes| read_ring_file(&Bytes::copy_from_slice(bytes), &mut frames));
+        for bytes in files.values() {
+            read_ring_file(&Bytes::copy_from_slice(bytes), &mut frames);
+        }
         frames.sort_by_key(|(sequence, _)| *sequence);
         let plan = replay_plan::plan(frames);
         for log in self.logs.iter().filter(|log| !log.failed) {

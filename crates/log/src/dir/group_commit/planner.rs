@@ -216,7 +216,9 @@ impl Planner {
     /// Fails all tickets, since the directory is offline.
     pub fn fail_all(&mut self, error: &SyncError) {
         let waiting = [&mut self.commits, &mut self.pending, &mut self.awaiting_journal].map(std::mem::take);
-        waiting.into_iter().flatten().for_each(|(_, mut commit)| commit.fail(error));
+        for (_, mut commit) in waiting.into_iter().flatten() {
+            commit.fail(error);
+        }
     }
 
     /// The clean-shutdown marker, once everything is synced.
@@ -346,7 +348,9 @@ impl Planner {
             self.unrecorded.remove(&commit.log);
         }
         if let Some(log) = self.logs.get_mut(&commit.log) {
-            commit.file_changes().filter_map(truncated_to).for_each(|to| log.truncate(to));
+            for to in commit.file_changes().filter_map(truncated_to) {
+                log.truncate(to);
+            }
         }
     }
 
@@ -408,9 +412,9 @@ impl Planner {
             commit.fail(&error);
         }
         self.pending.append(&mut self.awaiting_journal);
-        self.pending
-            .extract_if(.., |_, commit| of_log(commit))
-            .for_each(|(_, mut commit)| commit.fail(&error));
+        for (_, mut commit) in self.pending.extract_if(.., |_, commit| of_log(commit)) {
+            commit.fail(&error);
+        }
         self.ring.sync_failed(key);
     }
 

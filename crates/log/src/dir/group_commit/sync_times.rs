@@ -70,7 +70,9 @@ mod tests {
     fn a_time_counts_in_the_first_bucket_that_is_not_below_it() {
         let times = SyncTimes::default();
         let ms = Duration::from_millis;
-        [1, 2, 2, 60_000].into_iter().for_each(|time| times.add(ms(time)));
+        for time in [1, 2, 2, 60_000] {
+            times.add(ms(time));
+        }
         let used: Vec<_> = times.buckets().filter(|(_, count)| *count > 0).collect();
         assert_eq!(used, [(Some(ms(1)), 1), (Some(ms(5) / 2), 2), (None, 1)]);
         assert_eq!(times.sum(), ms(60_005));

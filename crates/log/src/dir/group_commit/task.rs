@@ -103,7 +103,9 @@ impl GroupCommitTask {
     fn step(&mut self, event: Event) -> Result<(), SyncError> {
         let mut actions = Vec::new();
         self.planner.step(event, clock::now(), &mut actions)?;
-        actions.into_iter().for_each(|action| self.in_flight.begin(action));
+        for action in actions {
+            self.in_flight.begin(action);
+        }
         Ok(())
     }
 

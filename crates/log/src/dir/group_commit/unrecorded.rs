@@ -123,7 +123,9 @@ impl Unrecorded {
     pub fn sync_begun(&mut self, logs: &[Arc<str>]) {
         self.last = logs.last().cloned().or(self.last.take());
         self.bytes = 0;
-        logs.iter().for_each(|log| self.remove(log));
+        for log in logs.iter() {
+            self.remove(log);
+        }
         self.unschedule_if_empty();
     }
 }
@@ -195,14 +197,18 @@ mod tests {
     fn every_log_is_recorded_though_the_first_ones_keep_moving() {
         let now = clock::now();
         let mut unrecorded = Unrecorded::default();
-        (0..100).for_each(|n| unrecorded.add(&name(n), 1, now));
+        for n in 0..100 {
+            unrecorded.add(&name(n), 1, now);
+        }
         let mut recorded = BTreeSet::new();
         for _ in 0..15 {
             let next = unrecorded.next_logs(10 * record_bytes(&name(0)));
             assert_eq!(next.len(), 10);
             unrecorded.sync_begun(&next);
             recorded.extend(next);
-            (0..50).for_each(|n| unrecorded.add(&name(n), 1, now));
+            for n in 0..50 {
+                unrecorded.add(&name(n), 1, now);
+            }
         }
         assert_eq!(recorded.len(), 100);
     }

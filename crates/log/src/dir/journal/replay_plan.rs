@@ -54,7 +54,9 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
                 plan.written = BTreeMap::new();
             }
             JournalFrame::GroupCommit(entries) if sequence >= live_from => {
-                entries.into_iter().for_each(|entry| plan.entry(entry));
+                for entry in entries {
+                    plan.entry(entry);
+                }
             }
             JournalFrame::GroupCommit(_) => {}
         }

@@ -63,7 +63,9 @@ impl<'a> StoredLog<'a> {
             small.read(EPOCHS_FILE, EpochCache::decode).await?
         };
         let mut epochs = epochs.filter(|_| has_epochs);
-        epochs.iter_mut().for_each(|epochs| state.epochs.apply(epochs));
+        for epochs in epochs.iter_mut() {
+            state.epochs.apply(epochs);
+        }
 
         let named = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.len)));
         let mut named: Vec<_> = named.filter(|_| cleaner.restart_at.is_none()).collect();

@@ -72,7 +72,9 @@ struct Journal {
 impl Journal {
     /// A group commit takes the first `count` pending changes.
     fn commit(&mut self, count: usize) {
-        self.pending.drain(..count).for_each(|change| self.epochs.add(change));
+        for change in self.pending.drain(..count) {
+            self.epochs.add(change);
+        }
     }
 
     /// The clean-shutdown marker has everything.

@@ -202,7 +202,9 @@ async fn corrupt_second_segment(root: &Path, batches: std::ops::Range<usize>) ->
     let base = parse_base(name);
     let mut bytes = read_raw(root, name).await;
     let len = whole.len() / BATCHES as usize;
-    batches.clone().for_each(|batch| bytes[batch * len + 70] ^= 1);
+    for batch in batches.clone() {
+        bytes[batch * len + 70] ^= 1;
+    }
     write_raw(root, name, bytes).await;
     (base, whole.slice((base as usize / 2 + batches.start) * len..))
 }

@@ -69,7 +69,9 @@ pub struct Lag {
 impl Snapshot {
     pub fn read(metrics: &str) -> Snapshot {
         let mut snapshot = Snapshot::default();
-        metrics.lines().filter_map(Sample::parse).for_each(|sample| snapshot.add(&sample));
+        for sample in metrics.lines().filter_map(Sample::parse) {
+            snapshot.add(&sample);
+        }
         snapshot
     }
 

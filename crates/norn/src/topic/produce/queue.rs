@@ -123,7 +123,9 @@ mod tests {
             base_sequence: Sequence(0),
             ..BatchOptions::default()
         });
-        (0..records).for_each(|_| queue.push(Record::default()));
+        for _ in 0..records {
+            queue.push(Record::default());
+        }
         queue
     }
 

@@ -101,7 +101,9 @@ proptest! {
         prop_assert_eq!(&produced_batch(Some(batch.bytes.clone()), 2).unwrap(), &batch);
         prop_assert_eq!(batch.header.compression(), Ok(codec));
         if format == Format::V0 {
-            records.iter_mut().for_each(|record| record.timestamp = NOW);
+            for record in records.iter_mut() {
+                record.timestamp = NOW;
+            }
         }
         prop_assert_eq!(Some(batch.header.max_timestamp), records.iter().map(|record| record.timestamp).max());
         prop_assert_eq!(decode_records(&batch.bytes).unwrap(), records);

@@ -115,7 +115,9 @@ fn note<'a>(txns: &mut BTreeMap<u64, Txn<'a>>, event: &'a TxnEvent) {
         TxnEvent::CommitDone { txn, is_committed: true, at } => change(*txn, &|txn| txn.note_commit(*at)),
         TxnEvent::CommitDone { txn, .. } => change(*txn, &|txn| txn.is_refused = true),
         TxnEvent::Read { records, span, .. } => {
-            records.iter().for_each(|record| change(record.txn, &|txn| txn.note_commit(span.done)));
+            for record in records.iter() {
+                change(record.txn, &|txn| txn.note_commit(span.done));
+            }
         }
         TxnEvent::OffsetFetched { found: Some((_, txn)), lookup, .. } => change(*txn, &|txn| {
             if txn.has_durable_offsets {

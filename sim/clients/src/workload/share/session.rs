@@ -307,6 +307,8 @@ fn by_topic<'a, T>(
     entry: impl Fn(&TopicPartition) -> T,
 ) -> std::collections::btree_map::IntoIter<Uuid, Vec<T>> {
     let mut topics: BTreeMap<Uuid, Vec<T>> = BTreeMap::new();
-    partitions.for_each(|tp| topics.entry(group.topic_id(tp)).or_default().push(entry(tp)));
+    for tp in partitions {
+        topics.entry(group.topic_id(tp)).or_default().push(entry(tp));
+    }
     topics.into_iter()
 }

@@ -38,7 +38,9 @@ pub fn add(plan: &AccessPlan, stage: Stage, settings: &mut BTreeMap<String, Stri
         ("quota.window.num", plan.quota_windows.to_string()),
         ("controller.quota.window.num", plan.quota_windows.to_string()),
     ];
-    all.into_iter().for_each(|(name, value)| set(settings, name, value));
+    for (name, value) in all {
+        set(settings, name, value);
+    }
     if stage == Stage::Mixed {
         set(settings, "authorizer.mode", "audit");
     }

@@ -68,7 +68,9 @@ proptest! {
         let before = run(&vec![3; members], &[], &all);
         let after = run(&vec![3; members + 1], &before, &all);
         let mut sharers = BTreeMap::new();
-        after.iter().flat_map(pairs).for_each(|partition| *sharers.entry(partition).or_insert(0_usize) += 1);
+        for partition in after.iter().flat_map(pairs) {
+            *sharers.entry(partition).or_insert(0_usize) += 1;
+        }
         prop_assert!(is_level(after.iter().map(|own| pairs(own).len())) && is_level(sharers.values().copied()));
         prop_assert_eq!(sharers.values().sum::<usize>(), sharers.len().max(members + 1));
         for (old, new) in before.iter().zip(&after) {

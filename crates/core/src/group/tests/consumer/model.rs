@@ -135,7 +135,11 @@ impl Run {
                 }
             }
             Op::RunJob => self.with(World::run_job),
-            Op::Calm => (0..4).for_each(|_| self.round(Duration::ZERO)),
+            Op::Calm => {
+                for _ in 0..4 {
+                    self.round(Duration::ZERO);
+                }
+            }
             Op::Advance(ms) => self.with(|world| world.advance(Duration::from_millis(ms))),
             Op::AddPartition => {
                 self.partitions += 1;
@@ -156,14 +160,18 @@ impl Run {
             Op::Reload => {
                 self.with(World::reload);
                 // A new coordinator cannot know which assignments have arrived.
-                self.clients.values_mut().for_each(|client| client.sends_all |= client.has_missed_assignment);
+                for client in self.clients.values_mut() {
+                    client.sends_all |= client.has_missed_assignment;
+                }
             }
             Op::Compact(kept) => self.check_compacted(kept),
         }
     }
 
     fn stop(&mut self, client: usize) -> Option<Client> {
-        self.asked.values_mut().filter(|asker| **asker == Some(client)).for_each(|asker| *asker = None);
+        for asker in self.asked.values_mut().filter(|asker| **asker == Some(client)) {
+            *asker = None;
+        }
         self.clients.remove(&client)
     }
 
@@ -259,10 +267,16 @@ impl Run {
 
     /// Runs until the sessions of all crashed clients have expired, and the others have their partitions.
     fn check_progress(&mut self) {
-        (0..24).for_each(|_| self.round(Duration::from_secs(4)));
+        for _ in 0..24 {
+            self.round(Duration::from_secs(4));
+        }
         // Only the leader of a classic group notices new partitions.
-        self.clients.values_mut().for_each(|client| client.sends_all |= client.is_classic);
-        (0..16).for_each(|_| self.round(Duration::from_secs(1)));
+        for client in self.clients.values_mut() {
+            client.sends_all |= client.is_classic;
+        }
+        for _ in 0..16 {
+            self.round(Duration::from_secs(1));
+        }
         self.with(World::drain);
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
         assert_eq!(self.world.coordinator.uncommitted(), 0);

@@ -124,7 +124,9 @@ fn a_pattern_with_more_topics_than_a_batch_holds_keeps_those_that_it_has() {
     };
     let target =
         |world: &World| world.coordinator.consumer_group("g").expect("the group").members().remove(0).target;
-    (20..40).for_each(|number| create(&mut world, number));
+    for number in 20..40 {
+        create(&mut world, number);
+    }
     send(&mut world, ConsumerHeartbeat { pattern: Some("x.*".into()), ..join("a") });
     drain(&mut world);
     let before = target(&world);
