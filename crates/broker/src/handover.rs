@@ -213,7 +213,9 @@ async fn drain_leaders(
         match leader_to_drain(image, id) {
             Ok(Some((leader, epoch))) => by_leader.entry(leader).or_default().push((id, epoch)),
             Ok(None) => {}
-            Err(error) => _ = rejected.insert(id, error.into()),
+            Err(error) => {
+                rejected.insert(id, error.into());
+            }
         }
     }
     let calls =

@@ -48,7 +48,9 @@ pub(crate) async fn with<T, F: Future<Output = io::Result<T>>>(
 ) -> io::Result<T> {
     for pause in PAUSES_MS {
         match operation().await {
-            Err(error) if is_full(&error) => _ = free(disk).await,
+            Err(error) if is_full(&error) => {
+                let _ = free(disk).await;
+            }
             done => return done,
         }
         clock::sleep(Duration::from_millis(pause)).await;

@@ -90,7 +90,7 @@ impl FaultInjector {
             }
         };
         let drill = on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
-            _ = clock::timeout_at(until, produce).await
+            let _ = clock::timeout_at(until, produce).await;
         });
         // The manual demands that the originals run until their copies have started. If another fault ends one, its copy ends too.
         let guards = originals.iter().zip(&hosts).map(|(original, copy)| async move {

@@ -92,7 +92,9 @@ impl FaultInjector {
                 let op = DiskOp::Meta;
                 let when = When::Next(u64::MAX);
                 let rule = disks.fail(key, Failure { op, path: last, when, errno: libc::EACCES });
-                Some(Box::new(move || _ = disks.end_failure(key, rule)))
+                Some(Box::new(move || {
+                    let _ = disks.end_failure(key, rule);
+                }))
             }
             Mistake::SwappedDirs => {
                 let before = dirs.pop()?;
@@ -124,7 +126,9 @@ impl FaultInjector {
                 // Of several files, a start may not need all.
                 let [file] = <[_; 1]>::try_from(files).ok()?;
                 let position = choice.checked_rem(protected_len(key, &file))?;
-                Some(twice(move || _ = disks.flip_bit(key, &file.path, position, (choice >> 61) as u8)))
+                Some(twice(move || {
+                    let _ = disks.flip_bit(key, &file.path, position, (choice >> 61) as u8);
+                }))
             }
         }
     }

@@ -207,7 +207,9 @@ fn damage(
             has_changed = true;
             match next {
                 Some(bytes) => disks.put(host.key, path, bytes),
-                None => _ = disks.remove(host.key, path),
+                None => {
+                    disks.remove(host.key, path);
+                }
             }
         }
     }

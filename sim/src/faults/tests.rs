@@ -178,7 +178,7 @@ async fn use_log(disk: Disk) {
 
 /// Ends `life` at a step that depends on the seed.
 async fn killed(seed: u64, life: impl Future<Output = ()>) {
-    _ = clock::timeout_at(clock::now() + Duration::from_micros(seed * 30), life).await;
+    let _ = clock::timeout_at(clock::now() + Duration::from_micros(seed * 30), life).await;
 }
 
 #[test]

@@ -63,7 +63,9 @@ impl DurableCheck {
         let dirs = self.0.entry(host).or_default();
         match observation {
             // Faults may have changed any file while no process ran.
-            Observation::Recovered { root } => _ = dirs.remove(root),
+            Observation::Recovered { root } => {
+                dirs.remove(root);
+            }
             Observation::Opens { root, id } => {
                 let key = id.partition_id();
                 let name = id.dir_name();

@@ -52,7 +52,9 @@ impl<S: Subscriber> Layer<S> for Search {
         });
         if let Some(name) = leaked {
             let detail = format!("{} has logged {name}:{}", event.metadata().target(), line.0);
-            LEAK.with_borrow_mut(|leak| _ = leak.get_or_insert(detail));
+            LEAK.with_borrow_mut(|leak| {
+                let _ = leak.get_or_insert(detail);
+            });
         }
     }
 }

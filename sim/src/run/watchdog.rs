@@ -56,7 +56,9 @@ pub fn watch<T: Send + 'static>(
     let (done, result) = mpsc::sync_channel(1);
     let pulse = Pulse::default();
     let beats = pulse.0.clone();
-    let thread = Builder::new().name(name).spawn(move || _ = done.send(work(pulse)));
+    let thread = Builder::new().name(name).spawn(move || {
+        let _ = done.send(work(pulse));
+    });
     let thread = thread.expect("the system has a thread for us");
     let mut last = 0;
     let mut since = Instant::now();

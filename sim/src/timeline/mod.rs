@@ -258,7 +258,9 @@ impl Lanes {
         for (_, event) in recorded {
             match event {
                 Recorded::Sent { src, dst, .. } => nodes.extend([*src, *dst]),
-                Recorded::Disk { node, .. } => _ = nodes.insert(*node),
+                Recorded::Disk { node, .. } => {
+                    nodes.insert(*node);
+                }
                 Recorded::Arrived { .. } => {}
             }
         }

@@ -125,7 +125,9 @@ fn resolve<'a>(here: &[&'a str], path: &[&'a str]) -> Path<'a> {
     for segment in path {
         match *segment {
             "crate" => resolved.clear(),
-            "super" => _ = resolved.pop(),
+            "super" => {
+                let _ = resolved.pop();
+            }
             "self" => {}
             name => resolved.push(name),
         }

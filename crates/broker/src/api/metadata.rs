@@ -134,7 +134,9 @@ async fn check_names(
             match call.access.require(create).await {
                 Ok(()) if topic::validate(name).is_ok() => missing.push(name.clone()),
                 Ok(()) => {}
-                Err(_) => _ = denied.insert(name.clone()),
+                Err(_) => {
+                    denied.insert(name.clone());
+                }
             }
         }
     }

@@ -177,8 +177,12 @@ impl Cleaner {
         let Some(job) = Job::check(partition, rolls_for_lag).await else {
             let status = status_without_job(partition);
             self.node.setup.metrics.cleaner.update(self.id, |all| match status {
-                Some(status) => _ = all.logs.insert(log, status),
-                None => _ = all.logs.remove(&log),
+                Some(status) => {
+                    all.logs.insert(log, status);
+                }
+                None => {
+                    all.logs.remove(&log);
+                }
             });
             return None;
         };
@@ -194,7 +198,9 @@ impl Cleaner {
             awaited: if survey.waits_for_replicas { job.view.compaction.awaited.clone() } else { vec![] },
             failure: failed.map(|failed| failed.reason.clone()),
         };
-        self.node.setup.metrics.cleaner.update(self.id, |all| _ = all.logs.insert(log, status));
+        self.node.setup.metrics.cleaner.update(self.id, |all| {
+            all.logs.insert(log, status);
+        });
         let plan =
             survey.plan.as_ref().filter(|_| failed.is_none_or(|failed| failed.retry_at <= clock::now()))?;
         self.due.insert(id, plan.urgency(), partition.clone());

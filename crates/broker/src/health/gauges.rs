@@ -32,8 +32,12 @@ impl Collector for Gauges {
             match trouble.subject {
                 Subject::NoQuorum => no_quorum = 1,
                 Subject::Isolated => isolated = trouble.count,
-                Subject::Fenced(node) => _ = fenced.insert(node),
-                Subject::Unreachable(node, _) => _ = unreachable.insert(node),
+                Subject::Fenced(node) => {
+                    fenced.insert(node);
+                }
+                Subject::Unreachable(node, _) => {
+                    unreachable.insert(node);
+                }
                 Subject::Stuck(_) => stuck += trouble.count,
                 Subject::Frozen => frozen = trouble.count,
                 Subject::BlockedRemoval(_) => blocked += 1,

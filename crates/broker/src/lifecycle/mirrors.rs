@@ -36,7 +36,10 @@ pub(super) fn assemble(
         create_offsets_topic: Box::new(move |deadline| {
             let creator = creator.clone();
             // The creator reports its failure, and the next round tries again.
-            async move { _ = creator.create_offsets_topic(deadline).await }.boxed()
+            async move {
+                let _ = creator.create_offsets_topic(deadline).await;
+            }
+            .boxed()
         }),
         board: board.clone(),
         interval: config.mirror().sync_interval,

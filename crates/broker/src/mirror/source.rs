@@ -105,7 +105,9 @@ async fn find_cluster(
         let answering = client.any().await?.address().to_owned();
         let index = left.iter().position(|address| *address == answering);
         match index {
-            Some(index) if response.cluster_id.as_deref() != cluster => _ = left.remove(index),
+            Some(index) if response.cluster_id.as_deref() != cluster => {
+                left.remove(index);
+            }
             _ => return Ok(client),
         }
     }

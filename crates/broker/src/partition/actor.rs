@@ -264,7 +264,7 @@ impl Actor {
             Message::Mirrored(request) => append_mirrored(log, state, *request).await,
             Message::SourceStart { start, reply } => follow_source_start(log, state, start, reply).await,
             Message::DeleteRecords { reply, .. } if state.context.is_mirrored() => {
-                _ = reply.send(Err(ErrorCode::PolicyViolation))
+                let _ = reply.send(Err(ErrorCode::PolicyViolation));
             }
             Message::DeleteRecords { before, reply } => delete_records(log, state, before, reply).await,
             Message::DescribeProducers { after, reply } => {

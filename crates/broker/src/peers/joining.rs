@@ -201,7 +201,9 @@ impl Joining {
             match action {
                 Action::Ask { to, hello } => match self.context.endpoint_of(to) {
                     Some(endpoint) => self.ask(Target::Voter(to), endpoint, hello),
-                    None => _ = self.without_address.insert(to),
+                    None => {
+                        self.without_address.insert(to);
+                    }
                 },
                 Action::MembershipEnded => return Some(Joined::Refused(QuorumError::MembershipEnded)),
                 Action::Start { founders, raft_id } => return Some(Joined::Member { founders, raft_id }),

@@ -38,7 +38,9 @@ impl Levels {
     /// Must be called with the Hello of each other node.
     pub(super) fn heard(&self, from: &Identity) {
         if self.image.borrow().cluster_id().is_none() {
-            self.heard.send_modify(|heard| _ = heard.insert(from.node, from.protocol.max));
+            self.heard.send_modify(|heard| {
+                heard.insert(from.node, from.protocol.max);
+            });
         }
     }
 

@@ -96,13 +96,17 @@ impl Liveness {
     }
 
     pub(super) fn answered(&self, raft_id: u64, question: u64) {
-        self.answers.send_modify(|answers| _ = answers.insert(raft_id, question));
+        self.answers.send_modify(|answers| {
+            answers.insert(raft_id, question);
+        });
     }
 
     /// The connection to the process has ended. The node may have another process by now: the next attempt to connect finds
     /// out.
     pub(super) fn disconnected(&self, node: u64, incarnation: Uuid) {
-        self.lost.send_modify(|lost| _ = lost.insert((node, incarnation), clock::now()));
+        self.lost.send_modify(|lost| {
+            lost.insert((node, incarnation), clock::now());
+        });
     }
 
     /// Nobody accepts connections at the node's address, so this process, the last one that is known there, has ended.
@@ -116,7 +120,9 @@ impl Liveness {
 
     /// The member is not asked any more.
     pub(super) fn removed(&self, raft_id: u64) {
-        self.answers.send_modify(|answers| _ = answers.remove(&raft_id));
+        self.answers.send_modify(|answers| {
+            answers.remove(&raft_id);
+        });
     }
 }
 

@@ -239,7 +239,9 @@ async fn carry(
 
 async fn finished(sending: &mut Option<Handle<()>>) {
     match sending {
-        Some(sending) => _ = sending.await,
+        Some(sending) => {
+            let _ = sending.await;
+        }
         None => std::future::pending().await,
     }
 }

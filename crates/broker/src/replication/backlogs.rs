@@ -189,7 +189,9 @@ impl Backlogs {
             let append = self.backlogs.get(&partition).and_then(|backlog| backlog.rest.as_ref());
             match append.and_then(&mut limits_of) {
                 Some(limits) => self.enqueue(partition, limits),
-                None => _ = self.remove(partition),
+                None => {
+                    self.remove(partition);
+                }
             }
         }
     }
@@ -407,7 +409,7 @@ mod tests {
         run(|| async {
             let mut backlogs = Backlogs::new(1, 1);
             for partition in 0..100 {
-                _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
+                let _ = backlogs.sent(P(partition), Offset(1), Some(message(partition, 1)));
             }
             assert!(backlogs.next().is_none());
             for partition in 0..100 {

@@ -90,7 +90,9 @@ impl Receiver {
         let link = links.to(node);
         let queue = link.accepted(lane);
         let messages = AtomicU32::new(0);
-        let arrived = |_: Option<&Received>| _ = messages.fetch_add(1, Relaxed);
+        let arrived = |_: Option<&Received>| {
+            let _ = messages.fetch_add(1, Relaxed);
+        };
         let pass = |received, table: &PartitionTable| self.pass(node, received, table);
         let mut images = images.clone();
         let replaced = async { images.wait_for(|image| !leader.is_registered(image)).await.is_ok() };

@@ -187,9 +187,13 @@ impl Actor {
                 };
                 match applied.map(|renewed| self.count_acks(&acks, renewed)) {
                     // Locks are not stored, so renewals alone need no write.
-                    Ok(()) if acks.iter().next().is_none() => _ = reply.send(Ok(())),
+                    Ok(()) if acks.iter().next().is_none() => {
+                        let _ = reply.send(Ok(()));
+                    }
                     Ok(()) => self.confirmations.add(self.writes.require(), reply),
-                    Err(error) => _ = reply.send(Err(error)),
+                    Err(error) => {
+                        let _ = reply.send(Err(error));
+                    }
                 }
             }
         }

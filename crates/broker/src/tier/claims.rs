@@ -42,7 +42,7 @@ pub(super) async fn check_store(context: Arc<TierContext>, id: Uuid) {
             Ok(()) => reporter.succeeded(),
             // The number of such checks measures the original's silence, so none may come early.
             Err(error @ TierError::Superseded(_)) => {
-                _ = clock::timeout_at(next, reporter.failed(error)).await
+                let _ = clock::timeout_at(next, reporter.failed(error)).await;
             }
             Err(error) => {
                 reporter.failed(error).await;

@@ -117,7 +117,9 @@ impl Sessions {
                     suspicion.is_heard = true;
                 }
             }
-            None => _ = self.sessions.insert(node, Session::new(epoch)),
+            None => {
+                self.sessions.insert(node, Session::new(epoch));
+            }
         }
     }
 

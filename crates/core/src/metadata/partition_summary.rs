@@ -79,8 +79,12 @@ impl PartitionSummary {
         for (index, partition) in partitions {
             self.count_partition(partition, by);
             match partition.reassignment {
-                Some(_) if by > 0 => _ = self.moving.insert((topic, index)),
-                Some(_) => _ = self.moving.remove(&(topic, index)),
+                Some(_) if by > 0 => {
+                    self.moving.insert((topic, index));
+                }
+                Some(_) => {
+                    self.moving.remove(&(topic, index));
+                }
                 None => {}
             }
             for id in partition.directories.iter() {
@@ -99,8 +103,12 @@ impl PartitionSummary {
                 preferred: before.preferred.saturating_add_signed(preferred),
             };
             match after.all {
-                0 => _ = self.replicas.remove(&node),
-                _ => _ = self.replicas.insert(node, after),
+                0 => {
+                    self.replicas.remove(&node);
+                }
+                _ => {
+                    self.replicas.insert(node, after);
+                }
             }
         }
         self.count_in_directories(directories);
@@ -110,8 +118,12 @@ impl PartitionSummary {
     pub fn count_in_directories(&mut self, changes: impl IntoIterator<Item = (Uuid, isize)>) {
         for (directory, by) in changes {
             match self.replicas_in(directory).saturating_add_signed(by) {
-                0 => _ = self.in_directories.remove(&directory),
-                after => _ = self.in_directories.insert(directory, after),
+                0 => {
+                    self.in_directories.remove(&directory);
+                }
+                after => {
+                    self.in_directories.insert(directory, after);
+                }
             }
         }
     }

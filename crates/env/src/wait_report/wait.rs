@@ -42,7 +42,9 @@ impl<D: Fn() -> String, F: Future, N: Fn() -> Vec<i32>> Future for Wait<D, F, N>
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         let mut questions = this.entry.as_ref().map_or(vec![], |entry| entry.take_questions(cx.waker()));
-        let answer = |question: Answer| _ = question.get_or_init(|| ((this.describe)(), (this.nodes)()));
+        let answer = |question: Answer| {
+            let _ = question.get_or_init(|| ((this.describe)(), (this.nodes)()));
+        };
         // The answer comes first: a future whose wakeup was lost ends in this poll, and the report must show it.
         if *this.kind != WaitKind::Unnamed {
             questions.drain(..).for_each(answer);

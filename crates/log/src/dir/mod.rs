@@ -418,7 +418,9 @@ async fn run(
 ) -> DirExit {
     let ended = match group_commits.run(closing).await {
         Ok(Some(_)) if may_hide_loss && !is_boot_noted(&files).await.unwrap_or(false) => Ok(()),
-        Ok(Some(marker)) => close(&files, &marker).await.map(|()| _ = has_marker.set(())),
+        Ok(Some(marker)) => close(&files, &marker).await.map(|()| {
+            let _ = has_marker.set(());
+        }),
         Ok(None) => Ok(()),
         Err(error) => Err(DirError::Offline { dir: files.dir(), reason: error.reason.to_string() }),
     };

@@ -167,7 +167,9 @@ impl PartitionLog {
     /// replaced them. So the checkpoint decides the restart first, and a start completes it.
     pub(super) async fn restart_cleaned(&mut self, start: Offset) -> Result<(), LogError> {
         let decided = self.cleaner.change(&self.files, |it| it.restart_at = Some(start)).await;
-        decided.inspect_err(|error| _ = self.files.fault.set(&error.to_string()))?;
+        decided.inspect_err(|error| {
+            let _ = self.files.fault.set(&error.to_string());
+        })?;
         norn_env::sometimes!("cleaned log is being emptied");
 
         self.truncations.begin();

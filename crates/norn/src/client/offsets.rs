@@ -101,7 +101,9 @@ pub async fn list(
                 let index = found.partition_index;
                 let what = || format!("could not read the offsets of {name}-{index}");
                 match Grant::topic(Operation::Describe, name).check(what, found.error_code, None) {
-                    Ok(()) => _ = offsets.insert((name.to_owned(), index), found.offset),
+                    Ok(()) => {
+                        offsets.insert((name.to_owned(), index), found.offset);
+                    }
                     Err(error) => error.keep_in(&mut worst),
                 }
             }

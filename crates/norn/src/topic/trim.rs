@@ -96,7 +96,9 @@ async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<
         for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let what = || format!("could not trim {topic}-{}", result.partition_index);
             match Grant::topic(Operation::Delete, topic).check(what, result.error_code, None) {
-                Ok(()) => _ = left.remove(&(topic.to_owned(), result.partition_index)),
+                Ok(()) => {
+                    left.remove(&(topic.to_owned(), result.partition_index));
+                }
                 Err(error) => error.keep_in(&mut worst),
             }
         }

@@ -75,7 +75,9 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut topics: BTreeMap<&str, Vec<Call<'_>>> = BTreeMap::new();
     for event in log.events.iter().rev() {
         match event {
-            Event::TopicOpDone { call, answer, at } => _ = answers.insert(call, (answer, *at)),
+            Event::TopicOpDone { call, answer, at } => {
+                answers.insert(call, (answer, *at));
+            }
             Event::TopicOpSent { call, topic, op, broker, at } => {
                 let call = Call { op: *op, broker: *broker, sent: *at, answer: answers.remove(call) };
                 topics.entry(topic).or_default().push(call);

@@ -177,7 +177,9 @@ impl Group {
                 self.renewals.remove(&client);
                 self.changes.insert(client, Duration::MAX);
             }
-            MemberStep::ChangeEnded => _ = self.changes.insert(client, span.done),
+            MemberStep::ChangeEnded => {
+                self.changes.insert(client, span.done);
+            }
             MemberStep::Leads { members } => self.size = Some((generation, members)),
             MemberStep::Renewed { session, rebalance } => {
                 self.renewals.insert(client, Renewal { generation, sent: span.sent, session, rebalance });

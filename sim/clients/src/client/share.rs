@@ -28,7 +28,9 @@ pub fn decode_shared(mut bytes: Bytes) -> SharedBatches {
         let attributes = bytes.get(ATTRIBUTES_AT + 1).copied().unwrap_or_default();
         match batch::decode(&mut bytes) {
             None => return found,
-            Some((base, Err(error))) => _ = found.bad.get_or_insert(format!("{error} at offset {base}")),
+            Some((base, Err(error))) => {
+                let _ = found.bad.get_or_insert(format!("{error} at offset {base}"));
+            }
             Some(_) if attributes & CONTROL != 0 => {}
             Some((_, Ok(batch))) => {
                 found.epochs.extend(batch.records.iter().map(|record| (record.offset, batch.leader_epoch)));

@@ -85,9 +85,15 @@ fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
     let delete_retention_ms = if rng.chance(0.9) { rng.range(300..3_000) } else { 86_400_000 };
     set("delete.retention.ms", delete_retention_ms.to_string());
     match rng.below(8) {
-        0 => _ = set("min.compaction.lag.ms", rng.range(500..5_000).to_string()),
-        1 => _ = set("max.compaction.lag.ms", rng.range(2_000..10_000).to_string()),
-        2 => _ = set("segment.ms", rng.range(1_000..5_000).to_string()),
+        0 => {
+            let _ = set("min.compaction.lag.ms", rng.range(500..5_000).to_string());
+        }
+        1 => {
+            let _ = set("max.compaction.lag.ms", rng.range(2_000..10_000).to_string());
+        }
+        2 => {
+            let _ = set("segment.ms", rng.range(1_000..5_000).to_string());
+        }
         _ => {}
     }
     if rng.chance(0.3) {

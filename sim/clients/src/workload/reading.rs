@@ -220,7 +220,9 @@ impl Reading {
         let position = partition.position;
         let reader = Reader { client: actor.cluster.client(), pass: partition.pass };
         match part.error {
-            0 if part.preferred >= 0 => _ = self.replicas.preferred.insert(key, part.preferred),
+            0 if part.preferred >= 0 => {
+                self.replicas.preferred.insert(key, part.preferred);
+            }
             0 => {
                 let start = (part.log_start >= 0).then_some(part.log_start);
                 if start.is_some() || actor.plan.replication_factor == 1 {

@@ -163,7 +163,7 @@ impl Tools {
         let Ok(connection) = self.cluster.connect(broker).await else { return };
         let request = produce_request(7, 1, TIMEOUT_MS, (topic, Uuid::nil()), batches);
         let Ok(pending) = connection.send_at(7, &request).await else { return };
-        _ = pending.answer(self.cluster.deadline()).await;
+        let _ = pending.answer(self.cluster.deadline()).await;
     }
 
     pub async fn elect_uncleanly(&mut self, topic: &str, partitions: &[i32]) {

@@ -42,7 +42,7 @@ impl Operator {
             };
             futures::join!(kill(leader.0, down_ms), clock::timeout_at(injector.after_ms(down_ms), elect))
         };
-        _ = futures::join!(lag, lose);
+        let _ = futures::join!(lag, lose);
     }
 
     /// Asks for an unclean election in each partition without a leader. Returns whether there was any.

@@ -83,7 +83,9 @@ impl BrokerHost {
         let (former, is_free) = self.with(|state| {
             match (state.presence, presence) {
                 (Presence::Spare, _) => state.joined_at = world().elapsed(),
-                (_, Presence::Removed) => _ = state.removed_at.get_or_insert(world().elapsed()),
+                (_, Presence::Removed) => {
+                    let _ = state.removed_at.get_or_insert(world().elapsed());
+                }
                 _ => {}
             }
             (std::mem::replace(&mut state.presence, presence), state.stop_requests == 0)

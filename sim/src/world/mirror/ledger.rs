@@ -128,7 +128,9 @@ impl Ledger {
             let copied = self.copies.entry((topic.id, index)).or_default();
             match topic.mirrored() {
                 Some(_) => copied.mirrored_in = Some(partition.leader_epoch),
-                None => _ = copied.promoted_in.get_or_insert(partition.leader_epoch),
+                None => {
+                    let _ = copied.promoted_in.get_or_insert(partition.leader_epoch);
+                }
             }
         }
         let fail = |detail: String| Err(Finding::new(EQUAL, format!("{}: {detail}", topic.name)));

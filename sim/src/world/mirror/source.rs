@@ -51,14 +51,14 @@ impl Source {
     pub async fn strike(&self, shared: &Shared) {
         let Cluster { hosts, fault_log } = self.cluster.clone();
         let mut phase = shared.phase.clone();
-        _ = phase.wait_for(|phase| *phase >= Phase::Chaos).await;
+        let _ = phase.wait_for(|phase| *phase >= Phase::Chaos).await;
         let end = clock::now() + Duration::from_millis(self.tape.world.phases.chaos_ms);
         let injector =
             FaultInjector::new(hosts, Clients { count: 0 }, end, fault_log).mirrored_by(&shared.mirror.hosts);
         let faults = async {
             injector.run(self.tape.faults.clone()).await;
             // The network is healed as a whole.
-            _ = phase.wait_for(|phase| *phase >= Phase::Heal).await;
+            let _ = phase.wait_for(|phase| *phase >= Phase::Heal).await;
             injector.heal();
         };
         let changes = operator::run(injector.clone(), self.tape.clone(), History::new());

@@ -100,8 +100,12 @@ impl Writer {
         let commit = Commit { offset, leader_epoch: 1_000, metadata: offset.to_string() };
         let acked = self.client.commit(group, partition, commit).await;
         match (group, acked) {
-            (STAYING_GROUP, Some(())) => _ = self.pair.written.lock().acked.insert(partition, offset),
-            (STAYING_GROUP, None) => _ = self.pair.written.lock().uncertain.insert((partition, offset)),
+            (STAYING_GROUP, Some(())) => {
+                self.pair.written.lock().acked.insert(partition, offset);
+            }
+            (STAYING_GROUP, None) => {
+                self.pair.written.lock().uncertain.insert((partition, offset));
+            }
             _ => {}
         }
         acked

@@ -191,7 +191,9 @@ impl Converter {
             let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
             match clock::timeout_at(until, self.messages(replicas, &stored)).await {
                 Ok(done) => outcome = done,
-                Err(_) => _ = self.hanging.insert(partition.dir()),
+                Err(_) => {
+                    self.hanging.insert(partition.dir());
+                }
             }
         }
         match outcome {

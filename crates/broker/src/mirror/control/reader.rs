@@ -96,7 +96,9 @@ impl Reader {
             return Err(error.clone());
         }
         let call = async { self.client.broker(broker.0).await?.call(request).await };
-        answered(&self.mirror, call).await.inspect_err(|error| _ = self.failed.insert(broker, error.clone()))
+        answered(&self.mirror, call).await.inspect_err(|error| {
+            self.failed.insert(broker, error.clone());
+        })
     }
 
     /// Connects to the broker, and returns its version of OffsetFetch.
@@ -189,7 +191,7 @@ impl Reader {
                 });
                 match ConfigMap::from_iter(configs) {
                     configs if configs.contains_key("cleanup.policy") => {
-                        _ = all.insert(name.clone(), configs)
+                        all.insert(name.clone(), configs);
                     }
                     _ => findings.error(Some(name), "the source does not describe its settings"),
                 }

@@ -324,7 +324,9 @@ impl Round<'_> {
             let tracker = self.memory.trackers.entry(topic.id).or_insert_with(|| Tracker::new(origin));
             tracker.observe(topic, reading, copied, now, wall);
             match tracker.ready(copied, began, (2 * interval).clamp(QUIET_MIN, QUIET_MAX)) {
-                Ok(ends) => _ = ready.insert(name, Promotion::of(topic, ends)),
+                Ok(ends) => {
+                    ready.insert(name, Promotion::of(topic, ends));
+                }
                 Err(wait) => self.findings.obstacle(Some(&name), &wait),
             }
         }

@@ -63,7 +63,9 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
             task.abort();
             let _ = task.await;
             mirrors.mailboxes.close(id);
-            mirrors.board.mirrors.send_modify(|all| _ = all.remove(&mirror.name));
+            mirrors.board.mirrors.send_modify(|all| {
+                all.remove(&mirror.name);
+            });
         }
         for mirror in due {
             running.entry(mirror.id).or_insert_with(|| {

@@ -332,7 +332,7 @@ impl Copier {
                 }
             }
             Outcome::Trimmed(id) => {
-                _ = self.cursors.entry(id).and_modify(|cursor| cursor.is_trimming = false)
+                let _ = self.cursors.entry(id).and_modify(|cursor| cursor.is_trimming = false);
             }
             Outcome::HaltAsked => self.is_halting = false,
         }

@@ -90,13 +90,17 @@ impl Reporter {
         metrics.set_trouble(label, trouble);
 
         let progress = cursors.iter().map(|(id, cursor)| (*id, cursor.progress().clone())).collect();
-        self.node.copying.0.send_modify(|all| _ = all.insert(self.id, progress));
+        self.node.copying.0.send_modify(|all| {
+            all.insert(self.id, progress);
+        });
     }
 }
 
 impl Drop for Reporter {
     fn drop(&mut self) {
         self.node.metrics.copying.forget(&self.label);
-        self.node.copying.0.send_modify(|all| _ = all.remove(&self.id));
+        self.node.copying.0.send_modify(|all| {
+            all.remove(&self.id);
+        });
     }
 }

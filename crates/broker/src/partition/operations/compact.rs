@@ -25,16 +25,18 @@ pub(in crate::partition) async fn serve_cleaner(
     }
     // The cleaner may have timed out, so that nobody gets the reply.
     let served = match request {
-        CleanerRequest::Roll { reply } => roll(log, state).await.map(|()| _ = reply.send(())),
+        CleanerRequest::Roll { reply } => roll(log, state).await.map(|()| {
+            let _ = reply.send(());
+        }),
         CleanerRequest::Begin { view, end, reply } => match begin_pass(log, state, &view, end).await {
             Ok(None) => Ok(()),
             Ok(Some(start)) => reply.send(Some(start)).or(Ok(())),
             Err(cause) if cause.is_full() && log.fault().is_none() => reply.send(None).or(Ok(())),
             Err(cause) => Err(cause),
         },
-        CleanerRequest::Apply { step, reply } => {
-            apply(log, state, step).await.map(|applied| _ = applied.map(|applied| reply.send(applied)))
-        }
+        CleanerRequest::Apply { step, reply } => apply(log, state, step).await.map(|applied| {
+            let _ = applied.map(|applied| reply.send(applied));
+        }),
     };
     if let Err(cause) = served {
         state.log_failed(&cause);

@@ -15,22 +15,24 @@ pub(in crate::partition) fn serve_leader_request(state: &mut PartitionState, req
         LeaderQuestion::Suspects { overdue_below, reply } => {
             // The marker of any transaction may be among the batches that await their repair.
             if !state.repairs.blocks_producers() {
-                _ = reply.send(state.appender.suspects().list(&state.producers, overdue_below));
+                let _ = reply.send(state.appender.suspects().list(&state.producers, overdue_below));
             }
         }
         LeaderQuestion::Clear { suspect, reply } => {
             state.appender.clear_suspect(&suspect);
             state.publisher.invalidate();
             state.publish();
-            _ = reply.send(());
+            let _ = reply.send(());
         }
         LeaderQuestion::ProducersBefore { start, reply } => {
             let mut producers = state.producers.before(start);
             if state.repairs.hidden_from().is_some_and(|hidden| hidden < start) {
                 producers.accept_gaps();
             }
-            _ = reply.send(producers);
+            let _ = reply.send(producers);
         }
-        LeaderQuestion::ActiveFrom { reply } => _ = reply.send(state.producers_active_from()),
+        LeaderQuestion::ActiveFrom { reply } => {
+            let _ = reply.send(state.producers_active_from());
+        }
     }
 }

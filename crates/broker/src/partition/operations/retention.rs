@@ -21,7 +21,7 @@ pub(in crate::partition) async fn delete_records(
 ) {
     if state.replica.epoch_start().is_some_and(|start| state.replica.bounds().is_stale_for(before, start)) {
         // The sender may have timed out.
-        _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
+        let _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
         return;
     }
     if state.tiering.is_on() {
@@ -32,7 +32,9 @@ pub(in crate::partition) async fn delete_records(
     match deleted {
         Ok(start) => state.await_log_start(start, reply),
         // The sender may have timed out.
-        Err(error) => _ = reply.send(Err(error)),
+        Err(error) => {
+            let _ = reply.send(Err(error));
+        }
     }
 }
 
@@ -43,7 +45,9 @@ fn delete_tiered(state: &mut PartitionState, before: Offset, reply: DeletionRepl
     match (state.leader_epoch(), bounds.delete_before(before)) {
         (Ok(epoch), Ok(start)) => state.tiering.commit_start(&state.context, epoch, start, reply),
         // The sender may have timed out.
-        (Err(error), _) | (_, Err(error)) => _ = reply.send(Err(error)),
+        (Err(error), _) | (_, Err(error)) => {
+            let _ = reply.send(Err(error));
+        }
     }
 }
 

@@ -152,7 +152,9 @@ impl Authenticator {
 
     fn report_failure(&self, Failure { user, reason, .. }: &Failure) {
         match self.login.session() {
-            Some(_) => _ = self.listener.metrics.failed_renewals.inc(),
+            Some(_) => {
+                let _ = self.listener.metrics.failed_renewals.inc();
+            }
             None => self.listener.count_login(false),
         }
         self.audit.login_failed(self.peer, &self.listener.name, self.mechanism(), user.as_deref(), reason);

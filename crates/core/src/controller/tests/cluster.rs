@@ -103,7 +103,9 @@ fn a_directory_that_is_missing_or_new_costs_exactly_its_own_replicas() {
     let restarted: Change = |cluster| {
         cluster.start(Request::RegisterBroker(registration(1, 2, &[10, 12])));
     };
-    let failed: Change = |cluster| _ = cluster.ask(set_directories(1, 1, &[10]));
+    let failed: Change = |cluster| {
+        let _ = cluster.ask(set_directories(1, 1, &[10]));
+    };
     for (change, epochs) in [(restarted, 2), (failed, 0)] {
         let mut cluster = with_two_directories();
         change(&mut cluster);

@@ -72,8 +72,12 @@ impl World {
         }
         for (node, step) in next_steps(self.cluster.image(), &self.roster) {
             match step {
-                Step::Demote => _ = self.roster.voters.remove(&node),
-                Step::EndMembership => _ = self.roster.members.remove(&node),
+                Step::Demote => {
+                    self.roster.voters.remove(&node);
+                }
+                Step::EndMembership => {
+                    self.roster.members.remove(&node);
+                }
                 Step::Ask(request) => assert_eq!(self.cluster.ask(change(request)), Response::Done),
             }
         }
@@ -276,12 +280,12 @@ proptest! {
             let image = world.cluster.image();
             let may_run = image.broker(NodeId(node)).is_some() && !image.is_stopping(NodeId(node));
             match event {
-                0 if may_run => _ = world.cluster.ask(remove(node)),
-                1 => _ = world.cluster.ask(change(NodeRequest::CancelRemoval { node: NodeId(node) })),
-                2 => _ = world.cluster.ask(change(NodeRequest::Balance)),
-                3 => _ = world.cluster.ask(change(NodeRequest::CancelBalance)),
+                0 if may_run => { let _ = world.cluster.ask(remove(node)); },
+                1 => { let _ = world.cluster.ask(change(NodeRequest::CancelRemoval { node: NodeId(node) })); },
+                2 => { let _ = world.cluster.ask(change(NodeRequest::Balance)); },
+                3 => { let _ = world.cluster.ask(change(NodeRequest::CancelBalance)); },
                 4 if may_run => world.cluster.fence(node),
-                5 if may_run => _ = world.cluster.start(register(node, incarnation)),
+                5 if may_run => { let _ = world.cluster.start(register(node, incarnation)); },
                 6 => {
                     world.cluster.elect();
                     world.mover = Mover::default();

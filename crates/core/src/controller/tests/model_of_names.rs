@@ -139,9 +139,13 @@ impl Names {
                         return false;
                     }
                     match &edit.value {
-                        None => _ = next.remove(&edit.name),
+                        None => {
+                            next.remove(&edit.name);
+                        }
                         Some(value) if edit.name == "nope" || value == "soon" => return false,
-                        Some(value) => _ = next.insert(edit.name.clone(), value.clone()),
+                        Some(value) => {
+                            next.insert(edit.name.clone(), value.clone());
+                        }
                     }
                 }
                 topic.configs = next;

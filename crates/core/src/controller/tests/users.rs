@@ -100,7 +100,7 @@ proptest! {
             let users = cluster.image().users();
             prop_assert_eq!(users.credential(user, mechanism).cloned(), byte.map(|byte| credential(mechanism, byte)));
             match users.id(user, mechanism) {
-                Some(id) => _ = live.entry((user, mechanism)).or_insert(id),
+                Some(id) => { let _ = live.entry((user, mechanism)).or_insert(id); },
                 None => deleted.extend(live.remove(&(user, mechanism))),
             }
             prop_assert!(live.values().all(|id| !users.is_deleted(id) && !earlier.is_deleted(id)));

@@ -155,7 +155,9 @@ impl Disk {
                 records.truncate(dice.index(records.len() + 1));
                 self.apply(Write::Append { at, records });
             }
-            Some(other) if dice.one_in(2) => _ = self.apply(other),
+            Some(other) if dice.one_in(2) => {
+                let _ = self.apply(other);
+            }
             _ => {}
         }
         self.writes.clear();

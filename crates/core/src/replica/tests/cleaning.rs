@@ -160,7 +160,7 @@ proptest! {
             match (replica, offset) {
                 (1, offset) => clean(&mut node, offset.unwrap_or(0)),
                 (_, Some(offset)) => report(&mut node, replica, offset),
-                (_, None) => _ = node.step(Event::Connected { node: NodeId(replica), broker_epoch: BrokerEpoch(8) }),
+                (_, None) => { let _ = node.step(Event::Connected { node: NodeId(replica), broker_epoch: BrokerEpoch(8) }); },
             }
             reported[replica as usize - 1] = offset.unwrap_or(0);
             expected = expected.max(reported.into_iter().min().unwrap());

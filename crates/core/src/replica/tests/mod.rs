@@ -91,8 +91,12 @@ impl Node {
         for action in actions {
             match action {
                 Action::Send { to, message } => match message.body {
-                    Body::Open { .. } => _ = self.opened.insert(to, message.id),
-                    Body::Append(append) => _ = self.sent.insert(to, append.end),
+                    Body::Open { .. } => {
+                        self.opened.insert(to, message.id);
+                    }
+                    Body::Append(append) => {
+                        self.sent.insert(to, append.end);
+                    }
                     _ => {}
                 },
                 Action::AlterPartition { request, isr, .. } => {

@@ -128,7 +128,9 @@ impl Cache {
         };
         match surplus {
             // Opens must not outrun slow closes.
-            Ok(surplus) => _ = futures::future::join_all(surplus.into_iter().map(Descriptor::close)).await,
+            Ok(surplus) => {
+                let _ = futures::future::join_all(surplus.into_iter().map(Descriptor::close)).await;
+            }
             Err(error) if descriptor.is_err() => return Err(error),
             Err(_) => {}
         }

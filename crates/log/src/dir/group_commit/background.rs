@@ -52,7 +52,9 @@ impl Background {
         let task = self.next(ring)?;
         match &task {
             BackgroundTask::Prepare(..) => ring.is_preparing = true,
-            BackgroundTask::Sync { key, .. } => _ = self.syncs.insert(key.clone(), true),
+            BackgroundTask::Sync { key, .. } => {
+                self.syncs.insert(key.clone(), true);
+            }
         }
         Some(task)
     }

@@ -75,7 +75,9 @@ impl ReplayPlan {
             Change::File(FileChange::Created { segment: end } | FileChange::Truncating { end, .. }) => {
                 self.written.entry(log.clone()).and_modify(|at| *at = (*at).min(*end));
             }
-            Change::LogDeleted => _ = self.written.remove(log),
+            Change::LogDeleted => {
+                self.written.remove(log);
+            }
             _ => {}
         }
     }

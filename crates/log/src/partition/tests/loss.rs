@@ -138,9 +138,12 @@ fn no_change_of_one_file_goes_unnoticed_unless_it_costs_nothing() {
         for name in files(&root, "").await {
             for harm in 0..4 {
                 let change = |files: &mut Files, older: &Files| match (harm, older.get(&name)) {
-                    (0, _) => _ = files.remove(&name),
+                    (0, _) => {
+                        files.remove(&name);
+                    }
                     (1 | 2, _) => {
-                        _ = files.entry(name.clone()).and_modify(|it| it.truncate(it.len() * (harm - 1) / 2))
+                        let _ =
+                            files.entry(name.clone()).and_modify(|it| it.truncate(it.len() * (harm - 1) / 2));
                     }
                     (_, older) => files.extend(older.map(|bytes| (name.clone(), bytes.clone()))),
                 };

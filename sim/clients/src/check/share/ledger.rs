@@ -98,7 +98,9 @@ impl<'a> Ledger<'a> {
             ShareEvent::ResetDone { reset, acked: true, at } => {
                 self.resets.entry(reset).and_modify(|reset| reset.acked = Some(at));
             }
-            ShareEvent::ResetDone { reset, .. } => _ = self.resets.remove(&reset),
+            ShareEvent::ResetDone { reset, .. } => {
+                self.resets.remove(&reset);
+            }
             ShareEvent::Loaded { broker, at, .. } => self.loads.push(Load { broker, has_state: true, at }),
             ShareEvent::Unloaded { broker, at } => self.loads.push(Load { broker, has_state: false, at }),
             ShareEvent::Unreadable { .. } | ShareEvent::Drained { .. } | ShareEvent::LastDelivery { .. } => {}

@@ -57,7 +57,9 @@ impl Consumer {
             session.fetch(actor, (&self.group, &self.plan), wanted).await
         };
         match acquired {
-            Some(_) => _ = self.sessions.insert(broker, session),
+            Some(_) => {
+                self.sessions.insert(broker, session);
+            }
             None => actor.cluster.forget(&chosen.topic),
         }
         acquired.unwrap_or_default()

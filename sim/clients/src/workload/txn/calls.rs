@@ -87,7 +87,9 @@ impl Caller {
         self.was_uncertain = true;
         match to {
             To::Leader(tp) => actor.cluster.forget(&tp.topic),
-            _ => _ = self.coordinators.remove(to),
+            _ => {
+                self.coordinators.remove(to);
+            }
         }
     }
 

@@ -35,7 +35,9 @@ pub fn start(tape: &Tape, hosts: &Arc<Vec<BrokerHost>>, history: &History, tasks
     secrets::add("a token", provider::TOKEN_BEGINS);
     let provider = Provider::new(plan.provider.clone(), hosts.clone(), history.clone());
     let served = on_host("provider", provider::HOST, provider.clone().serve(tape.seed));
-    tasks.spawn("identity provider", async move { _ = served.await });
+    tasks.spawn("identity provider", async move {
+        let _ = served.await;
+    });
     let world =
         AccessEvent::World { allows_without_acl: plan.allows_without_acl, provider: plan.provider.clone() };
     let history = history.clone();
