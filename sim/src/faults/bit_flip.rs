@@ -292,7 +292,7 @@ impl FaultInjector {
                 batches.first().is_some_and(|(_, first)| first.base_offset <= name.base)
                     && name.rewritten.is_some_and(|it| has_end(it.end))
             };
-            missing.is_empty() || is_intact && segment_name(&file.path).is_some_and(reaches)
+            missing.is_empty() || (is_intact && segment_name(&file.path).is_some_and(reaches))
         };
         self.brokers.iter().filter(|host| host.index != broker).filter(is_replica).filter(has_copy).count()
     }

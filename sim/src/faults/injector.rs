@@ -79,7 +79,7 @@ impl FaultLog {
 
     /// Whether a topic, whose records survive a power loss if it `is_sync`, may have lost any.
     pub fn may_have_lost(&self, topic: &str, is_sync: bool) -> bool {
-        !is_sync && !self.losses.is_empty()
+        (!is_sync && !self.losses.is_empty())
             || self.declared_losses.iter().any(|loss| loss.topic == topic && loss.first < i64::MAX)
     }
 

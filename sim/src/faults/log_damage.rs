@@ -159,7 +159,7 @@ impl FaultInjector {
         let electable = partition.isr.len() + partition.elr.len();
         // A move may end with this replica alone, before the controller hears of the damage.
         let has_other = electable > 1 && partition.target().len() > 1 && partition.original().len() > 1;
-        !partition.is_electable(NodeId(broker as i32 + 1)) || is_sync && keeps_two && has_other
+        !partition.is_electable(NodeId(broker as i32 + 1)) || (is_sync && keeps_two && has_other)
     }
 }
 

@@ -184,7 +184,7 @@ impl Append {
 
 impl Frame {
     fn is_durable(&self, host: u64) -> bool {
-        self.durable.get().is_some() || self.extent.is_durable(host) && self.durable.set(()).is_ok()
+        self.durable.get().is_some() || (self.extent.is_durable(host) && self.durable.set(()).is_ok())
     }
 }
 
@@ -209,7 +209,7 @@ impl Extent {
         let found = disks.read_raw(host, &self.path, self.position, self.bytes.len());
         let differing = found.iter().zip(self.bytes.iter()).filter(|(one, other)| one != other);
         found == self.bytes
-            || found.len() == self.bytes.len() && differing.count() as u64 <= disks.stats(host).bits_flipped
+            || (found.len() == self.bytes.len() && differing.count() as u64 <= disks.stats(host).bits_flipped)
     }
 }
 

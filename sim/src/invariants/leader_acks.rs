@@ -61,7 +61,7 @@ struct Ack {
 impl Ack {
     /// Whether a later leader that begins with this log lacks the batch.
     fn is_lost(&self, last: EpochEnd) -> bool {
-        self.first >= last.end || last.epoch != LeaderEpoch::NONE && last.epoch < self.epoch
+        self.first >= last.end || (last.epoch != LeaderEpoch::NONE && last.epoch < self.epoch)
     }
 }
 

@@ -266,7 +266,7 @@ impl PartitionCheck {
         }
         if high_watermark <= committed
             || is_deposed
-            || state.leads_in.is_none() && high_watermark <= self.committed_before
+            || (state.leads_in.is_none() && high_watermark <= self.committed_before)
         {
             return Ok(());
         }

@@ -175,7 +175,7 @@ impl Narrator<'_> {
         if let Some(start) = start {
             let above = self.target.offset >= start;
             if self.above_start.replace(above).is_some_and(|before| before != above)
-                || !above && self.lines.is_empty()
+                || (!above && self.lines.is_empty())
             {
                 let side = if above { "at or below" } else { "ABOVE" };
                 self.line(at, &format!("the log starts {side} it: {start}"));

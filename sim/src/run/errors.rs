@@ -128,11 +128,11 @@ fn of_a_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
     let has = |text| error.line.contains(text);
     fault_log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at).any(|loss| {
         let is_named = names(&error.line, &loss.topic, loss.partition);
-        has("aborted a hanging transaction")
-            && (is_named || loss.topic.starts_with("__") || fault_log.any(&["lost-majority"]))
-            || has("which an unclean election has lost") && is_named
+        (has("aborted a hanging transaction")
+            && (is_named || loss.topic.starts_with("__") || fault_log.any(&["lost-majority"])))
+            || (has("which an unclean election has lost") && is_named)
             // A replica that has lost records may be elected before it is repaired.
-            || has("is corrupt at byte") && is_named && fault_log.damaged_logs.contains(&(loss.topic.clone(), loss.partition))
+            || (has("is corrupt at byte") && is_named && fault_log.damaged_logs.contains(&(loss.topic.clone(), loss.partition)))
     })
 }
 

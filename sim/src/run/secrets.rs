@@ -34,7 +34,7 @@ pub(super) fn reads(metadata: &Metadata<'_>) -> bool {
     let handles_secrets = ["security", "config", "tls", "login"].iter().any(|part| target.contains(part));
     metadata.is_event()
         && !target.starts_with("norn_sim")
-        && (level <= Level::INFO || level == Level::DEBUG && handles_secrets)
+        && (level <= Level::INFO || (level == Level::DEBUG && handles_secrets))
 }
 
 /// Searches the lines.

@@ -112,7 +112,7 @@ impl Simplification {
             NEEDED.contains(&name)
                 || name.starts_with("group.share.")
                 || name == STORE_URL.0
-                || name.contains("remote.log.") && name.ends_with(".ms")
+                || (name.contains("remote.log.") && name.ends_with(".ms"))
                 || name.starts_with("mirror.")
         };
         all.extend(settings.filter(|name| !is_needed(name)).cloned().map(|name| {

@@ -125,7 +125,7 @@ impl Shape {
             }
             // Only sometimes does the quorum shrink.
             if !self.replaces_founders
-                && (!rng.chance(0.8) || hosts[former].is_voter() && !votes && rng.chance(0.6))
+                && (!rng.chance(0.8) || (hosts[former].is_voter() && !votes && rng.chance(0.6)))
             {
                 continue;
             }

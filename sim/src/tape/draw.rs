@@ -114,7 +114,7 @@ impl Tape {
         let has_election = has("unclean-election");
         let has_recovery = has("lost-majority");
         // A transaction that its coordinator has lost stays open for this long.
-        if has_recovery || has_election && rng.chance(0.3) {
+        if has_recovery || (has_election && rng.chance(0.3)) {
             self.world
                 .configure(&[("transaction.max.timeout.ms".to_owned(), TIMEOUT_MS_MAX.to_string())].into());
         }

@@ -227,7 +227,7 @@ fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
     MirroredTopic {
         plan: TopicPlan { name, partitions, auto: false, sync: true, trim: TrimPlan::Records, configs },
         create_ms: if rng.chance(0.25) { rng.below(chaos.end / 2) } else { 0 },
-        has_transactions: kind == "txn" || kind == "keyed" && rng.chance(0.4),
+        has_transactions: kind == "txn" || (kind == "keyed" && rng.chance(0.4)),
         think_ms: chaos.end / rng.range(40..80),
         local_configs,
         promote_ms: rng.chance(0.45).then(|| rng.range(chaos.end / 3..chaos.end - 2_000)),

@@ -33,7 +33,7 @@ impl World {
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => self.store.is_some(),
             kind if operator::is_change(kind) => self.is_changing(),
             kind if tls::KINDS.contains(&kind) => super::tls::permits(self, kind),
-            kind => is_cluster || !kind.starts_with("peer-") && !slow_network::KINDS.contains(&kind),
+            kind => is_cluster || (!kind.starts_with("peer-") && !slow_network::KINDS.contains(&kind)),
         }
     }
 }

@@ -292,7 +292,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
         let ended_ms = play(rng, tape, subject, steps, at_ms);
         busy_ms += ended_ms - at_ms + RECOVERS_MS;
         at_ms = ended_ms + rng.range(200..2_000) + if weather == Weather::Showers { RECOVERS_MS } else { 0 };
-        if at_ms >= end_ms || weather == Weather::Showers && 4 * busy_ms > end_ms {
+        if at_ms >= end_ms || (weather == Weather::Showers && 4 * busy_ms > end_ms) {
             break;
         }
     }

@@ -79,10 +79,10 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     let is_old = tape.world.may_lack_level();
     let mut tiered = vec![];
     let mut later = vec![];
-    let is_later = || is_old || has_operator && rng.chance(LATER);
+    let is_later = || is_old || (has_operator && rng.chance(LATER));
     for (index, topic) in tape.clients.topics.iter_mut().enumerate() {
         let is_suited = !topic.auto && !topic.is_compacted() && topic.partitions <= PARTITIONS_MAX;
-        if topic.name == TRIMMED_TOPIC || is_suited && rng.chance(TIERED) {
+        if topic.name == TRIMMED_TOPIC || (is_suited && rng.chance(TIERED)) {
             topic.configs.insert("internal.segment.bytes".to_owned(), rng.range(6_000..24_000).to_string());
             // The operator may create that topic again, which only the checks of its share groups follow.
             tiered.extend((topic.name != share_plan::TOPIC).then_some(index));

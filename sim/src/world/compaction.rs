@@ -47,7 +47,7 @@ pub async fn check(
             let plan = tape.clients.topics.iter().find(|plan| plan.name == topic && plan.is_compacted());
             let is_cleaned = replicas.iter().any(|(_, log)| log.cleaned_end > 0);
             // A corrupt batch hides its keys, and stops the cleaner.
-            if fault_log.has_flipped(topic, partition) || plan.is_none() && !is_cleaned {
+            if fault_log.has_flipped(topic, partition) || (plan.is_none() && !is_cleaned) {
                 return None;
             }
             let observed = observed.get(&TopicPartition::new(&topic.into(), partition));

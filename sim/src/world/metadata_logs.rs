@@ -94,7 +94,7 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss:
                     topic.configs.get("flush.mode").map_or(is_sync_by_default, |mode| mode == "sync");
                 topic.partitions().all(|(_, partition)| {
                     !partition.isr.contains(&node)
-                        && (learns_of_loss && is_sync || !partition.elr.contains(&node))
+                        && ((learns_of_loss && is_sync) || !partition.elr.contains(&node))
                 })
             });
             Ok(is_nowhere)

@@ -147,7 +147,7 @@ pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync +
     let last = hosts.iter().map(|host| host.key).max().unwrap_or_default();
     sim::probes::add_observer(move |value| {
         if (first..=last).contains(&sim::node::current())
-            || first == 0 && value.is::<operator::Refounded>()
+            || (first == 0 && value.is::<operator::Refounded>())
             || value.is::<sim::objects::Change>()
         {
             observer(value);
@@ -202,7 +202,7 @@ async fn run_phases(
     findings.extend(mirror.await);
     let goes_on = |findings: &[Finding]| {
         !ending.at_first_finding
-            || findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began)
+            || (findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began))
     };
     if goes_on(&findings) {
         enter(Phase::ReadBack);

@@ -46,7 +46,7 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
     {
         let log = dir.rsplit('/').next().unwrap_or_default();
         let is_log = LogId::parse_dir_name(log).is_some() && !log.starts_with("__cluster_metadata");
-        if log.ends_with("-delete") || is_log && replicas.remove(log) != Some(topic_id(broker.key, dir)) {
+        if log.ends_with("-delete") || (is_log && replicas.remove(log) != Some(topic_id(broker.key, dir))) {
             return Err(format!("{dir} belongs to no replica"));
         }
         let is_orphan = |name: &&&str| match name.rsplit_once('.') {

@@ -254,14 +254,14 @@ impl Sampler {
         };
         // A process that starts, ends, has failed or was fenced has a fault's trouble, whenever that struck.
         for host in
-            self.hosts.iter().filter(|it| log.troubles.is_rough || it.incarnation() == 1 && !it.served())
+            self.hosts.iter().filter(|it| log.troubles.is_rough || (it.incarnation() == 1 && !it.served()))
         {
             let serves = host.monitor().is_some_and(|it| {
                 it.failures().iter().all(|it| is_of_dead_node(it) || tier::is_of_store(it))
             }) && !host.is_stopping();
             let stays =
                 image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping);
-            if host.is_member() && !(serves && stays) || host.restarts().last() >= Some(&before) {
+            if (host.is_member() && !(serves && stays)) || host.restarts().last() >= Some(&before) {
                 sample.add(Subject::Node(host.index), OUTAGE);
             }
         }
@@ -350,11 +350,11 @@ impl Sampler {
                             <= next.isr.len() as isize - it.isr.len() as isize
                 };
                 let is_planned =
-                    former.is_none() || !has_epoch && next.leader == next.replicas.first().copied();
+                    former.is_none() || (!has_epoch && next.leader == next.replicas.first().copied());
                 let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
                 // After a recovery, only the store knows which offsets are taken.
                 let is_stuck = is_stuck || topic.tier(index).is_some_and(|tier| tier.is_outdated);
-                if is_planned || troubles.is_rough && (is_stuck || !former.is_some_and(has_only_grown)) {
+                if is_planned || (troubles.is_rough && (is_stuck || !former.is_some_and(has_only_grown))) {
                     sample.add(Subject::Partition(topic.name.to_string(), index.0), OUTAGE);
                 }
             }
@@ -402,7 +402,7 @@ impl Sampler {
             2 * voters.iter().filter(|it| sample.of_node(**it) != OUTAGE).count() > voters.len();
         // Without a controller, leaders lose their sessions.
         let of_all =
-            if has_majority && members.iter().any(decides) || overdue.is_some() || !log.troubles.is_rough {
+            if (has_majority && members.iter().any(decides)) || overdue.is_some() || !log.troubles.is_rough {
                 Duration::ZERO
             } else {
                 OUTAGE

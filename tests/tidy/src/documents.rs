@@ -55,7 +55,7 @@ fn names_document(word: &str) -> bool {
 fn commands(line: &str) -> impl Iterator<Item = &str> {
     let indented = line.starts_with("    ");
     line.match_indices("make ").filter_map(move |(at, _)| {
-        let command = line[..at].ends_with('`') || indented && line[..at].trim().is_empty();
+        let command = line[..at].ends_with('`') || (indented && line[..at].trim().is_empty());
         let target = line[at + 5..].split(|c: char| !(c.is_ascii_lowercase() || c == '-')).next()?;
         (command && !target.is_empty()).then_some(target)
     })

@@ -43,7 +43,7 @@ fn functions(code: &str) -> impl Iterator<Item = (&str, usize)> {
         let mut square = 0_i32;
         let open = rest.char_indices().find(|(_, c)| {
             square += i32::from(*c == '[') - i32::from(*c == ']');
-            *c == '{' || *c == ';' && square == 0
+            *c == '{' || (*c == ';' && square == 0)
         })?;
         if name.is_empty() || open.1 == ';' {
             return None;

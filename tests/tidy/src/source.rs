@@ -36,7 +36,9 @@ impl Source {
 
     /// Whether the file is in one of these folders, or is one of these files.
     pub fn is_in(&self, places: &[&str]) -> bool {
-        places.iter().any(|place| self.path == *place || place.ends_with('/') && self.path.starts_with(place))
+        places
+            .iter()
+            .any(|place| self.path == *place || (place.ends_with('/') && self.path.starts_with(place)))
     }
 
     /// The positions of `word` as a whole word (or path of words) in the code.
@@ -53,7 +55,7 @@ pub fn find<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + '
     text.match_indices(word).map(|(at, _)| at).filter(move |at| {
         let before = text[..*at].chars().next_back();
         let after = text[at + word.len()..].chars().next();
-        !(opens && before.is_some_and(part_of_word) || closes && after.is_some_and(part_of_word))
+        !((opens && before.is_some_and(part_of_word)) || (closes && after.is_some_and(part_of_word)))
     })
 }
 

@@ -88,8 +88,8 @@ impl TopicCreator {
         let has_shares = self.controller.image().has_level(FeatureLevel::GROUPS);
         let is_internal = |name: &String| {
             name == OFFSETS_TOPIC
-                || has_transactions && name == TRANSACTION_STATE_TOPIC
-                || has_shares && name == SHARE_STATE_TOPIC
+                || (has_transactions && name == TRANSACTION_STATE_TOPIC)
+                || (has_shares && name == SHARE_STATE_TOPIC)
         };
         let change =
             |name: &String| Change::new(client, format_args!("create topic {} on demand", word(name)));

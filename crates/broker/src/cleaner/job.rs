@@ -40,8 +40,8 @@ impl Job {
     /// Checks the log, and closes its active segment if that has to be cleaned. `None` if the log is not cleaned now.
     pub async fn check(partition: &Arc<Partition>, rolls_for_lag: bool) -> Option<Job> {
         let job = Job::survey(partition).await?;
-        let should_roll = job.survey.should_roll || rolls_for_lag && job.survey.is_active_overdue;
-        if !(should_roll || partition.is_internal() && slows_down_loads(&job.view.log)) {
+        let should_roll = job.survey.should_roll || (rolls_for_lag && job.survey.is_active_overdue);
+        if !(should_roll || (partition.is_internal() && slows_down_loads(&job.view.log))) {
             return Some(job);
         }
         partition.ask_for_cleaner(|reply| CleanerRequest::Roll { reply }, deadline()).await?;

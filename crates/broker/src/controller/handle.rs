@@ -175,7 +175,8 @@ impl Controller {
     /// Admin clients ask each broker that is listed.
     pub fn is_listed(&self, broker: &Broker) -> bool {
         let remote = self.remote();
-        !broker.fenced || !broker.shutting_down && remote.is_some_and(|remote| remote.has_just_ended(broker))
+        !broker.fenced
+            || (!broker.shutting_down && remote.is_some_and(|remote| remote.has_just_ended(broker)))
     }
 
     /// The index of the last entry in the metadata log of each other member that answers in time, by node and data directory.

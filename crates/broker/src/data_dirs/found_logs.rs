@@ -36,7 +36,7 @@ pub(crate) fn had_metadata(dirs: &[LogDir], logs: &[FoundLogs], is_only_voter: b
              If the disk that was there still exists, stop this broker, mount it, and start again"
         );
     }
-    had_log || has_data && is_only_voter
+    had_log || (has_data && is_only_voter)
 }
 
 /// Identifies the logs in all directories.

@@ -103,7 +103,7 @@ async fn remove(
     let image = controller.image();
     let roster = roster(controller);
     let is_present = image.broker(node).is_some() || roster.members.contains(&node);
-    if image.is_leaving(node) || !is_present && image.node_changes().departures.contains_key(&node) {
+    if image.is_leaving(node) || (!is_present && image.node_changes().departures.contains_key(&node)) {
         return Ok(vec![]);
     }
     let mut warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;

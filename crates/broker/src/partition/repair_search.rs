@@ -143,14 +143,15 @@ impl Searcher {
                 deadline += CLEANING_TIMEOUT;
             }
             let is_overdue = clock::now() >= deadline;
-            if leader_has_others || is_overdue && leader.is_some_and(|leader| unanswered.contains(&leader)) {
+            if leader_has_others || (is_overdue && leader.is_some_and(|leader| unanswered.contains(&leader)))
+            {
                 return SearchEnd::NotProvided {
                     offset,
                     first: range.first,
                     has_answered: leader_has_others,
                 };
             }
-            if is_overdue || unanswered.is_empty() && !is_too_early {
+            if is_overdue || (unanswered.is_empty() && !is_too_early) {
                 return SearchEnd::Missing(offset);
             }
             task::wait(|| "the replicas of corrupt records to answer".into(), clock::sleep(ASK_PAUSE)).await;

@@ -97,9 +97,9 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     // part that is still dirty here, so the caller can clean those records itself.
     let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
     let bases = view.log.segments.iter().map(|segment| segment.base());
-    let sends_dirty = view.compaction.is_paused && offset >= dirty_from
-        || view.epoch != LeaderEpoch::NONE
-            && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable);
+    let sends_dirty = (view.compaction.is_paused && offset >= dirty_from)
+        || (view.epoch != LeaderEpoch::NONE
+            && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");
         partition.want_cleaned(cleaned);

@@ -117,7 +117,8 @@ impl Connections {
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
         let registered = clock::timeout_at(deadline, registered);
         let registered = task::wait(|| format!("the registration of node {node}"), registered).await;
-        if !matches!(registered, Ok(true)) || peer.incarnation.is_none() && self.named.contains(node, epoch) {
+        if !matches!(registered, Ok(true)) || (peer.incarnation.is_none() && self.named.contains(node, epoch))
+        {
             return Err(io::Error::other(format!(
                 "the process is not the one that is registered as node {node}"
             )));

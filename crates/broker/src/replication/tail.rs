@@ -158,7 +158,7 @@ pub(super) fn next_pieces(
     let mut len = 0;
     for chunk in &chunks[chunks.partition_point(|chunk| chunk.start < prev.end)..] {
         len += chunk.len as u64;
-        if chunk.start != last.end || len > bytes_max && !pieces.is_empty() {
+        if chunk.start != last.end || (len > bytes_max && !pieces.is_empty()) {
             break;
         }
         // The connection serves other disks too, so it must not wait for this one.

@@ -94,7 +94,7 @@ impl Copier<'_> {
         let is_manifest_due = self.manifest_at <= clock::now();
         let tier = now.tier;
         // The original of this cluster keeps replacing the manifest that readers need.
-        let is_stale = tier.is_outdated || !context.may_change() && is_manifest_due && tier.has_records();
+        let is_stale = tier.is_outdated || (!context.may_change() && is_manifest_due && tier.has_records());
         if is_stale || may_have_forgotten(self.led, &now) {
             drop(now);
             return self.find().await.map(|()| false);
@@ -156,7 +156,7 @@ impl Copier<'_> {
         let is_late = waited >= context.settings.copy_interval;
         let is_urgent = is_late || now.locally_expired(clock::wall_ms(), now.view.log_end) > Some(first);
         let bytes = self.measure(&now, first).await;
-        if !(is_urgent && is_manifest_due || bytes >= context.settings.object_bytes) {
+        if !((is_urgent && is_manifest_due) || bytes >= context.settings.object_bytes) {
             return Ok(false);
         }
 

@@ -142,8 +142,8 @@ impl Policy {
 fn includes_all_of(acl: &Acl, other: &Acl) -> bool {
     let is_wildcard = |acl: &Acl| acl.pattern == PatternType::Literal && acl.name == WILDCARD;
     is_wildcard(acl)
-        || !is_wildcard(other)
-            && (acl.pattern == PatternType::Prefixed || other.pattern == PatternType::Literal)
+        || (!is_wildcard(other)
+            && (acl.pattern == PatternType::Prefixed || other.pattern == PatternType::Literal))
 }
 
 /// The ACLs in a list of the index that concern this operation of the caller.

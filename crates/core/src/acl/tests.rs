@@ -94,7 +94,7 @@ fn scanned(acls: &BTreeSet<Acl>, by_default: bool, operation: Operation, topic: 
         DescribeConfigs => vec![DescribeConfigs, AlterConfigs],
         other => vec![other],
     };
-    !has(Deny, &[operation]) && (has(Allow, &granting) || of_topic.is_empty() && by_default)
+    !has(Deny, &[operation]) && (has(Allow, &granting) || (of_topic.is_empty() && by_default))
 }
 
 proptest! {

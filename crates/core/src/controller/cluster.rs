@@ -108,7 +108,7 @@ fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registrat
             |other| other != node && image.is_eligible(partition, other),
             |other| other != node && image.serves(partition, other),
         );
-        let is_left = directories.contains(&directory) || directory.is_nil() && is_any_left;
+        let is_left = directories.contains(&directory) || (directory.is_nil() && is_any_left);
         let is_synced =
             lost_unsynced.is_none_or(|own| flush_mode(image, topic, node, own) == FlushMode::Sync);
         if is_left && is_synced {

@@ -413,7 +413,7 @@ fn decide(
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
             let replica = (topic, partition);
             let leader = (node, broker_epoch);
-            let offline = |other| other == node && is_offline || sessions.is_offline(other, replica);
+            let offline = |other| (other == node && is_offline) || sessions.is_offline(other, replica);
             let resigned = replication::resign(draft, topic, partition, leader, leader_epoch, offline)?;
             if is_offline {
                 sessions.replica_offline(draft.image(), node, replica);

@@ -153,7 +153,7 @@ fn add(
     }
     // Cleaners merge empty batches, and a log may start within a batch. Nothing else moves a batch's bounds.
     let may_overlap = at.end == out.first && (header.is_empty() || at.epoch == LeaderEpoch::NONE);
-    if next <= at.end || next > fetched.last_stable || base < at.end && !may_overlap {
+    if next <= at.end || next > fetched.last_stable || (base < at.end && !may_overlap) {
         return Err(ConvertError::Misplaced(base));
     }
     out.fill(base, LeaderEpoch::NONE);

@@ -113,8 +113,8 @@ impl Tracker {
         let age_ms = at.since(origin.caught_up_at);
         let interval_ms = interval.as_millis() as i64;
         let is_due = age_ms >= interval_ms
-            || age_ms >= interval_ms / NOTES_MAX && outlasts_tombstones(topic, age_ms.saturating_mul(2));
-        (is_due || may_lack_tombstones && !origin.may_lack_tombstones).then_some(TopicChange::CaughtUp {
+            || (age_ms >= interval_ms / NOTES_MAX && outlasts_tombstones(topic, age_ms.saturating_mul(2)));
+        (is_due || (may_lack_tombstones && !origin.may_lack_tombstones)).then_some(TopicChange::CaughtUp {
             id: topic.id,
             at_ms: at.0,
             may_lack_tombstones,

@@ -53,7 +53,7 @@ impl Suspect {
         let has_begun = testimony.begun_until >= Some(self.producer_epoch);
         let is_epoch_open = testimony.epoch == Some(self.producer_epoch);
         match self.suspicion {
-            Suspicion::Overdue if is_epoch_open || testimony.is_open && testimony.epoch.is_none() => {
+            Suspicion::Overdue if is_epoch_open || (testimony.is_open && testimony.epoch.is_none()) => {
                 Fate::Open
             }
             Suspicion::Inherited if is_epoch_open && (testimony.has_own_epoch || has_no_abort) => Fate::Open,

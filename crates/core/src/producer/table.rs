@@ -139,7 +139,7 @@ impl ProducerTable {
         if entry.has_no_sequence() {
             return Verdict::New;
         }
-        if batch.base_sequence == expected || entry.may_have_gap && batch.base_sequence.is_after(expected) {
+        if batch.base_sequence == expected || (entry.may_have_gap && batch.base_sequence.is_after(expected)) {
             Verdict::New
         } else {
             Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber)

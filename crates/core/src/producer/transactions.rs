@@ -98,7 +98,7 @@ impl Transactions {
         let is_unknown = |batch: &BatchHeader| {
             batch.is_transactional() && self.seen.is_none_or(|(first, _)| batch.base_offset < first)
         };
-        was_skipped && self.is_used() || repaired.iter().any(is_unknown)
+        (was_skipped && self.is_used()) || repaired.iter().any(is_unknown)
     }
 
     /// The markers below `high_watermark` are committed.

@@ -48,7 +48,7 @@ impl Cleaned {
     /// reached itself can wait for the next pass.
     pub fn must_replace(&self, stored: &Cleaned) -> bool {
         self.sparse_end != stored.sparse_end
-            || self.is_any() && self.unclean_epoch != stored.unclean_epoch
+            || (self.is_any() && self.unclean_epoch != stored.unclean_epoch)
             || self.everywhere < stored.everywhere
             || self.everywhere > stored.everywhere.max(self.offset)
     }

@@ -363,7 +363,7 @@ impl Leader {
         }
         let is_there = |follower: &Progress| {
             !lags(follower, shared, now)
-                && (!is_member || follower.broker_epoch.is_some() && follower.flushed.is_some())
+                && (!is_member || (follower.broker_epoch.is_some() && follower.flushed.is_some()))
         };
         let fast = shared.isr().filter(|member| slow_until(**member).is_none_or(|until| until <= now));
         let others = fast.filter(|member| self.followers.get(member).is_none_or(is_there));

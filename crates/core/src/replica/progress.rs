@@ -308,7 +308,7 @@ impl Progress {
         let current = Some((log.high_watermark, log.start, log.cleaned.for_followers()));
         let has_records = next.end < log.end;
         let due = bounds_due.take().map_or(now + delay, |due| due.min(now + delay));
-        if has_records && unacknowledged.len() >= APPENDS_MAX || !has_records && *bounds == current {
+        if (has_records && unacknowledged.len() >= APPENDS_MAX) || (!has_records && *bounds == current) {
             return;
         }
         let has_other_news =

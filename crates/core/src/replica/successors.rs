@@ -87,7 +87,7 @@ impl Successors<'_> {
         self.has_resigned
             || self.is_departing
             || handovers.is_shutting_down
-            || handovers.preferred_until.is_some() && self.has_preferred()
+            || (handovers.preferred_until.is_some() && self.has_preferred())
     }
 
     /// How long a new high watermark may wait for records. A planned successor should begin with the latest one. So should one that
@@ -146,7 +146,7 @@ impl Successors<'_> {
             return false;
         }
         let is_member = self.shared.isr().any(|member| *member == node);
-        !is_member || handovers.waits_until.is_none() && self.members().any(has_all)
+        !is_member || (handovers.waits_until.is_none() && self.members().any(has_all))
     }
 
     /// What the leader does while it has no controller. `is_superseded`: a follower has named a later leader epoch. `is_any_electable`:

@@ -63,7 +63,7 @@ impl ObjectBuilder {
         for batch in BatchIter::new(&batches) {
             let (header, _) = batch.map_err(|_| FormatError::Invalid("batch"))?;
             let contains_next = (header.base_offset..header.next_offset()).contains(&next);
-            require(header.base_offset == next || may_begin_earlier && contains_next, "offset of a batch")?;
+            require(header.base_offset == next || (may_begin_earlier && contains_next), "offset of a batch")?;
             next = header.next_offset();
             may_begin_earlier = false;
         }

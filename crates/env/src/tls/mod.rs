@@ -112,7 +112,7 @@ impl ServerTls {
                     | CertificateError::Revoked
             )
         );
-        (has_lapsed || was_pinned && !self.pins(own)).then(|| HandshakeError::Protocol(error).to_string())
+        (has_lapsed || (was_pinned && !self.pins(own))).then(|| HandshakeError::Protocol(error).to_string())
     }
 }
 

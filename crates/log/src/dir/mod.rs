@@ -157,7 +157,7 @@ impl LogDir {
 
         // A log that a clean shutdown has not closed may have unsynced writes of a process that was killed before. The
         // former boot is read here, before the present one replaces it below.
-        let is_synced = report.new || report.clean && closed.len() == logs.len();
+        let is_synced = report.new || (report.clean && closed.len() == logs.len());
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
 

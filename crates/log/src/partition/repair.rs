@@ -109,7 +109,7 @@ impl LogView {
         let is_closed = self.segments.last().is_some_and(|last| last.base() != segment.base());
         let resized = match is_closed && range.end == size {
             true => Some((size, if is_whole { end } else { end.max(size) })),
-            false if is_whole && end != range.end || end > range.end => return None,
+            false if (is_whole && end != range.end) || end > range.end => return None,
             false => None,
         };
 

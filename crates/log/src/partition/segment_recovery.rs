@@ -177,7 +177,7 @@ impl SegmentRecovery<'_> {
         let has_empty = has_empty || scanned.has_empty;
         let ScanResult { entries, size, next: reached, max_ts, verified_from, lost_tail, corrupt, .. } =
             scanned;
-        let is_incomplete = lost_tail || self.open.is_replicated && !corrupt.is_empty();
+        let is_incomplete = lost_tail || (self.open.is_replicated && !corrupt.is_empty());
         self.report_corrupt(corrupt);
 
         let is_index_longer = last_stored.is_some_and(|e| u64::from(e.position) >= size)

@@ -65,7 +65,7 @@ impl PartitionLog {
         self.remove_from(base).await?;
         self.snapshots.remove(&self.files, |_| true).await?;
         // The saved start never lies before the first segment, which a start would take for a loss.
-        if start > base || start == base && start != self.start {
+        if start > base || (start == base && start != self.start) {
             log_start::save(&self.files, start).await?;
         }
         self.start = start;

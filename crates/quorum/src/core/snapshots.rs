@@ -114,7 +114,7 @@ impl<S: StateMachine> Core<S> {
         let grown =
             entries >= self.config.snapshot_entries || progress.wal_bytes >= self.config.snapshot_bytes;
         let can_begin = progress.is_idle() && self.ticks >= progress.not_before;
-        let is_due = entries > 0 && (grown || wanted) || self.node.store().is_snapshot_withdrawn();
+        let is_due = (entries > 0 && (grown || wanted)) || self.node.store().is_snapshot_withdrawn();
         if !is_due || !can_begin {
             return;
         }

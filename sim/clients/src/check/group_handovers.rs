@@ -105,7 +105,7 @@ impl<'a> Membership<'a> {
         let has_strays = self.has_strays;
         self.open.retain(|index| {
             let owned = &mut all[*index];
-            if !has_strays || owned.released.is_none() && assigned.contains(owned.tp) {
+            if !has_strays || (owned.released.is_none() && assigned.contains(owned.tp)) {
                 owned.until = owned.until.max(informed.min(owned.released.unwrap_or(Duration::MAX)));
                 owned.confirmed = span.done;
             }

@@ -60,7 +60,7 @@ impl Slot {
         if offset != DELETED && !self.sent.contains_key(&offset) {
             return Some("nobody committed it".to_owned());
         }
-        if offset == DELETED && self.sent.contains_key(&DELETED)
+        if (offset == DELETED && self.sent.contains_key(&DELETED))
             || self.open.values().any(|open| *open == offset)
         {
             return None;

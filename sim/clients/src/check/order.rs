@@ -94,7 +94,7 @@ fn readers(log: &Log<'_>) -> Vec<String> {
             ));
         }
         for offset in records.iter().map(|seen| seen.offset) {
-            if offset < next || offset > next && !log.is_compacted(&tp.topic) {
+            if offset < next || (offset > next && !log.is_compacted(&tp.topic)) {
                 let anomaly = if offset > next { "poll-skip" } else { "nonmonotonic-poll" };
                 found.push(format!(
                     "{tp}: {who} stood at {next} and got offset {offset} at {at:.3} s ({anomaly})"

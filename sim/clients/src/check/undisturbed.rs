@@ -138,7 +138,7 @@ fn is_error_unexplained(
         Some(E::KafkaStorageError | E::CorruptMessage) => was_struck(),
         _ => false,
     };
-    !(may_be_late && causes.had_fault(span.done) || ctx.may_fail(Some(client), route, span))
+    !((may_be_late && causes.had_fault(span.done)) || ctx.may_fail(Some(client), route, span))
 }
 
 /// What the members of a group have seen so far.

@@ -200,7 +200,7 @@ fn decode(
         for record in batch.records {
             let offset = record.offset;
             // A message has no header that would identify its tombstone.
-            if offset < position || !has_headers && record.value.is_none() {
+            if offset < position || (!has_headers && record.value.is_none()) {
                 continue;
             }
             let of_tombstone =

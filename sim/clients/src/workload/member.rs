@@ -274,7 +274,7 @@ impl<'a> Generation<'a> {
         let mut offsets = vec![];
         for partition in self.reading.partitions.values() {
             let committed = self.committed.get(&partition.tp).copied().unwrap_or(-1);
-            if partition.position > committed || last && partition.position == committed {
+            if partition.position > committed || (last && partition.position == committed) {
                 offsets.push((partition.tp.clone(), partition.position));
             }
         }

@@ -110,7 +110,8 @@ impl Operator {
         for host in hosts.iter() {
             host.set_presence(Presence::Member);
         }
-        while !hosts.iter().all(|host| host.monitor().is_some()) || is_wiped && self.elect_uncleanly().await {
+        while !hosts.iter().all(|host| host.monitor().is_some()) || (is_wiped && self.elect_uncleanly().await)
+        {
             pause().await;
         }
         for host in hosts.iter().filter(|host| voters.contains(&host.node())) {

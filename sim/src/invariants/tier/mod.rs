@@ -136,7 +136,7 @@ impl TierCheck {
 impl PartitionTier {
     fn check_commit(&self, topic: &Topic, former: &Tier, next: &Tier) -> Checked {
         // A node may apply a switch off and on at once.
-        let has_risen = next.start >= former.start && next.end >= former.end || next.manifest.is_none();
+        let has_risen = (next.start >= former.start && next.end >= former.end) || next.manifest.is_none();
         ensure(has_risen, COMPLETE, || format!("the tier goes back from {former:?} to {next:?}"))?;
         let limit = topic.configs.get("retention.bytes").and_then(|bytes| bytes.parse().ok());
         let Some(limit) = limit.filter(|_| next.start > former.start && self.exact_from == Offset::ZERO)

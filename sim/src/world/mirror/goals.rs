@@ -139,7 +139,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
 
     for (index, offset, content) in reader.acked.iter().filter(|_| has_records) {
         let Contents { offsets, records } = &contents[*index as usize];
-        let may_be_gone = *offset < offsets.start || *offset < offsets.end && pair.spec.plan.is_compacted();
+        let may_be_gone = *offset < offsets.start || (*offset < offsets.end && pair.spec.plan.is_compacted());
         if !records.get(offset).map_or(may_be_gone, |record| record.content == *content) {
             return Err(format!(
                 "partition {index} lacks {content}, which was acknowledged at offset {offset}"

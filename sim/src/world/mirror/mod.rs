@@ -71,7 +71,7 @@ impl Cluster {
     fn is_corrupt(&self, topic: &str) -> bool {
         let log = self.fault_log.lock();
         log.corrupted.iter().any(|it| it.topic == topic)
-            || log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true)
+            || (log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
     }
 
     /// Whether a topic with the default `flush.mode` may have lost committed records.

@@ -116,7 +116,7 @@ impl Original {
             (Some(None), None) => true,
             _ => false,
         };
-        if copy.is_none() && offset < self.deleted_below || self.branches.values().rev().any(explains) {
+        if (copy.is_none() && offset < self.deleted_below) || self.branches.values().rev().any(explains) {
             return Ok(());
         }
         let ours = copy.map_or("no record".to_owned(), |copy| format!("{copy:?}"));

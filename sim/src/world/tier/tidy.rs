@@ -111,7 +111,7 @@ impl Survey<'_> {
         for (host, start, log) in in_sync.iter().copied() {
             let unneeded_below = if start >= log.end { log.end } else { log.active_base };
             let is_behind = start < local_start.max(tier.start.0)
-                || log.start() < unneeded_below && unneeded_below <= start;
+                || (log.start() < unneeded_below && unneeded_below <= start);
             untidy(is_behind.then(|| {
                 format!(
                     "{} keeps records from {} on, and its leader begins at {local_start}",

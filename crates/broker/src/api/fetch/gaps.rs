@@ -221,9 +221,9 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
     let mut kept = 0;
     for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
         let is_in_place = header.base_offset == next
-            || next == offset && (header.base_offset..header.next_offset()).contains(&next);
+            || (next == offset && (header.base_offset..header.next_offset()).contains(&next));
         // A consumer cannot check the CRC of a batch that it does not get.
-        if !is_in_place || header.is_empty() && verify_crc(batch).is_err() {
+        if !is_in_place || (header.is_empty() && verify_crc(batch).is_err()) {
             break;
         }
         let end = position + batch.len();

@@ -35,7 +35,7 @@ pub(super) struct Space {
 impl Space {
     /// Whether a batch of `len` bytes may follow those that are collected.
     pub fn admits(&self, collected: u64, len: u64) -> bool {
-        collected + len <= self.bytes || collected == 0 && self.at_least_one_batch
+        collected + len <= self.bytes || (collected == 0 && self.at_least_one_batch)
     }
 }
 
@@ -143,7 +143,7 @@ async fn records(
     // The source of a mirror may have cleaned beyond that.
     let is_copy =
         || replicas.controller.image().topic(partition.topic_id()).is_some_and(|it| it.origin().is_some());
-    let is_sparse = offset < sparse_end || view.compaction.rules.is_some() && is_copy();
+    let is_sparse = offset < sparse_end || (view.compaction.rules.is_some() && is_copy());
     let found = if request.reads_batches && (is_sparse || log.has_empty_batches(offset)) {
         let budgets = &replicas.budgets;
         let dir = partition.dir();

@@ -16,7 +16,7 @@ impl World {
             return Ok(());
         }
         self.totals.crashes += u64::from(is_counted);
-        let has_power = is_async || !node.has_failed && self.dice.one_in(3);
+        let has_power = is_async || (!node.has_failed && self.dice.one_in(3));
         node.disk.crash(!has_power, &mut self.dice);
         node.producing = None;
         node.has_failed = false;

@@ -131,7 +131,7 @@ impl World {
         let own = own.bounds();
         let led = led.bounds();
         let is_start_explained =
-            own.start == led.start || own.start > led.start && own.start.0 <= self.check.deleting;
+            own.start == led.start || (own.start > led.start && own.start.0 <= self.check.deleting);
         let records = |at: usize| self.nodes[at].disk.read(own.start.0, own.end.0);
         is_start_explained
             && led.start.0 >= self.check.deleted

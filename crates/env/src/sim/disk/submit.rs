@@ -165,7 +165,7 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
             && node::current() == self.process.node
             && self.process.with(|_| Ok(())).is_ok();
         // madsim's main node, which runs the simulator, never exits, and cannot be asked whether it has.
-        if !here || node::current() != 0 && Handle::current().is_exit(madsim::plugin::node()) {
+        if !here || (node::current() != 0 && Handle::current().is_exit(madsim::plugin::node())) {
             return;
         }
         let mut rest = Submitted {

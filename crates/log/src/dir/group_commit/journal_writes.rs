@@ -95,7 +95,7 @@ impl Planner {
         let entries_max = (self.config.file_bytes as usize / 8 / NOTE_BYTES_MAX).max(1);
         for (log, commit) in ready {
             if commit.has_copies()
-                || (commit.must_record || commit.has_epochs()) && entries.len() < entries_max
+                || ((commit.must_record || commit.has_epochs()) && entries.len() < entries_max)
             {
                 commit.add_entries(&mut entries);
                 logs.push(*log);

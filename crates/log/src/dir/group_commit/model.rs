@@ -438,7 +438,7 @@ async fn drive(ops: Vec<Op>, ring_files: usize) {
         world.pump();
         match world.under_way.pop() {
             Some(ended) => world.end(ended, false),
-            None if world.is_offline || world.planner.is_idle() && world.queue.is_empty() => break,
+            None if world.is_offline || (world.planner.is_idle() && world.queue.is_empty()) => break,
             None => {}
         }
     }

@@ -61,7 +61,7 @@ async fn remove_writes(
         let present = file.read_at(*position, bytes.len()).await?;
         let differs = present.iter().zip(bytes).any(|(present, copied)| present != copied && *present != 0);
         let is_outdated =
-            differs || had_power && present.len() < bytes.len() || outdated_end == Some(*position);
+            differs || (had_power && present.len() < bytes.len()) || outdated_end == Some(*position);
         outdated_end = is_outdated.then(|| position + bytes.len() as u64);
         has_outdated |= is_outdated;
         if !is_outdated {

@@ -203,7 +203,7 @@ async fn fill(disk: &norn_env::disk::Disk, index: usize, bytes: Range<u64>) -> s
         let length = zeros.len().min((file_bytes - position) as usize);
         file.write_at(position, vec![zeros.slice(..length)]).await?;
         position += length as u64;
-        if position.is_multiple_of(PREPARE_SYNC_BYTES) && !is_slow || position == file_bytes {
+        if (position.is_multiple_of(PREPARE_SYNC_BYTES) && !is_slow) || position == file_bytes {
             let began = clock::now();
             file.sync_data().await?;
             is_slow = clock::now() - began > PREPARE_SYNC_SLOW;

@@ -61,7 +61,7 @@ fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &L
         ctx.single_broker && first.delivery.epoch.is_some() && first.delivery.epoch == again.delivery.epoch;
     let from = first.call.span.sent;
     let to = again.call.span.done;
-    (!is_same_record || log.was_deleted(tp)) && log.lost_from(ctx, tp, from, to).is_some()
+    ((!is_same_record || log.was_deleted(tp)) && log.lost_from(ctx, tp, from, to).is_some())
         || ctx.has_given_up(STATE_TOPIC, from)
 }
 

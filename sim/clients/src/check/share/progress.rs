@@ -76,7 +76,7 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     let has_lost = may_have_lost(log, ctx, &tp.topic);
     if log.was_deleted(tp)
         || ctx.has_given_up(STATE_TOPIC, Duration::ZERO)
-        || !ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention)
+        || (!ctx.single_broker && (has_lost || log.facts(&tp.topic).trim == Trim::Retention))
     {
         return Records::new();
     }
@@ -115,7 +115,7 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
     let may_finish = |lock: &Lock| {
         let is_final = lock.ack.is_some_and(|ack| matches!(ack.kind, AckType::Accept | AckType::Reject));
         // Without the facts of leaders, lost responses may have used up the other deliveries.
-        is_final && ledger.answered(lock.ack, NOT_LOCKED).is_none() || !ledger.knows_leaders()
+        (is_final && ledger.answered(lock.ack, NOT_LOCKED).is_none()) || !ledger.knows_leaders()
     };
     let is_finished = |offset: &i64, epoch: Option<i32>| {
         let is_of_record =

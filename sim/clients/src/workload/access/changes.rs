@@ -33,8 +33,8 @@ pub async fn make(
     realm.record(AccessEvent::ChangeSent { change, rule: rule.clone(), value, at: sent });
     let error = send(realm, cluster, connection, &rule, value).await;
     let span = realm.history.since(sent);
-    let is_acked = error == Some(0) || error == Some(RESOURCE_NOT_FOUND) && value.is_none();
-    let may_fail = |error| passes(error) || error == UNSUPPORTED_VERSION && realm.plan.may_lack_level;
+    let is_acked = error == Some(0) || (error == Some(RESOURCE_NOT_FOUND) && value.is_none());
+    let may_fail = |error| passes(error) || (error == UNSUPPORTED_VERSION && realm.plan.may_lack_level);
     if is_acked {
         realm.record(AccessEvent::ChangeAcked { change, broker: connection.broker(), span });
     } else if let Some(error) = error.filter(|error| !may_fail(*error)) {

@@ -48,7 +48,7 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
         let assigned = &consumer.group.assigned;
         // A successor of a topic may have partitions that the next one lacks.
         let wanted = Vec::from_iter(
-            all.iter().filter(|tp| assigned.contains(tp) || is_greedy && !assigned.is_empty()).cloned(),
+            all.iter().filter(|tp| assigned.contains(tp) || (is_greedy && !assigned.is_empty())).cloned(),
         );
         for (tp, offsets) in consumer.poll(actor, &wanted).await {
             trim(actor, &tp, &offsets).await;

@@ -47,7 +47,7 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
     let kind = rng.below(6);
     let reset = actor.history().next_id();
     let to = if kind < 2 { 0 } else { (position + 1 - rng.below(REWOUND_MAX) as i64).max(0) };
-    partitions.retain(|other| kind == 0 || kind == 1 && other.topic == tp.topic || other == tp);
+    partitions.retain(|other| kind == 0 || (kind == 1 && other.topic == tp.topic) || other == tp);
     for tp in &partitions {
         group.record(actor, tp, ShareEvent::ResetSent { reset, to, at: actor.history().now() });
     }

@@ -148,7 +148,7 @@ impl Producer {
         let meets = !sent.is_empty() && rng.chance(if is_v1 { MEETS_DELAYED_IN_V1 } else { MEETS_DELAYED });
         let delayed = meets.then(|| sent.swap_remove(rng.below(sent.len() as u64) as usize));
         let is_exposed =
-            self.is_exposed() || is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_)));
+            self.is_exposed() || (is_v1 && matches!(delayed, Some(Delayed::End(_) | Delayed::Offsets(_))));
         let txn = actor.history().next_id();
         let client = actor.cluster.client();
         let at = actor.history().now();
