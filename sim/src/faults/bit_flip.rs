@@ -230,8 +230,9 @@ impl FaultInjector {
                 "bad-start",
                 "lost-majority",
             ]) || log.newest.image().reassignments().next().is_some()
-                || log.periods.iter().any(|it| {
-                    it.fault.kind() == "reassign" && world().elapsed() < *it.span.end() + MOVE_KNOWN_WITHIN
+                || log.periods.iter().any(|period| {
+                    period.fault.kind() == "reassign"
+                        && world().elapsed() < *period.span.end() + MOVE_KNOWN_WITHIN
                 })
                 || log.any(&["balance", "remove"])
         })

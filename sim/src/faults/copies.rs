@@ -83,7 +83,9 @@ impl FaultInjector {
         let newest = self.log(|log| log.newest.clone());
         let produce = async move {
             loop {
-                for topic in Vec::from_iter(newest.image().topics().filter(|it| !it.is_internal()).cloned()) {
+                for topic in
+                    Vec::from_iter(newest.image().topics().filter(|topic| !topic.is_internal()).cloned())
+                {
                     tools.produce_anywhere(&topic.name, topic.partition_count()).await;
                 }
                 clock::sleep(PAUSE).await;

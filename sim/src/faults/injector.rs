@@ -176,7 +176,7 @@ impl FaultInjector {
         let start = clock::now();
         let mut running = Tasks::new();
         for Timed { at_ms, role, fault } in
-            faults.into_iter().filter(|it| !operator::is_change(it.fault.kind()))
+            faults.into_iter().filter(|fault| !operator::is_change(fault.fault.kind()))
         {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
             let injector = self.clone();

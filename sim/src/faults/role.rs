@@ -23,7 +23,7 @@ impl FaultInjector {
         let holder = role.and_then(|role| self.holder(role)).filter(|index| *index < self.brokers.len());
         let (Some(holder), Ok(mut fields)) = (holder, serde_json::to_value(&fault)) else { return fault };
         for name in ["broker", "other", "to"] {
-            match fields.get(name).and_then(|it| it.as_u64()) {
+            match fields.get(name).and_then(|field| field.as_u64()) {
                 Some(0) => fields[name] = holder.into(),
                 Some(index) if index == holder as u64 => fields[name] = 0.into(),
                 _ => {}

@@ -39,8 +39,10 @@ impl FaultInjector {
         let now = world().elapsed();
         let mut all = ObjectFaults::default();
         self.log(|log| {
-            let active =
-                log.periods.iter().filter(|it| now < *it.span.end() && it.fault.broker() == Some(broker));
+            let active = log
+                .periods
+                .iter()
+                .filter(|period| now < *period.span.end() && period.fault.broker() == Some(broker));
             for period in active {
                 add(&mut all, &period.fault);
             }

@@ -229,13 +229,16 @@ impl Cluster {
             let isolations = fault_log
                 .periods
                 .iter()
-                .filter(|it| unclean == Unclean::BySetting && !it.fault.isolated().is_empty());
-            let span = now..=isolations.map(|it| *it.span.end() + HEARD_WITHIN).fold(now, Duration::max);
+                .filter(|period| unclean == Unclean::BySetting && !period.fault.isolated().is_empty());
+            let span = now..=isolations
+                .map(|isolation| *isolation.span.end() + HEARD_WITHIN)
+                .fold(now, Duration::max);
             if is_certain {
                 norn_env::sometimes!("a leader begins without committed records");
             }
             // The store keeps its records, whatever the leader lacks.
-            let tier = self.image.topic(log.topic_id).and_then(|it| it.tier(PartitionIndex(log.partition)));
+            let tier =
+                self.image.topic(log.topic_id).and_then(|topic| topic.tier(PartitionIndex(log.partition)));
             let first = tier.map_or(first, |tier| first.max(tier.end));
             // Even a leader with all records may abort a transaction that it has inherited.
             let may_lose = is_certain || !log.topic.starts_with("__") || unclean == Unclean::BySetting;

@@ -62,7 +62,8 @@ impl ReloadCheck {
                 let records = batches.iter().flat_map(|(batch, base)| {
                     let records =
                         Records::of(batch.bytes.clone(), DECOMPRESSED_MAX).into_iter().flatten().flatten();
-                    records.map(|it| (batch.header, Record { offset: base.plus(it.offset.0), ..it }))
+                    records
+                        .map(|record| (batch.header, Record { offset: base.plus(record.offset.0), ..record }))
                 });
                 self.add((host, log.topic_id, log.partition), records);
             }

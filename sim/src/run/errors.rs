@@ -104,12 +104,14 @@ fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
 
 /// The metadata still count on a node that returns with empty disks, where no survivor has its replicas.
 fn of_a_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
-    let mut wipes =
-        fault_log.periods.iter().filter(|it| matches!(it.fault, Fault::LostMajority { is_wiped: true, .. }));
+    let mut wipes = fault_log
+        .periods
+        .iter()
+        .filter(|period| matches!(period.fault, Fault::LostMajority { is_wiped: true, .. }));
     ["is missing. Mount its disk", "replicas are offline. Mount the disk"]
         .iter()
         .any(|text| error.line.contains(text))
-        && wipes.any(|it| it.span.contains(&error.at))
+        && wipes.any(|wipe| wipe.span.contains(&error.at))
 }
 
 fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {

@@ -38,7 +38,7 @@ impl Tape {
         });
         let restarts = features
             .iter()
-            .any(|it| matches!(it, Feature::Changes | Feature::Upgrade | Feature::IdlePartitions));
+            .any(|feature| matches!(feature, Feature::Changes | Feature::Upgrade | Feature::IdlePartitions));
         let only_delays = !restarts && count > 1 && stream("tape/only-delays").chance(ONLY_DELAYS);
         let world = World {
             brokers: brokers(seed, count, changes, only_delays),

@@ -60,7 +60,7 @@ impl More {
         tape.focus = focus.map(|focus| focus.name.to_owned());
         let kinds = focus.iter().flat_map(|focus| focus.kinds()).chain(self.kinds.iter().copied());
         add_kinds(rng, tape, span_ms, &Vec::from_iter(kinds));
-        if self.kinds.contains(&"unclean-election") && tape.reseeds.iter().all(|it| it.at_ms == 0) {
+        if self.kinds.contains(&"unclean-election") && tape.reseeds.iter().all(|reseed| reseed.at_ms == 0) {
             tape.fit_unclean_elections(rng);
         }
         tape.fit_journals();

@@ -26,6 +26,7 @@ impl Security {
 impl Tape {
     /// Whether the world begins without its security, and gets it among the faults.
     pub fn is_secured_later(&self) -> bool {
-        self.world.security.tls.is_some() && self.faults.iter().any(|it| it.fault == Fault::SecureCluster)
+        self.world.security.tls.is_some()
+            && self.faults.iter().any(|fault| fault.fault == Fault::SecureCluster)
     }
 }

@@ -60,12 +60,12 @@ impl Subject {
             (Feature::Shares, &[share_plan::TOPIC, share_plan::TOPIC, SHARE_STATE_TOPIC], has_shares),
         ];
         let mut tiered =
-            Vec::from_iter(clients.topics.iter().map(|it| it.name.as_str()).chain(txn_plan::TOPICS));
+            Vec::from_iter(clients.topics.iter().map(|topic| topic.name.as_str()).chain(txn_plan::TOPICS));
         tiered.retain(|topic| tape.tiers(topic));
         let of_tiers = [(Feature::Tiers, &tiered[..], true); 3];
         let present = candidates.iter().chain(&of_tiers).filter(|(.., is_present)| *is_present);
         let (feature, topic) = *rng.pick(&Vec::from_iter(
-            present.flat_map(|(feature, topics, _)| topics.iter().map(|it| (*feature, *it))),
+            present.flat_map(|(feature, topics, _)| topics.iter().map(|topic| (*feature, *topic))),
         ));
         let mirrored = Vec::from_iter(tape.mirrored_topics());
         let (feature, topic) = match feature {
@@ -129,7 +129,7 @@ impl Subject {
                         .clients
                         .topics
                         .iter()
-                        .any(|it| it.name == self.topic && it.trim == TrimPlan::Records)
+                        .any(|topic| topic.name == self.topic && topic.trim == TrimPlan::Records)
             }
             // The offsets of the copiers would go with their input.
             "recreate" => [txn_plan::TOPICS[1], share_plan::TOPIC].contains(&self.topic.as_str()),
@@ -182,8 +182,9 @@ impl Subject {
             }
             _ => false,
         };
-        let own =
-            Vec::from_iter(tape.clients.clients.iter().filter(|it| is_own(&it.role)).map(|it| it.number));
+        let own = Vec::from_iter(
+            tape.clients.clients.iter().filter(|client| is_own(&client.role)).map(|client| client.number),
+        );
         if !own.is_empty() && rng.chance(OWN) {
             *rng.pick(&own)
         } else {

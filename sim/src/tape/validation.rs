@@ -100,7 +100,7 @@ impl Tape {
             .cloned()
             .chain(self.clients.txn_topics());
         let is_known = |(name, index): (&str, i32)| {
-            name.starts_with("__") || topics.any(|it| it.name == name && index < it.partitions)
+            name.starts_with("__") || topics.any(|topic| topic.name == name && index < topic.partitions)
         };
         (!LogId::parse_dir_name(&log).is_some_and(is_known)).then_some(log)
     }

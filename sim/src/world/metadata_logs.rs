@@ -142,8 +142,9 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
 pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();
-    let racks =
-        BTreeMap::from_iter(brokers.iter().filter(|it| it.is_broker()).map(|it| (it.node(), rack_of(it))));
+    let racks = BTreeMap::from_iter(
+        brokers.iter().filter(|broker| broker.is_broker()).map(|broker| (broker.node(), rack_of(broker))),
+    );
     let has_several = racks.values().any(|rack| rack.is_some() && Some(rack) != racks.values().next());
     let Some(reader) = brokers.iter().find(|broker| has_several && broker.is_running()) else { return false };
     let inspected = read_stored(reader, move |stored| {

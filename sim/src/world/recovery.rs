@@ -61,8 +61,10 @@ impl Aftermath {
 
 /// All that may disturb clients, each with the client that it is limited to, if any: faults, upsets, and their end at the heal.
 fn disturbances(log: &FaultLog) -> impl Iterator<Item = (Option<usize>, RangeInclusive<Duration>)> + '_ {
-    let felt =
-        log.periods.iter().filter(|it| it.fault.affected_client().is_some() || it.fault.client().is_some());
+    let felt = log
+        .periods
+        .iter()
+        .filter(|period| period.fault.affected_client().is_some() || period.fault.client().is_some());
     let faults = felt.map(|period| (period.fault.client(), period.span.clone()));
     // Without faults, the heal changes nothing.
     let heal = Some(log.healed..=log.healed).filter(|_| !log.periods.is_empty());
@@ -97,7 +99,7 @@ pub fn causes(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog, began: Durati
 
 /// Joins the spans that overlap, and concern the same clients.
 fn merged(mut spans: Vec<FaultSpan>) -> Vec<FaultSpan> {
-    spans.sort_by_key(|it| (it.client, *it.span.start()));
+    spans.sort_by_key(|span| (span.client, *span.span.start()));
     spans.dedup_by(|next, kept| {
         let overlaps = next.client == kept.client && next.span.start() <= kept.span.end();
         if overlaps {
@@ -248,13 +250,16 @@ impl Watcher {
                 // Work on the store holds up no client of the disks.
                 !table.owner.starts_with("tier")
                     && !OF_CONNECTIONS.contains(&&*table.owner)
-                    && self.brokers.iter().any(|it| it.key == table.node)
+                    && self.brokers.iter().any(|broker| broker.key == table.node)
             })
         });
         busy.look_again();
         let images = self.images.lock();
-        let mut applied =
-            self.brokers.iter().filter(|it| it.is_member()).filter_map(|it| images.applied.get(&it.key));
+        let mut applied = self
+            .brokers
+            .iter()
+            .filter(|broker| broker.is_member())
+            .filter_map(|broker| images.applied.get(&broker.key));
         if !busy.is_empty() || applied.any(|applied| *applied != images.newest.applied()) {
             return Some(attempt);
         }

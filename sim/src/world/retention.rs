@@ -47,7 +47,7 @@ fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLo
         let plan = topics.iter().find(|plan| plan.name == topic)?;
         let tiered = image.topic_by_name(topic).filter(|it| it.is_tiered());
         let has_limits = tiered.map_or(plan.trim == TrimPlan::Retention, |it| {
-            let leader = it.partition(PartitionIndex(partition)).and_then(|it| it.leader);
+            let leader = it.partition(PartitionIndex(partition)).and_then(|partition| partition.leader);
             leader == Some(broker.node()) && !it.configs.contains_key("remote.log.copy.disable")
         });
         if !has_limits {

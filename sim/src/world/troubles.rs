@@ -247,14 +247,16 @@ impl Sampler {
         }
         // The others report a dead node too, which is no trouble of their own.
         let is_of_dead_node = |text: &String| {
-            let mut dead = self.hosts.iter().filter(|it| !it.is_running()).map(|it| it.node());
+            let mut dead = self.hosts.iter().filter(|host| !host.is_running()).map(|host| host.node());
             dead.any(|node| {
                 ["fenced", "unreachable"].iter().any(|it| text.contains(&format!(" {node} is {it}")))
             })
         };
         // A process that starts, ends, has failed or was fenced has a fault's trouble, whenever that struck.
-        for host in
-            self.hosts.iter().filter(|it| log.troubles.is_rough || (it.incarnation() == 1 && !it.served()))
+        for host in self
+            .hosts
+            .iter()
+            .filter(|host| log.troubles.is_rough || (host.incarnation() == 1 && !host.served()))
         {
             let serves = host.monitor().is_some_and(|it| {
                 it.failures().iter().all(|it| is_of_dead_node(it) || tier::is_of_store(it))
@@ -304,7 +306,9 @@ impl Sampler {
             }
         }
         if self.is_felt(COORDINATOR_GIVES_UP, probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, times) {
-            for it in image.topics().filter(|it| it.is_internal()).flat_map(|it| effect::partitions(it)) {
+            for it in
+                image.topics().filter(|topic| topic.is_internal()).flat_map(|topic| effect::partitions(topic))
+            {
                 sample.add(it, OUTAGE);
             }
         }
@@ -399,7 +403,7 @@ impl Sampler {
             host.monitor().is_some_and(|it| it.is_controller()) && sample.of_node(host.node()) != OUTAGE
         };
         let has_majority =
-            2 * voters.iter().filter(|it| sample.of_node(**it) != OUTAGE).count() > voters.len();
+            2 * voters.iter().filter(|voter| sample.of_node(**voter) != OUTAGE).count() > voters.len();
         // Without a controller, leaders lose their sessions.
         let of_all =
             if (has_majority && members.iter().any(decides)) || overdue.is_some() || !log.troubles.is_rough {

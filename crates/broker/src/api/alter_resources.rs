@@ -172,9 +172,9 @@ impl Resource {
         probed: &mut Option<Result<(), Failure>>,
     ) -> Result<(), Failure> {
         let enables = match &self.changes {
-            Ok(Wanted::Edited(edits)) => edits
-                .iter()
-                .any(|it| it.op == ConfigOp::Set && tier::enables_tiering(&it.name, it.value.as_deref())),
+            Ok(Wanted::Edited(edits)) => edits.iter().any(|edit| {
+                edit.op == ConfigOp::Set && tier::enables_tiering(&edit.name, edit.value.as_deref())
+            }),
             Ok(Wanted::Exactly(all)) => {
                 all.iter().any(|(name, value)| tier::enables_tiering(name, value.as_deref()))
             }

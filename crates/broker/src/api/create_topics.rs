@@ -41,7 +41,8 @@ pub(super) async fn handle(
     let denied = call.access.denied(&request.topics, need).await;
     let image = controller.image();
     let needs_store = |topic: &CreatableTopic| {
-        let is_tiered = topic.configs.iter().any(|it| tier::enables_tiering(&it.name, it.value.as_deref()));
+        let is_tiered =
+            topic.configs.iter().any(|config| tier::enables_tiering(&config.name, config.value.as_deref()));
         is_tiered && !denied.contains(&topic.name) && image.topic_by_name(&topic.name).is_none()
     };
     let mut store_failure = None;

@@ -85,8 +85,9 @@ fn troubles(
     let lines = Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, " ")));
     let image = controller.image();
     let controllers = image.registrations().filter(|node| !node.is_broker());
-    let controllers: Vec<_> =
-        controllers.filter_map(|it| Some((it.node.0, it.rpc.as_ref()?, it.fenced))).collect();
+    let controllers: Vec<_> = controllers
+        .filter_map(|controller| Some((controller.node.0, controller.rpc.as_ref()?, controller.fenced)))
+        .collect();
     let controllers = serde_json::to_vec(&controllers).expect("numbers and strings have a form in JSON");
     BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into()), (CONTROLLERS_TAG, controllers.into())])
 }

@@ -28,7 +28,7 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators:
         || request
             .members
             .iter()
-            .any(|it| it.member_id.is_empty() || it.reason.as_deref() == Some(REMOVED_BY_ADMIN));
+            .any(|member| member.member_id.is_empty() || member.reason.as_deref() == Some(REMOVED_BY_ADMIN));
     let change = is_removal
         .then(|| Change::new(&call.client, format_args!("remove members of group {}", word(&group_id))));
     let event = |slot| Event::Leave { slot, request: leave };

@@ -50,7 +50,8 @@ pub(super) async fn handle(
             yielder.tick().await;
             let batches = partition.acknowledgement_batches.iter();
             let parsed = parse(
-                batches.map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice())),
+                batches
+                    .map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types.as_slice())),
                 body.is_renew_ack,
             );
             acks.push(((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), parsed));

@@ -153,7 +153,9 @@ fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), 
 
 fn acks_of(id: PartitionId, partition: &FetchPartition, is_renew_ack: bool) -> Option<PartitionAcks> {
     let batches = &partition.acknowledgement_batches;
-    let fields = batches.iter().map(|it| (it.first_offset, it.last_offset, it.acknowledge_types.as_slice()));
+    let fields = batches
+        .iter()
+        .map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types.as_slice()));
     (!batches.is_empty()).then(|| (id, parse(fields, is_renew_ack)))
 }
 

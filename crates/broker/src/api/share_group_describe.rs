@@ -97,7 +97,7 @@ async fn fill(group: DescribedShareGroup, access: &Access, image: &Image) -> Res
                 .with_client_id(str_bytes(&metadata.client_id))
                 .with_client_host(str_bytes(&metadata.client_host))
                 .with_subscribed_topic_names(
-                    metadata.topic_names.iter().map(|it| TopicName(borrowed_str_bytes(it))).collect(),
+                    metadata.topic_names.iter().map(|name| TopicName(borrowed_str_bytes(name))).collect(),
                 )
                 .with_assignment(Assignment::default().with_topic_partitions(topics)),
         );

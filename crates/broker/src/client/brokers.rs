@@ -83,7 +83,8 @@ impl<S: Borrow<Connector>> Client<S> {
 
     /// The addresses of the brokers, and then the other bootstrap addresses.
     fn known(&self) -> Vec<String> {
-        let stated = self.bootstrap.iter().filter(|stated| !self.brokers.values().any(|it| it == *stated));
+        let stated =
+            self.bootstrap.iter().filter(|stated| !self.brokers.values().any(|broker| broker == *stated));
         self.brokers.values().chain(stated).cloned().collect()
     }
 

@@ -165,8 +165,9 @@ fn check_protocol_map(values: &Values) -> Option<ConfigError> {
 /// Settings for a listener that only the protocol map has may be meant for another node, or for a listener with another name.
 fn note_unopened(values: &Values, warnings: &mut Vec<Warning>) {
     let listeners = values.value("listeners").and_then(listener::parse_list).unwrap_or_default();
-    let is_open =
-        |name: &str| name == quorum::listener_name(values) || listeners.iter().any(|it| it.name == name);
+    let is_open = |name: &str| {
+        name == quorum::listener_name(values) || listeners.iter().any(|listener| listener.name == name)
+    };
     for (scope, name, Stated { value, source }) in
         values.scoped().filter(|(scope, ..)| !is_open(&scope.listener))
     {

@@ -124,7 +124,10 @@ mod tests {
     fn without_a_url_the_store_is_in_the_first_data_directory_and_options_have_no_effect() {
         let (config, warnings) = parsed(&[("log.dirs", "/a/,/b"), ("rsm.config.chunk.size", "4")]).unwrap();
         assert_eq!(config.tier().store().location(), "file:///a/.remote");
-        assert!(warnings.iter().any(|it| it.to_string().contains("rsm.config.chunk.size")), "{warnings:?}");
+        assert!(
+            warnings.iter().any(|warning| warning.to_string().contains("rsm.config.chunk.size")),
+            "{warnings:?}"
+        );
     }
 
     #[test]

@@ -320,7 +320,8 @@ impl ControllerActor {
             PeerReport::Ended { node, incarnation } => (node, incarnation, SessionEvent::StreamEnded),
         };
         let node = NodeId(node as i32);
-        let registered = self.state.borrow().image().broker(node).map(|it| (it.incarnation, it.epoch));
+        let registered =
+            self.state.borrow().image().broker(node).map(|broker| (broker.incarnation, broker.epoch));
         if let Some((_, broker_epoch)) = registered.filter(|(registered, _)| *registered == incarnation) {
             self.step(Event::Session { node, broker_epoch, event });
         }

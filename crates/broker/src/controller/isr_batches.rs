@@ -92,7 +92,7 @@ mod tests {
                 match request {
                     Request::AlterPartitions { changes } => {
                         sizes.lock().push(changes.len());
-                        Ok(Response::Items(changes.iter().map(|it| decide(it.partition)).collect()))
+                        Ok(Response::Items(changes.iter().map(|change| decide(change.partition)).collect()))
                     }
                     _ => {
                         sizes.lock().push(1);

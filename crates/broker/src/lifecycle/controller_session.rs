@@ -35,7 +35,7 @@ pub(crate) async fn run(
         let registered = images
             .borrow_and_update()
             .broker(controller.node())
-            .map(|it| (it.epoch, it.fenced && !it.shutting_down));
+            .map(|broker| (broker.epoch, broker.fenced && !broker.shutting_down));
         let Some((epoch, fenced)) = registered else { return };
         if epoch != controller.broker_epoch() {
             return;

@@ -181,7 +181,12 @@ impl PeerContext {
 
     /// Whether the process is registered as that node, or has been admitted and may be about to register.
     pub fn knows(&self, node: u64, incarnation: Uuid) -> bool {
-        if self.image.borrow().broker(NodeId(node as i32)).is_some_and(|it| it.incarnation == incarnation) {
+        if self
+            .image
+            .borrow()
+            .broker(NodeId(node as i32))
+            .is_some_and(|broker| broker.incarnation == incarnation)
+        {
             return true;
         }
         let member = self.processes.borrow().member_of(node, incarnation).cloned();

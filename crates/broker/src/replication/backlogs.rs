@@ -111,8 +111,9 @@ impl Backlogs {
             return;
         }
         let appends = self.backlogs.values().filter_map(|backlog| backlog.rest.as_ref());
-        let outdated = appends
-            .filter(|it| epoch_of(it.partition).is_none_or(|epoch| epoch > it.message.id.leader_epoch));
+        let outdated = appends.filter(|append| {
+            epoch_of(append.partition).is_none_or(|epoch| epoch > append.message.id.leader_epoch)
+        });
         for partition in Vec::from_iter(outdated.map(|append| append.partition)) {
             self.remove(partition);
         }

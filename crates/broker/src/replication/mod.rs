@@ -112,7 +112,7 @@ impl Connections {
         let node = peer.node;
         let epoch = peer.broker_epoch;
         let mut images = self.images.clone();
-        let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|it| it.epoch >= epoch);
+        let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|broker| broker.epoch >= epoch);
         let registered =
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
         let registered = clock::timeout_at(deadline, registered);

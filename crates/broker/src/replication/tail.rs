@@ -63,7 +63,7 @@ impl TailMemory {
         match rest {
             Some(_) => bytes.extend_from_slice(header),
             None => {
-                for piece in batches.iter().flat_map(|it| &it.bytes) {
+                for piece in batches.iter().flat_map(|batch| &batch.bytes) {
                     bytes.extend_from_slice(piece);
                 }
             }

@@ -137,7 +137,7 @@ impl Purger {
             let total = last.map_or(0, |last| last.saturating_add(1));
             // The topic may have grown during the survey.
             if let Some(topic) =
-                context.controller.image().topic(id).filter(|it| it.partition_count() < total)
+                context.controller.image().topic(id).filter(|topic| topic.partition_count() < total)
             {
                 warn!(
                     "the remote storage has partitions that this cluster has lost with a backup or a recovery: \

@@ -206,7 +206,8 @@ async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) 
         return Ok(());
     }
     // Another request may have tiered the topic meanwhile.
-    if context.controller.current_image(deadline).await?.topic(topic).is_some_and(|it| it.uses_store()) {
+    if context.controller.current_image(deadline).await?.topic(topic).is_some_and(|topic| topic.uses_store())
+    {
         Ok(())
     } else {
         Err(TierError::UnknownObjects(folder))

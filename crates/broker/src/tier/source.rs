@@ -108,10 +108,9 @@ impl Source {
 
     /// Fails as long as the corrupt records at `offset` may still be repaired.
     fn await_repair(&mut self, led: &LedPartition, now: &Snapshot, offset: Offset) -> Result<(), TierError> {
-        let all_run = now
-            .topic
-            .partition(led.index)
-            .is_some_and(|it| it.replicas.iter().all(|node| now.image.serves(it, *node)));
+        let all_run = now.topic.partition(led.index).is_some_and(|partition| {
+            partition.replicas.iter().all(|node| now.image.serves(partition, *node))
+        });
         let is_missing = all_run && now.view.corrupt_code(offset) == ErrorCode::CorruptMessage;
         let known = self.missing.filter(|(known, _)| *known == offset);
         self.missing = is_missing.then(|| known.unwrap_or((offset, clock::now())));

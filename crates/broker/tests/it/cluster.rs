@@ -364,7 +364,9 @@ fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
         nodes.push(start(empty.path(), &voters, 3).await);
         wait_for_isr(&nodes[2], "t", 3).await;
         // First the new directory has no vote. Then it gets that of the lost one.
-        let ids = |replicas: &[ReplicaState]| replicas.iter().map(|it| it.replica_id.0).collect::<Vec<_>>();
+        let ids = |replicas: &[ReplicaState]| {
+            replicas.iter().map(|replica| replica.replica_id.0).collect::<Vec<_>>()
+        };
         eventually(
             async || describe_quorum(&nodes[0]).await,
             |quorum| {

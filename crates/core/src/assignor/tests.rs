@@ -44,11 +44,11 @@ impl Group {
 
     /// Assigns, checks that each subscribed partition has exactly one member, and returns how many partitions left their members.
     fn assign(&mut self, assignor: Assignor) -> usize {
-        let members = self.members.iter().map(|it| Member {
-            id: &it.id,
-            instance_id: it.instance_id.as_deref(),
-            topics: &it.topics,
-            target: &it.target,
+        let members = self.members.iter().map(|member| Member {
+            id: &member.id,
+            instance_id: member.instance_id.as_deref(),
+            topics: &member.topics,
+            target: &member.target,
         });
         let targets = assignor.assign(&members.collect::<Vec<_>>(), &self.partitions);
         assert_eq!(targets.len(), self.members.len());
@@ -61,8 +61,10 @@ impl Group {
             member.target = target;
         }
         assigned.sort_unstable();
-        let subscribed =
-            self.partitions.iter().filter(|(id, _)| self.members.iter().any(|it| it.topics.contains(id)));
+        let subscribed = self
+            .partitions
+            .iter()
+            .filter(|(id, _)| self.members.iter().any(|member| member.topics.contains(id)));
         let all = subscribed.flat_map(|(id, count)| (0..*count as i32).map(|index| (*id, index)));
         assert_eq!(assigned, all.collect::<Vec<_>>());
         moved

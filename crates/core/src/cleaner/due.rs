@@ -110,7 +110,7 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let is_old = |it: &SegmentFacts| rules.min_lag_ms == 0 || now.since(it.max_timestamp) >= rules.min_lag_ms;
     let cleanable = rest.iter().take_while(|it| it.next <= log.stable && is_old(it)).count();
     let (dirty, uncleanable) = rest.split_at(cleanable);
-    let bytes = |segments: &[SegmentFacts]| segments.iter().map(|it| it.bytes).sum::<u64>();
+    let bytes = |segments: &[SegmentFacts]| segments.iter().map(|segment| segment.bytes).sum::<u64>();
     let dirty_bytes = bytes(dirty);
     let total = bytes(clean) + bytes(dirty);
 

@@ -108,7 +108,8 @@ impl Log {
     /// The offsets and sequences of a producer's last data batches or markers.
     fn last_batches(&self, producer: ProducerId, is_control: bool, count: usize) -> Vec<(Offset, Sequence)> {
         let headers = self.batches.iter().rev().map(|batch| batch.header);
-        let own = headers.filter(|it| it.producer_id == producer && it.is_control() == is_control);
+        let own =
+            headers.filter(|header| header.producer_id == producer && header.is_control() == is_control);
         own.map(|it| (it.base_offset, it.last_sequence())).take(count).collect()
     }
 
@@ -183,8 +184,8 @@ proptest! {
         log.aborted = Aborted::default();
         prop_assert_eq!(log.records().len(), written.table().len());
         let headers = Vec::from_iter(log.batches.iter().map(|batch| batch.header));
-        prop_assert!(headers.iter().all(|it| it.is_control() || !it.is_transactional()));
-        prop_assert!(headers.iter().all(|it| !it.producer_id.is_some() || live.contains(&it.producer_id)));
+        prop_assert!(headers.iter().all(|header| header.is_control() || !header.is_transactional()));
+        prop_assert!(headers.iter().all(|header| !header.producer_id.is_some() || live.contains(&header.producer_id)));
         prop_assert!(live.iter().all(|id| log.last_batches(*id, true, 2).len() < 2));
         let is_gap = |at: usize| headers[at].is_empty() && !headers[at].producer_id.is_some();
         for at in (1..headers.len()).filter(|at| is_gap(at - 1) && is_gap(*at)) {

@@ -201,7 +201,8 @@ pub(crate) fn check_remaining_brokers(image: &Image, node: NodeId) -> Result<(),
     if !image.is_broker(node) {
         return Ok(());
     }
-    let brokers = image.brokers().filter(|it| it.node != node && !image.is_leaving(it.node)).count();
+    let brokers =
+        image.brokers().filter(|broker| broker.node != node && !image.is_leaving(broker.node)).count();
     if brokers == 0 {
         return Err(NodeError::LastBroker { node });
     }

@@ -197,8 +197,9 @@ pub(super) fn without_early_settings(
             .iter()
             .any(|start| change.name.starts_with(start))
     };
-    changes.retain(|it| {
-        !(is_of_tier(it) && table.get(&it.name).is_ok_and(|def| def.default == it.value.as_deref()))
+    changes.retain(|change| {
+        !(is_of_tier(change)
+            && table.get(&change.name).is_ok_and(|def| def.default == change.value.as_deref()))
     });
     if changes.iter().any(is_of_tier) {
         Err(too_low.into())

@@ -98,7 +98,9 @@ fn commands_that_were_rejected_have_no_effect() {
         set(1, "outdated", Some("first")),
         set(2, "of no topic", None),
     ]);
-    let topics = Vec::from_iter(image.topics().map(|it| (it.id, it.partition_count(), &*it.configs["name"])));
+    let topics = Vec::from_iter(
+        image.topics().map(|topic| (topic.id, topic.partition_count(), &*topic.configs["name"])),
+    );
     assert_eq!(topics, [(TopicId(Uuid::from_u128(1)), 2, "second")]);
 }
 

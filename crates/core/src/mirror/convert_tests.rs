@@ -90,7 +90,7 @@ impl Source {
                 );
                 at = Position { end: batch.header.next_offset(), epoch: source_epoch(&batch) };
                 let original =
-                    self.batches.iter().find(|it| it.header.next_offset() == at.end && at.end > start);
+                    self.batches.iter().find(|batch| batch.header.next_offset() == at.end && at.end > start);
                 assert_eq!(at.epoch, original.map_or(LeaderEpoch::NONE, |it| it.header.leader_epoch));
             }
             assert_eq!(at, next, "a new leader finds the position in the log");

@@ -80,7 +80,8 @@ pub struct DefaultFactor {
 
 /// A warning for each kind of topic that cannot be created once this broker and all other leaving ones have left.
 pub fn unmet_defaults(image: &Image, node: NodeId, factors: &[DefaultFactor]) -> Vec<String> {
-    let brokers = image.brokers().filter(|it| it.node != node && !image.is_leaving(it.node)).count();
+    let brokers =
+        image.brokers().filter(|broker| broker.node != node && !image.is_leaving(broker.node)).count();
     let is_unmet = |factor: &&DefaultFactor| {
         image.is_broker(node)
             && factor.replicas > brokers

@@ -18,7 +18,8 @@ pub struct ShortTopic {
 impl InternalFactors {
     /// The replicas that the brokers which run and stay can give a topic; 0 unless it is internal.
     pub fn wanted(&self, image: &Image, topic: &str) -> usize {
-        let brokers = image.brokers().filter(|it| it.is_active() && !image.is_leaving(it.node)).count();
+        let brokers =
+            image.brokers().filter(|broker| broker.is_active() && !image.is_leaving(broker.node)).count();
         self.0.iter().find(|(name, _)| *name == topic).map_or(0, |(_, factor)| brokers.min(*factor))
     }
 

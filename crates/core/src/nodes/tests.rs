@@ -36,8 +36,10 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
     let mut next = layout.clone();
     let mut freed = vec![];
     for planned in &plan.moves {
-        let partition =
-            next.partitions.iter_mut().find(|it| (it.topic, it.index) == (planned.topic, planned.index));
+        let partition = next
+            .partitions
+            .iter_mut()
+            .find(|partition| (partition.topic, partition.index) == (planned.topic, planned.index));
         let partition = partition.unwrap();
         assert_eq!(partition.replicas, planned.from);
         assert_eq!(BTreeSet::from_iter(&planned.to).len(), planned.to.len(), "{planned:?}");
@@ -72,8 +74,12 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
 
 /// For each broker, how many of the chosen partitions have it among their first `places` replicas.
 fn counts(layout: &Layout, places: usize, is_chosen: impl Fn(&Placed) -> bool) -> Vec<usize> {
-    let has = |node: &NodeId, partition: &Placed| partition.replicas.iter().take(places).any(|it| it == node);
-    let count = |node| layout.partitions.iter().filter(|it| is_chosen(it) && has(node, it)).count();
+    let has = |node: &NodeId, partition: &Placed| {
+        partition.replicas.iter().take(places).any(|replica| replica == node)
+    };
+    let count = |node| {
+        layout.partitions.iter().filter(|partition| is_chosen(partition) && has(node, partition)).count()
+    };
     layout.hosts.keys().map(count).collect()
 }
 
@@ -120,7 +126,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
             });
             let partitions: Vec<Placed> = placed.collect();
             let hosts = (1..).map(NodeId).zip(&hosts).map(|(node, &(role, rack, others, spare_logs))| {
-                let own: u64 = partitions.iter().filter(|it| it.replicas.contains(&node)).map(|it| it.bytes).sum();
+                let own: u64 = partitions.iter().filter(|partition| partition.replicas.contains(&node)).map(|partition| partition.bytes).sum();
                 let space = others.map(|others| Space { total: DISK, free: (DISK - own).saturating_sub(others) });
                 (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs })
             });
@@ -263,7 +269,7 @@ proptest! {
         let next = after(&layout, &plan(&layout, true));
         let is_unlimited = |host: &&Host| host.role == Role::Available && host.space.is_none() && host.spare_logs.is_none();
         let least = layout.hosts.values().filter(is_unlimited).count().min(3);
-        for partition in next.partitions.iter().filter(|it| it.topic == internal && it.mobility == Mobility::Free) {
+        for partition in next.partitions.iter().filter(|partition| partition.topic == internal && partition.mobility == Mobility::Free) {
             prop_assert!(partition.replicas.len() >= least, "{partition:?}");
         }
     }

@@ -185,8 +185,9 @@ impl ProducerTable {
         let end = Offset(fields.end);
         let producers = fields.producers.into_iter().map(|producer| producer.into_entry(end));
         let producers = producers.collect::<Result<BTreeMap<_, _>, _>>()?;
-        let transactions =
-            fields.transactions.map_or(Some(Transactions::default()), |it| it.into_transactions(end));
+        let transactions = fields
+            .transactions
+            .map_or(Some(Transactions::default()), |transaction| transaction.into_transactions(end));
         let transactions = transactions
             .filter(|transactions| transactions.open.keys().all(|id| producers.contains_key(id)))
             .ok_or(SnapshotError::Inconsistent("its transactions contradict its end or its producers"))?;

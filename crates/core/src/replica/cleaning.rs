@@ -29,7 +29,7 @@ impl Replica {
     /// The end of the records that precede the last unclean election. Records that followed them may be lost.
     pub fn end_before_unclean_election(&self) -> Offset {
         let log = &self.shared.log;
-        let unclean = self.partition().map(|it| it.last_unclean_epoch);
+        let unclean = self.partition().map(|partition| partition.last_unclean_epoch);
         let before = unclean.and_then(|epoch| log.epochs.end_of(LeaderEpoch(epoch.0 - 1), log.end));
         before.map_or(Offset::ZERO, |before| before.end)
     }

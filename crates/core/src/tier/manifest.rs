@@ -229,7 +229,10 @@ impl Manifest {
         };
         let Manifest { start, end, origins, objects, epochs, .. } = &manifest;
         require(fields.is_empty() && start <= end, "end")?;
-        require(objects.iter().all(|it| it.next <= *end && it.origin as usize <= origins.len()), "object")?;
+        require(
+            objects.iter().all(|object| object.next <= *end && object.origin as usize <= origins.len()),
+            "object",
+        )?;
         require(objects.is_sorted_by(|one, next| one.next <= next.first), "order of objects")?;
         require(epochs.is_sorted_by(|one, next| one.epoch < next.epoch && one.start < next.start), "epoch")?;
         Ok(manifest)

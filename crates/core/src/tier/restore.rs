@@ -51,7 +51,8 @@ impl StoredTopic {
         self.offsets = self.offsets.saturating_add(manifest.end.0.abs_diff(manifest.start.0));
         self.bytes = self.bytes.saturating_add(manifest.bytes());
         let origins = manifest.objects.iter().filter_map(|object| manifest.origin_of(object));
-        self.reads_from.extend(origins.filter(|it| !it.is_owned).map(|it| it.prefix.cluster.clone()));
+        self.reads_from
+            .extend(origins.filter(|origin| !origin.is_owned).map(|origin| origin.prefix.cluster.clone()));
     }
 
     /// Lifts the limits that the topic would inherit from its new cluster, and returns the changed settings. The old cluster's defaults
@@ -176,7 +177,7 @@ mod tests {
                     Manifest::decode(&manifest.restored(prefix(cluster), takes_over).encode()).unwrap();
                 names.push(copy(&mut manifest));
             }
-            assert_eq!(Vec::from_iter(manifest.objects.iter().map(|it| manifest.name_of(it))), names);
+            assert_eq!(Vec::from_iter(manifest.objects.iter().map(|object| manifest.name_of(object))), names);
             assert!(manifest.garbage_among(names.clone()).is_empty());
             manifest.trim(manifest.end);
             assert_eq!(manifest.garbage_among(names.clone()), names[owned_from..]);

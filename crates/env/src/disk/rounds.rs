@@ -138,7 +138,7 @@ mod tests {
             rounds.write(&pool, Box::new(write))
         };
         let outcomes = join_all((0..6).map(write)).await;
-        let errors = Vec::from_iter(outcomes.into_iter().map(|it| it.err()?.raw_os_error()));
+        let errors = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.err()?.raw_os_error()));
         assert_eq!(errors, [None, Some(1), None, None, Some(4), None]);
         ran.lock().sort();
         assert_eq!(*ran.lock(), [0, 1, 2, 3, 4, 5]);

@@ -147,8 +147,10 @@ impl Backend {
             match got.payload {
                 GetResultPayload::File(file, _) => {
                     // Allocated here, since the allocator would keep freed memory for each of the many blocking threads.
-                    let buffers =
-                        parts.iter().map(|it| Vec::with_capacity((it.end - it.start) as usize)).collect();
+                    let buffers = parts
+                        .iter()
+                        .map(|part| Vec::with_capacity((part.end - part.start) as usize))
+                        .collect();
                     task::blocking("read an object", move || read(&file, parts, buffers)).await
                 }
                 GetResultPayload::Stream(body) => receive(body, parts).await,

@@ -34,7 +34,7 @@ impl FoundCleaning {
         if let Some(start) = self.checkpoint.restart_at {
             let suffixes = [LOG_SUFFIX, INDEX_SUFFIX, SNAPSHOT_SUFFIX];
             let is_of_records =
-                |name: &str| suffixes.iter().any(|it| SegmentName::parse_with(name, it).is_some());
+                |name: &str| suffixes.iter().any(|suffix| SegmentName::parse_with(name, suffix).is_some());
             remove_files(open, entries, is_of_records).await?;
             open.last_shutdown = LastShutdown::Unclean { flushed: start };
             open.high_watermark = start;

@@ -173,7 +173,8 @@ impl PartitionLog {
         if self.files.disk.cache_stats().failed_write_backs == 0 {
             return Ok(());
         }
-        let Some(segment) = self.segments.iter().find(|it| it.file().has_failed_write_back()) else {
+        let Some(segment) = self.segments.iter().find(|segment| segment.file().has_failed_write_back())
+        else {
             return Ok(());
         };
         Err(self.files.failed(

@@ -137,7 +137,9 @@ impl LogOpener {
         };
         let mut segments = self.recover_segments(&files, trusted).await?;
         if self.open.expect_written(&segments) {
-            let files = Vec::from_iter(segments.iter().map(|it| (it.segment.base(), it.segment.size())));
+            let files = Vec::from_iter(
+                segments.iter().map(|segment| (segment.segment.base(), segment.segment.size())),
+            );
             self.report.corrupt.clear();
             segments = self.recover_segments(&files, trusted).await?;
         }

@@ -96,7 +96,7 @@ impl Segment {
             // No entry leads to records at the end, if they were lost when the index was made.
             let entries = state.index.as_mut().map(|index| &mut index.entries);
             if let Some(entries) =
-                entries.filter(|it| it.last().is_none_or(|last| u64::from(last.position) < position))
+                entries.filter(|entry| entry.last().is_none_or(|last| u64::from(last.position) < position))
             {
                 entries.push(entry(self.base(), first, position, state.max_ts));
             }

@@ -59,7 +59,10 @@ impl Leaders {
                 error.keep_in(&mut worst);
             }
             leaders.0.extend(
-                topic.partitions.iter().map(|it| ((name.clone(), it.partition_index), it.leader_id.0)),
+                topic
+                    .partitions
+                    .iter()
+                    .map(|partition| ((name.clone(), partition.partition_index), partition.leader_id.0)),
             );
         }
         Ok((leaders, worst))

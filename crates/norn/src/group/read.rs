@@ -117,7 +117,9 @@ macro_rules! describe_with {
                     id: member.member_id.to_string(),
                     host: member.client_host.to_string(),
                     client: member.client_id.to_string(),
-                    partitions: topics.flat_map(|it| partitions(&it.topic_name, &it.partitions)).collect(),
+                    partitions: topics
+                        .flat_map(|topic| partitions(&topic.topic_name, &topic.partitions))
+                        .collect(),
                 }
             });
             let (state, assignor) = (group.group_state.to_string(), group.assignor_name.to_string());

@@ -203,7 +203,7 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
         }
         let topics = only(answer).topics;
         let is_promoted = !topics.is_empty()
-            && topics.iter().all(|it| matches!(it.state, TopicState::Promoted | TopicState::Forced));
+            && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
         let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };
         if deadline.is_some_and(|deadline| deadline <= clock::now()) {
             return Err(Failed::because(format!("timed out; repeat the command to go on\n{waits}")));

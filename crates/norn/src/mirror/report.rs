@@ -19,7 +19,8 @@ pub(super) fn status(status: &MirrorStatus) -> String {
         .last_contact_ms
         .map_or("no contact yet".to_owned(), |ms| format!("last contact {} s ago", ms / 1000));
     let mut facts = vec![format!("topics {}", options.topics)];
-    let is_copying = status.topics.iter().any(|it| matches!(it.state, TopicState::New | TopicState::Copying));
+    let is_copying =
+        status.topics.iter().any(|topic| matches!(topic.state, TopicState::New | TopicState::Copying));
     facts.extend(is_copying.then(|| format!("offsets of {}", count(status.groups, "group"))));
     facts.extend(options.acls.then(|| count(status.acls, "ACL")));
     facts.extend(options.rate.map(|rate| format!("at most {}/s", size(rate))));
@@ -28,9 +29,9 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     let halts = status
         .topics
         .iter()
-        .filter_map(|it| Some(format!("halted: topic {}: {}", it.name, it.halt.as_ref()?)));
+        .filter_map(|topic| Some(format!("halted: topic {}: {}", topic.name, topic.halt.as_ref()?)));
     let promoted =
-        status.topics.iter().filter(|it| matches!(it.state, TopicState::Promoted | TopicState::Forced));
+        status.topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
     let notes = halts
         .chain(promoted.flat_map(missing))
         .chain(status.errors.iter().map(|error| format!("error: {error}")))

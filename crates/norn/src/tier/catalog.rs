@@ -61,9 +61,9 @@ impl Catalog {
             for error in catalog.errors.drain(..) {
                 warn(&error);
             }
-            catalog.topics.retain(|it| named.iter().any(|word| is_called(it, word)));
+            catalog.topics.retain(|topic| named.iter().any(|word| is_called(topic, word)));
         }
-        match named.iter().find(|word| !catalog.topics.iter().any(|it| is_called(it, word))) {
+        match named.iter().find(|word| !catalog.topics.iter().any(|topic| is_called(topic, word))) {
             Some(word) => Err(missing(&format!("topic {word}"))),
             None if catalog.topics.is_empty() && catalog.errors.is_empty() => Err(missing("topics")),
             None => Ok(catalog),

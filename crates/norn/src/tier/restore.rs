@@ -63,7 +63,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
     let client = &mut asked.at.connect().await?;
     let Catalog { mut topics, mut errors } = Catalog::select(client, &asked.from, &asked.topics).await?;
     // A new cluster may have the id of the old one.
-    topics.retain(|it| !it.is_own);
+    topics.retain(|topic| !topic.is_own);
     if topics.is_empty() && errors.is_empty() {
         return Err(Failed::because("these topics are this cluster's own, or it is deleting them"));
     }
@@ -76,7 +76,8 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
     for namesakes in topics.chunk_by(|one, other| one.topic.name == other.topic.name) {
         let name = printable(&namesakes[0].topic.name);
         let [found] = namesakes else {
-            let ids = Vec::from_iter(namesakes.iter().map(|it| it.source.topic_id.to_string())).join(", ");
+            let ids = Vec::from_iter(namesakes.iter().map(|namesake| namesake.source.topic_id.to_string()))
+                .join(", ");
             errors.push(format!("the store has several topics {name}: compare them in `norn tier list`, and name one of {ids}"));
             continue;
         };

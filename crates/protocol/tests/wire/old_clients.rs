@@ -143,8 +143,11 @@ fn fetch_0_to_3() {
 #[test]
 fn list_offsets_0() {
     let list: ListOffsetsRequest = request(ApiKey::ListOffsets, 0).decode_body().unwrap();
-    let asked: Vec<_> =
-        list.topics[0].partitions.iter().map(|it| (it.partition_index, it.timestamp)).collect();
+    let asked: Vec<_> = list.topics[0]
+        .partitions
+        .iter()
+        .map(|partition| (partition.partition_index, partition.timestamp))
+        .collect();
     assert_eq!(asked, [(7, -2), (8, -1)]);
     let partitions = [(7, 0, 41), (8, 6, -1)].map(|(index, error, offset)| {
         ListOffsetsPartitionResponse::default()

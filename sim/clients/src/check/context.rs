@@ -269,7 +269,9 @@ impl CheckContext {
         let Some(causes) = &self.causes else { return limit };
         let mut at = span.sent;
         // Backwards, since the next fault may begin before the cluster has recovered from the last.
-        while let Some(cause) = causes.spans.iter().find(|it| *it.span.start() < at && at <= *it.span.end()) {
+        while let Some(cause) =
+            causes.spans.iter().find(|span| *span.span.start() < at && at <= *span.span.end())
+        {
             at = *cause.span.start();
         }
         self.known_when_recovered(at.saturating_sub(Duration::from_nanos(1)))

@@ -106,7 +106,7 @@ impl<'a> Log<'a> {
         let declared = ctx
             .declared_losses
             .iter()
-            .filter(|it| *it.topic == *tp.topic && [it.partition, ANY].contains(&tp.partition));
+            .filter(|loss| *loss.topic == *tp.topic && [loss.partition, ANY].contains(&tp.partition));
         let firsts = declared
             .filter(|it| *it.span.start() <= to && from <= *it.span.end())
             .map(|it| it.first)

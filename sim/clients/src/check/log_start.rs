@@ -49,7 +49,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     starts
         .into_iter()
         .filter(|(tp, _)| {
-            !ctx.declared_losses.iter().any(|it| *it.topic == *tp.topic && it.partition == tp.partition)
+            !ctx.declared_losses.iter().any(|loss| *loss.topic == *tp.topic && loss.partition == tp.partition)
         })
         .flat_map(|(tp, starts)| decreases(tp, starts, observations.remove(tp).unwrap_or_default()))
         .collect()

@@ -133,7 +133,8 @@ impl<'a> Starts<'a> {
         let starts = self.0.get(tp)?;
         let (sent, start) = starts.get(starts.partition_point(|(sent, _)| *sent < span.done))?;
         let mut isolations = ctx.isolations.iter().map(|(_, isolation)| isolation);
-        let was_isolated = isolations.any(|it| it.start() <= sent && span.sent <= *it.end());
+        let was_isolated =
+            isolations.any(|isolation| isolation.start() <= sent && span.sent <= *isolation.end());
         (ctx.single_broker || !was_isolated).then_some(*start)
     }
 }

@@ -64,9 +64,11 @@ impl StoreFacts {
             let mut starts = self
                 .local_starts
                 .iter()
-                .filter(|it| it.at <= span.done && route.broker.is_none_or(|own| own == it.broker));
-            starts.any(|it| {
-                it.partition == partition && offset < it.start && [&it.topic, &it.topic_id].contains(&topic)
+                .filter(|start| start.at <= span.done && route.broker.is_none_or(|own| own == start.broker));
+            starts.any(|start| {
+                start.partition == partition
+                    && offset < start.start
+                    && [&start.topic, &start.topic_id].contains(&topic)
             })
         };
         let waits = route.needs.iter().filter_map(|need| match need {

@@ -186,10 +186,9 @@ impl Group {
             }
             MemberStep::Rebalancing => {
                 let last = undisturbed()?;
-                let alive = self
-                    .renewals
-                    .values()
-                    .filter(|it| it.generation == generation && span.done < it.sent + it.session);
+                let alive = self.renewals.values().filter(|renewal| {
+                    renewal.generation == generation && span.done < renewal.sent + renewal.session
+                });
                 let is_complete = self.size == Some((generation, alive.count()));
                 let is_asked_for = self.changes.values().any(|ended| *ended >= last.sent);
                 return (is_complete && !is_asked_for).then(|| "was told of a rebalance".to_owned());

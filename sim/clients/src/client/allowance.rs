@@ -65,7 +65,7 @@ fn is_transactional(request: &dyn Any) -> bool {
 /// The first heartbeat of all creates the topic of the state.
 fn needs_share_state(request: &dyn Any) -> bool {
     let is_shared =
-        |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|it| it.starts_with(GROUP_PREFIX));
+        |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|name| name.starts_with(GROUP_PREFIX));
     request.downcast_ref().is_some_and(is_shared)
         || request.is::<ShareGroupHeartbeatRequest>()
         || request.is::<DescribeShareGroupOffsetsRequest>()

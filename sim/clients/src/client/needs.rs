@@ -46,10 +46,9 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
         for topic in &fetch.topics {
             let name = name_or_id(&topic.topic, topic.topic_id);
             needs.extend(
-                topic
-                    .partitions
-                    .iter()
-                    .map(|it| Subject::Record(name.clone(), it.partition, it.fetch_offset)),
+                topic.partitions.iter().map(|partition| {
+                    Subject::Record(name.clone(), partition.partition, partition.fetch_offset)
+                }),
             );
             needs.extend(
                 topic.partitions.iter().map(|it| partition(&topic.topic, topic.topic_id, it.partition)),
@@ -57,8 +56,13 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
         }
     } else if let Some(list) = request.downcast_ref::<ListOffsetsRequest>() {
         for topic in &list.topics {
-            let searches = topic.partitions.iter().filter(|it| matches!(it.timestamp, 0.. | MAX_TIMESTAMP));
-            needs.extend(searches.map(|it| Subject::Search(topic.name.to_string(), it.partition_index)));
+            let searches = topic
+                .partitions
+                .iter()
+                .filter(|partition| matches!(partition.timestamp, 0.. | MAX_TIMESTAMP));
+            needs.extend(
+                searches.map(|search| Subject::Search(topic.name.to_string(), search.partition_index)),
+            );
             needs.extend(
                 topic.partitions.iter().map(|it| partition(&topic.name, Uuid::nil(), it.partition_index)),
             );
@@ -67,8 +71,12 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
         needs.push(Subject::Cluster);
     }
     for topic in request.downcast_ref::<OffsetForLeaderEpochRequest>().iter().flat_map(|it| &it.topics) {
-        needs
-            .extend(topic.partitions.iter().map(|it| Subject::Search(topic.topic.to_string(), it.partition)));
+        needs.extend(
+            topic
+                .partitions
+                .iter()
+                .map(|partition| Subject::Search(topic.topic.to_string(), partition.partition)),
+        );
     }
     needs
 }
@@ -96,12 +104,12 @@ pub fn narrowed(route: &Route, partition: Subject) -> Route {
 pub fn of_error(response: &dyn Any, error: i16) -> Vec<Subject> {
     let mut failed = vec![];
     for topic in response.downcast_ref::<ProduceResponse>().iter().flat_map(|it| &it.responses) {
-        let parts = topic.partition_responses.iter().filter(|it| it.error_code == error);
-        failed.extend(parts.map(|it| partition(&topic.name, topic.topic_id, it.index)));
+        let parts = topic.partition_responses.iter().filter(|response| response.error_code == error);
+        failed.extend(parts.map(|part| partition(&topic.name, topic.topic_id, part.index)));
     }
     for topic in response.downcast_ref::<FetchResponse>().iter().flat_map(|it| &it.responses) {
-        let parts = topic.partitions.iter().filter(|it| it.error_code == error);
-        failed.extend(parts.map(|it| partition(&topic.topic, topic.topic_id, it.partition_index)));
+        let parts = topic.partitions.iter().filter(|partition| partition.error_code == error);
+        failed.extend(parts.map(|part| partition(&topic.topic, topic.topic_id, part.partition_index)));
     }
     failed
 }

@@ -35,7 +35,9 @@ pub fn decode_shared(mut bytes: Bytes) -> SharedBatches {
             Some((_, Ok(batch))) => {
                 found.epochs.extend(batch.records.iter().map(|record| (record.offset, batch.leader_epoch)));
                 if attributes & TRANSACTIONAL != 0 {
-                    found.of_transactions.extend(batch.records.iter().filter_map(|it| identify(it).ok()?));
+                    found
+                        .of_transactions
+                        .extend(batch.records.iter().filter_map(|record| identify(record).ok()?));
                 }
             }
         }

@@ -255,7 +255,7 @@ pub async fn fetch_committed(
     }
     let pending = connection.send_at(version, &request).await?;
     let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
-    let answered = response.groups.iter_mut().flat_map(|it| &mut it.topics);
+    let answered = response.groups.iter_mut().flat_map(|group| &mut group.topics);
     for it in answered {
         it.name = name_of(&ids, it.topic_id, &it.name);
     }

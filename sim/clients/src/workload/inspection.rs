@@ -117,7 +117,8 @@ async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), Call
     let (response, _) =
         actor.cluster.call(connection, 1, |_| DescribeLogDirsRequest::default().with_topics(None)).await?;
     let topics = response.results.iter().flat_map(|dir| &dir.topics);
-    let logs = topics.flat_map(|it| it.partitions.iter().map(|part| (&it.name, part.partition_index)));
+    let logs =
+        topics.flat_map(|topic| topic.partitions.iter().map(|part| (&topic.name, part.partition_index)));
     if has_duplicates(logs) {
         actor.unexpected(format!("a log is described in two data directories: {:?}", response.results));
     }

@@ -201,9 +201,12 @@ impl TopicClient {
         let response =
             self.call(&connection, WITH_NAMES, fetch_request(WITH_NAMES, group, None, false)).await;
         let response = self.or_forget(response.filter(|it| errors_in(it).iter().all(|error| *error == 0)))?;
-        let topics =
-            response.groups.iter().flat_map(|it| &it.topics).filter(|it| it.name.as_str() == &*self.topic);
-        let commits = topics.flat_map(|it| &it.partitions).map(|it| {
+        let topics = response
+            .groups
+            .iter()
+            .flat_map(|group| &group.topics)
+            .filter(|it| it.name.as_str() == &*self.topic);
+        let commits = topics.flat_map(|topic| &topic.partitions).map(|it| {
             let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();
             (
                 it.partition_index,

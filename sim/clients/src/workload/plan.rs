@@ -229,8 +229,11 @@ impl Plan {
 
     /// Whether this topic of the plan is created as a tiered one.
     pub fn is_tiered(&self, name: &str) -> bool {
-        let of_transactions =
-            self.transactions.iter().filter(|_| txn_plan::TOPICS.contains(&name)).map(|it| &it.configs);
+        let of_transactions = self
+            .transactions
+            .iter()
+            .filter(|_| txn_plan::TOPICS.contains(&name))
+            .map(|transaction| &transaction.configs);
         let own = self.topics.iter().filter(|topic| topic.name == name).map(|topic| &topic.configs);
         own.chain(of_transactions).any(|configs| configs.contains_key("remote.storage.enable"))
     }

@@ -23,7 +23,7 @@ pub async fn run(actor: &mut Actor) {
     settings(actor).await;
     expect_compacted_offsets(actor).await;
     let topics = topics(actor).await;
-    for topic in actor.plan.topics.iter().filter(|it| !it.auto && !topics.contains_key(&it.name)) {
+    for topic in actor.plan.topics.iter().filter(|topic| !topic.auto && !topics.contains_key(&topic.name)) {
         actor.record(Event::TopicMissing { topic: topic.name.as_str().into(), at: actor.history().now() });
     }
     let is_read_here = |name: &str| {

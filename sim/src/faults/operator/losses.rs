@@ -30,8 +30,13 @@ impl Operator {
         self.log(|log| log.unclean = log.unclean.max(Unclean::OnRequest));
         // The followers return just after their leader has ended.
         let kill = |node: i32, down_ms| injector.inject(Fault::Kill { broker: node as usize - 1, down_ms });
-        let lag =
-            join_all(partition.replicas.iter().filter(|it| **it != leader).map(|it| kill(it.0, lag_ms + 1)));
+        let lag = join_all(
+            partition
+                .replicas
+                .iter()
+                .filter(|replica| **replica != leader)
+                .map(|replica| kill(replica.0, lag_ms + 1)),
+        );
         let lose = async {
             injector.wait_ms(lag_ms).await;
             let elect = async {
@@ -50,8 +55,9 @@ impl Operator {
         let offline = |topic: &Topic| {
             Vec::from_iter(topic.partitions().filter(|(_, it)| it.leader.is_none()).map(|(index, _)| index.0))
         };
-        let mut topics =
-            Vec::from_iter(self.newest.image().topics().map(|it| (it.name.to_string(), offline(it))));
+        let mut topics = Vec::from_iter(
+            self.newest.image().topics().map(|topic| (topic.name.to_string(), offline(topic))),
+        );
         // With the default, a transaction that its coordinator loses would stay open beyond the end of the run.
         let may_lose_transactions = self.injector.brokers[0].setting("transaction.max.timeout.ms").is_some();
         topics.retain(|(topic, offline)| {

@@ -80,15 +80,16 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
     let mut rows = Tasks::new();
     for kinds in KINDS {
         let changes =
-            Vec::from_iter(tape.faults.iter().filter(|it| kinds.contains(&it.fault.kind())).cloned());
+            Vec::from_iter(tape.faults.iter().filter(|fault| kinds.contains(&fault.fault.kind())).cloned());
         rows.spawn(
             format!("operator for {}", kinds[0]),
             Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),
         );
     }
     // These would start work that the final checks do not expect.
-    let may_be_late = tape.faults.iter().any(|it| {
-        ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"].contains(&it.fault.kind())
+    let may_be_late = tape.faults.iter().any(|fault| {
+        ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"]
+            .contains(&fault.fault.kind())
     });
     clock::sleep_until(injector.end + LATE_BY * u32::from(may_be_late)).await;
     let mut findings = vec![];

@@ -154,7 +154,7 @@ impl PartitionTier {
         // In a cluster another replica has what one has lost, unless the operator has given that up.
         let may_be_lost = |offset: Offset| {
             let is_alone = faults.host_keys.len() == 1
-                || faults.declared_losses.iter().any(|it| *it.topic == *topic.name);
+                || faults.declared_losses.iter().any(|loss| *loss.topic == *topic.name);
             let is_damaged = faults.damaged_logs.contains(&(topic.name.to_string(), prefix.partition));
             is_alone
                 && (is_damaged
@@ -245,10 +245,10 @@ impl PartitionTier {
             .verified
             .batches(manifest)
             .filter(|it| only_tiered.contains(&it.base_offset) && it.next_offset() <= start);
-        let mut lasts = batches.filter(|it| {
-            it.producer_id.0 >= 0
-                && !it.is_control()
-                && self.written.is_last_of(it.producer_id, it.base_offset)
+        let mut lasts = batches.filter(|batch| {
+            batch.producer_id.0 >= 0
+                && !batch.is_control()
+                && self.written.is_last_of(batch.producer_id, batch.base_offset)
         });
         lasts.try_for_each(|batch| {
             ensure(producers.ids().any(|id| id == batch.producer_id), COMPLETE, || {
@@ -273,6 +273,6 @@ fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
         || faults.periods.iter().any(|period| period.fault.kind() == "disk-full")
         || image
             .topic(log.topic_id)
-            .and_then(|it| it.partition(PartitionIndex(log.partition)))
+            .and_then(|topic| topic.partition(PartitionIndex(log.partition)))
             .is_some_and(|it| it.last_unclean_epoch != LeaderEpoch::NONE)
 }

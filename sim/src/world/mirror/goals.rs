@@ -35,7 +35,7 @@ pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
         ledger
             .originals
             .get(&(original.id, PartitionIndex(index)))
-            .map_or(0..0, |it| it.start()..it.high_watermark)
+            .map_or(0..0, |original| original.start()..original.high_watermark)
     };
     (0..original.partition_count()).map(of).collect()
 }
@@ -68,7 +68,7 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
         ));
     }
     let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
-    compare_commits(pair, &commits, &Vec::from_iter(contents.iter().map(|it| it.offsets.end)))
+    compare_commits(pair, &commits, &Vec::from_iter(contents.iter().map(|content| content.offsets.end)))
 }
 
 fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {
@@ -167,7 +167,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
             let copied = ledger
                 .copies
                 .get(&(copy.id, PartitionIndex(index)))
-                .and_then(|it| it.local_from)
+                .and_then(|copy| copy.local_from)
                 .unwrap_or_default();
             if copied < *end {
                 pair.fail(

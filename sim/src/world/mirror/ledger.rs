@@ -89,7 +89,7 @@ impl Ledger {
                     let entries = match EndMarker::of_batch(header, bytes) {
                         Some(marker) => vec![Entry::Marker { producer, is_commit: marker.is_commit }],
                         None if header.is_transactional() => {
-                            records.map(|it| Entry::InTransaction(it, producer)).collect()
+                            records.map(|record| Entry::InTransaction(record, producer)).collect()
                         }
                         None => records.map(Entry::Plain).collect(),
                     };

@@ -111,7 +111,7 @@ impl Original {
             (Some(Some(record)), Some(copy)) => is_copy(copy, record),
             (Some(Some(record)), None) => is_replaced.is_some_and(|is_replaced| {
                 is_replaced(record.content.key())
-                    || self.branches.values().any(|it| it.may_be_cleaned(record))
+                    || self.branches.values().any(|branch| branch.may_be_cleaned(record))
             }),
             (Some(None), None) => true,
             _ => false,

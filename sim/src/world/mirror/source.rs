@@ -76,7 +76,10 @@ impl Source {
             exits.filter(|exit| !world::is_explained(exit, &fault_log)).map(|exit| world::unexplained(&exit));
         let findings = self.invariants.findings().into_iter().chain(fault_log.findings.clone()).chain(exits);
         findings
-            .map(|it| Finding { detail: format!("at the source: {}", at_source(&it.detail)), ..it })
+            .map(|finding| Finding {
+                detail: format!("at the source: {}", at_source(&finding.detail)),
+                ..finding
+            })
             .collect()
     }
 }

@@ -119,7 +119,7 @@ impl Keys {
     /// The settings of a client with these credentials. It checks the broker's certificate and address.
     pub(super) fn client_tls(&self, credentials: Option<Credentials>) -> ClientTls {
         let roots = self.with(|state| certificates_of_pem(state.trusted.as_bytes()));
-        let identity = credentials.map(|it| it.identity());
+        let identity = credentials.map(|credential| credential.identity());
         let roots = roots.expect("it was just encoded");
         ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, true).expect("all is valid")
     }

@@ -143,7 +143,9 @@ impl Drill {
     async fn delete_all(&mut self, original: &Image) {
         let restored = || -> Option<TopicId> {
             let mut names = store().snapshot().into_keys().filter_map(|name| ObjectName::parse(&name));
-            names.find(|it| Some(&*it.prefix.cluster) != original.cluster_id()).map(|it| it.prefix.topic_id)
+            names
+                .find(|name| Some(&*name.prefix.cluster) != original.cluster_id())
+                .map(|name| name.prefix.topic_id)
         };
         while let Some(topic) = restored() {
             self.tools.delete(topic.0).await;

@@ -124,8 +124,9 @@ impl Observed {
                 history.record(Event::DeleteRecordsAsked { tp, before: tier.end.0 });
             }
         }
-        let is_new =
-            |topic: &Topic| topic.is_tiered() && before.topic(topic.id).is_none_or(|it| !it.is_tiered());
+        let is_new = |topic: &Topic| {
+            topic.is_tiered() && before.topic(topic.id).is_none_or(|topic| !topic.is_tiered())
+        };
         for topic in image.topics().filter(|topic| is_new(topic)) {
             let own = prefix(image, topic, PartitionIndex(0));
             let unknown = Prefix { topic_id: TopicId(Uuid::from_u128(7)), ..own.clone() };

@@ -141,8 +141,9 @@ async fn records(
     let hides_markers = request.hides_markers;
     let sparse_end = view.compaction.cleaned.sparse_end.max(log.cleaning.reach);
     // The source of a mirror may have cleaned beyond that.
-    let is_copy =
-        || replicas.controller.image().topic(partition.topic_id()).is_some_and(|it| it.origin().is_some());
+    let is_copy = || {
+        replicas.controller.image().topic(partition.topic_id()).is_some_and(|topic| topic.origin().is_some())
+    };
     let is_sparse = offset < sparse_end || (view.compaction.rules.is_some() && is_copy());
     let found = if request.reads_batches && (is_sparse || log.has_empty_batches(offset)) {
         let budgets = &replicas.budgets;

@@ -90,8 +90,10 @@ impl Refusable for OffsetCommitRequest {
     fn refusal(&self, _version: i16, error: ErrorCode) -> OffsetCommitResponse {
         let failed = OffsetCommitResponsePartition::default().with_error_code(error.code());
         let topics = self.topics.iter().map(|topic| {
-            let partitions =
-                topic.partitions.iter().map(|it| failed.clone().with_partition_index(it.partition_index));
+            let partitions = topic
+                .partitions
+                .iter()
+                .map(|partition| failed.clone().with_partition_index(partition.partition_index));
             OffsetCommitResponseTopic::default()
                 .with_topic_id(topic.topic_id)
                 .with_name(topic.name.clone())
@@ -105,8 +107,10 @@ impl Refusable for TxnOffsetCommitRequest {
     fn refusal(&self, _version: i16, error: ErrorCode) -> TxnOffsetCommitResponse {
         let failed = TxnOffsetCommitResponsePartition::default().with_error_code(error.code());
         let topics = self.topics.iter().map(|topic| {
-            let partitions =
-                topic.partitions.iter().map(|it| failed.clone().with_partition_index(it.partition_index));
+            let partitions = topic
+                .partitions
+                .iter()
+                .map(|partition| failed.clone().with_partition_index(partition.partition_index));
             TxnOffsetCommitResponseTopic::default()
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())
@@ -184,8 +188,10 @@ impl Refusable for AlterPartitionReassignmentsRequest {
             .with_error_code(error.code())
             .with_error_message(message(error));
         let topics = self.topics.iter().map(|topic| {
-            let partitions =
-                topic.partitions.iter().map(|it| failed.clone().with_partition_index(it.partition_index));
+            let partitions = topic
+                .partitions
+                .iter()
+                .map(|partition| failed.clone().with_partition_index(partition.partition_index));
             ReassignableTopicResponse::default()
                 .with_name(topic.name.clone())
                 .with_partitions(partitions.collect())

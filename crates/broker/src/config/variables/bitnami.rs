@@ -40,7 +40,8 @@ pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
         is_used(translation) && values.stated("listeners").is_some_and(|it| it.source.is_of_image());
     let listeners = values.value("listeners").and_then(parse_list).unwrap_or_default();
     let with = |has: fn(SecurityProtocol) -> bool| {
-        let names = listeners.iter().map(|it| it.name.clone()).chain([quorum::listener_name(&values)]);
+        let names =
+            listeners.iter().map(|listener| listener.name.clone()).chain([quorum::listener_name(&values)]);
         Vec::from_iter(names.filter(|name| values.protocol_of(name).is_some_and(has)))
     };
     let with_tls = with(SecurityProtocol::has_tls);
@@ -183,7 +184,7 @@ fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
     let has_scram = translation
         .layers
         .iter()
-        .any(|it| it.key.ends_with(MECHANISMS) && it.value.to_ascii_uppercase().contains("SCRAM"));
+        .any(|layer| layer.key.ends_with(MECHANISMS) && layer.value.to_ascii_uppercase().contains("SCRAM"));
     if has_scram && !translation.is_set(FIRST_USER) {
         translation.fill(FIRST_USER, users.with(names[0]));
         translation.fill(FIRST_PASSWORD, passwords.with(secrets[0]));

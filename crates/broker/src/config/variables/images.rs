@@ -97,7 +97,7 @@ fn yields_to_file(layers: &[Layer], name: &str) -> bool {
         layers.iter().any(|layer| layer.key == key && matches!(layer.source, Source::File { .. }))
     };
     settings()
-        .filter(|def| def.synonyms.iter().any(|it| it.name == name))
+        .filter(|def| def.synonyms.iter().any(|synonym| synonym.name == name))
         .any(|def| synonyms(def).take_while(|it| it.name != name).any(|it| is_in_file(it.name)))
 }
 

@@ -40,8 +40,9 @@ impl<const N: usize> Family<N> {
         rest: u64,
     ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
-        let named =
-            series.into_iter().map(|(values, value)| (values.map(|it| label_value(it.as_ref())), value));
+        let named = series
+            .into_iter()
+            .map(|(values, value)| (values.map(|value| label_value(value.as_ref())), value));
         for (values, value) in named.chain([([OTHER; N].map(str::to_owned), rest)]) {
             let labels: Vec<(&str, String)> = self.labels.into_iter().zip(values).collect();
             let series = family.encode_family(&labels)?;

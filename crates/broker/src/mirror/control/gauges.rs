@@ -17,10 +17,10 @@ type Measure = fn(&MirrorHealth, &[&Mirrored]) -> i64;
 
 const GAUGES: [(&str, &str, Measure); 7] = [
     ("norn_mirror_topics", "Topics that the mirror is copying", |_, topics| {
-        topics.iter().filter(|it| it.is_copying()).count() as i64
+        topics.iter().filter(|topic| topic.is_copying()).count() as i64
     }),
     ("norn_mirror_halted_topics", "Topics of the mirror that the source no longer continues", |_, topics| {
-        topics.iter().filter_map(|it| it.halt()).count() as i64
+        topics.iter().filter_map(|topic| topic.halt()).count() as i64
     }),
     (
         "norn_mirror_behind_seconds",

@@ -94,8 +94,9 @@ impl<'a> GroupReader<'a> {
         self.unknown.clear();
         // Members come before offsets, since a member commits before it leaves.
         let mut by_type: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
-        for group in
-            groups.iter().filter(|it| self.is_strict && !matches!(it.group_state.as_str(), "Empty" | "Dead"))
+        for group in groups
+            .iter()
+            .filter(|group| self.is_strict && !matches!(group.group_state.as_str(), "Empty" | "Dead"))
         {
             by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id.clone());
         }
@@ -120,7 +121,8 @@ impl<'a> GroupReader<'a> {
             for group in self.reader.call(Some(broker), &request).await?.groups {
                 self.described(&group.group_id, group.error_code, group.members.len());
                 for member in &group.members {
-                    let assigned = member.assignment.topic_partitions.iter().map(|it| &it.topic_name);
+                    let assigned =
+                        member.assignment.topic_partitions.iter().map(|partition| &partition.topic_name);
                     for topic in assigned.chain(&member.subscribed_topic_names) {
                         self.reads(&group.group_id, topic);
                     }

@@ -173,8 +173,9 @@ impl Reader {
                 names.iter().map(|name| resource.clone().with_resource_name(str_bytes(name))).collect();
             let response =
                 self.call(broker, &DescribeConfigsRequest::default().with_resources(resources)).await?;
-            let results =
-                BTreeMap::from_iter(response.results.iter().map(|it| (it.resource_name.as_str(), it)));
+            let results = BTreeMap::from_iter(
+                response.results.iter().map(|result| (result.resource_name.as_str(), result)),
+            );
             for name in names {
                 let result = results.get(name.as_str()).filter(|result| {
                     findings.check(
@@ -231,7 +232,11 @@ impl Reader {
                 self.call(Some(leader), &request).await.inspect_err(|error| findings.error(None, error));
             for topic in response.unwrap_or_default().topics {
                 let Some(ends) = ends.get_mut(topic.name.as_str()) else { continue };
-                for partition in topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0) {
+                for partition in topic
+                    .partitions
+                    .iter()
+                    .filter(|partition| partition.error_code == 0 && partition.offset >= 0)
+                {
                     if let Some(end) = ends.get_mut(partition.partition_index as usize) {
                         *end = Some(Offset(partition.offset));
                     }
@@ -264,7 +269,7 @@ impl Reader {
         }
         let mut acls = BTreeSet::new();
         let mut bytes = 0;
-        for (of, it) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |it| (of, it))) {
+        for (of, it) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {
             // No request here needs an unknown resource or operation.
             let Some((resource_type, operation)) =
                 ResourceType::from_code(of.resource_type).zip(Operation::from_code(it.operation))
@@ -329,8 +334,10 @@ fn listed(mut topic: MetadataResponseTopic) -> Listed {
         Some(ErrorCode::TopicAuthorizationFailed) => Listed::Denied,
         None if !may_read && !topic.is_internal => Listed::Denied,
         None if is_whole => {
-            let leaders =
-                topic.partitions.iter().map(|it| (NodeId(it.leader_id.0), LeaderEpoch(it.leader_epoch)));
+            let leaders = topic
+                .partitions
+                .iter()
+                .map(|partition| (NodeId(partition.leader_id.0), LeaderEpoch(partition.leader_epoch)));
             Listed::Found(SourceTopic { id: TopicId(topic.topic_id), leaders: leaders.collect() })
         }
         _ => Listed::Unavailable,

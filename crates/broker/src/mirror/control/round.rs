@@ -397,7 +397,7 @@ impl Round<'_> {
                 return Err(format!("the source's brokers disagree about topic {name}"));
             }
         }
-        offsets.retain(|it| ready.contains_key(&it.topic));
+        offsets.retain(|offset| ready.contains_key(&offset.topic));
         self.store(&offsets, true).await;
         if !self.findings.waits(&order.topics).is_empty() {
             return Ok(());
@@ -474,6 +474,6 @@ pub(super) fn taken(names: &[String]) -> Vec<String> {
 
 pub(super) fn count_groups(readings: &BTreeMap<String, Reading>) -> usize {
     let groups: BTreeSet<&Arc<str>> =
-        readings.values().flat_map(|it| &it.commits).map(|it| &it.group).collect();
+        readings.values().flat_map(|reading| &reading.commits).map(|it| &it.group).collect();
     groups.len()
 }

@@ -313,7 +313,9 @@ impl Copier {
     fn ended(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Located { id, read, position } => {
-                if let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.read_ticket() == Some(read)) {
+                if let Some(cursor) =
+                    self.cursors.get_mut(&id).filter(|cursor| cursor.read_ticket() == Some(read))
+                {
                     cursor.located(position);
                 }
                 self.reads -= 1;
@@ -327,7 +329,8 @@ impl Copier {
                 Err(error) => self.exchange_failed(sent, &error),
             },
             Outcome::Appended { id, read, bytes, records, result } => {
-                if let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.read_ticket() == read) {
+                if let Some(cursor) = self.cursors.get_mut(&id).filter(|cursor| cursor.read_ticket() == read)
+                {
                     cursor.appended(bytes, records, result);
                 }
             }

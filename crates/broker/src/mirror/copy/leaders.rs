@@ -60,8 +60,11 @@ impl Leaders {
     fn new(client: &Client, response: MetadataResponse, mirror: &Mirror) -> Result<Leaders, ClientError> {
         require_cluster(&response, mirror)?;
         let topics = response.topics.iter().filter_map(|topic| {
-            let leaders = topic.partitions.iter().map(|it| {
-                (it.partition_index, Leader { broker: it.leader_id.0, epoch: LeaderEpoch(it.leader_epoch) })
+            let leaders = topic.partitions.iter().map(|partition| {
+                (
+                    partition.partition_index,
+                    Leader { broker: partition.leader_id.0, epoch: LeaderEpoch(partition.leader_epoch) },
+                )
             });
             let error_code = topic.error_code;
             let id = TopicId(topic.topic_id);
@@ -72,7 +75,7 @@ impl Leaders {
             addresses: response
                 .brokers
                 .iter()
-                .map(|it| (it.node_id.0, host_port(&it.host, it.port)))
+                .map(|broker| (broker.node_id.0, host_port(&broker.host, broker.port)))
                 .collect(),
             topics: topics.collect(),
         })

@@ -64,17 +64,17 @@ impl Reporter {
         let metrics = &self.node.metrics.copying;
         let label = &self.label;
         let counts = Vec::from_iter(cursors.values_mut().map(Cursor::take_counts));
-        metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|it| it.bytes).sum());
-        metrics.records.get_or_create(label).inc_by(counts.iter().map(|it| it.records).sum());
-        metrics.skipped.get_or_create(label).inc_by(counts.iter().map(|it| it.skipped).sum());
-        metrics.errors.get_or_create(label).inc_by(counts.iter().map(|it| it.errors).sum());
+        metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|count| count.bytes).sum());
+        metrics.records.get_or_create(label).inc_by(counts.iter().map(|count| count.records).sum());
+        metrics.skipped.get_or_create(label).inc_by(counts.iter().map(|count| count.skipped).sum());
+        metrics.errors.get_or_create(label).inc_by(counts.iter().map(|count| count.errors).sum());
         metrics.lag.get_or_create(label).set(cursors.values().map(Cursor::lag).fold(0, i64::saturating_add));
 
         let now = clock::now();
         let name = &label[0].1;
         let after = (self.node.sync_interval * TROUBLE_INTERVALS).min(TROUBLE_AFTER_MAX);
         let failing = Vec::from_iter(
-            cursors.values().filter(|it| it.failing_since().is_some_and(|at| at + after <= now)),
+            cursors.values().filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now)),
         );
         let trouble = failing.first().map(|first| {
             let count = failing.len();

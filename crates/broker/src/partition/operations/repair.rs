@@ -35,7 +35,9 @@ pub(super) async fn repair(
         norn_env::sometimes!("corrupt records replaced by those of another replica");
         info!(log = %state.context.id, %next, %source, "replaced corrupt records by those of another replica");
         state.repairs.replaced(next, rest);
-        for header in headers.iter().filter(|it| !needs_replay && state.repairs.is_hidden(it.base_offset)) {
+        for header in
+            headers.iter().filter(|header| !needs_replay && state.repairs.is_hidden(header.base_offset))
+        {
             state.producers.restore(header, Millis(clock::wall_ms()));
         }
         state.log_changed(log);

@@ -101,9 +101,9 @@ fn only_the_leader_of_the_epoch_gets_an_exchange() {
         let message = Message { id, body: Body::Open { partition_epoch: PartitionEpoch(9) } };
         let mut actions = vec![];
         node.replica.step(Event::Received { from: NodeId(from), message }, node.now, &mut actions);
-        actions
-            .iter()
-            .any(|it| matches!(it, Action::Send { message: Message { body: Body::Ready { .. }, .. }, .. }))
+        actions.iter().any(|action| {
+            matches!(action, Action::Send { message: Message { body: Body::Ready { .. }, .. }, .. })
+        })
     };
     assert_eq!([is_ready_for(3), is_ready_for(2)], [false, true]);
 }

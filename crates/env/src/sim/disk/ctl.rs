@@ -129,8 +129,9 @@ impl DiskCtl {
 
     /// The most handles that the process has on one disk of files whose paths below its root are selected. Removed files have none.
     pub fn open_files_on_a_disk(&self, node: u64, selects: impl Fn(&str) -> bool) -> u64 {
-        self.0
-            .with(node, |node| node.volumes.values().map(|it| it.tree.opens_of(&selects)).max().unwrap_or(0))
+        self.0.with(node, |node| {
+            node.volumes.values().map(|volume| volume.tree.opens_of(&selects)).max().unwrap_or(0)
+        })
     }
 
     /// The length in bytes of each write that the node has submitted, and that has not ended.

@@ -80,7 +80,7 @@ impl Planner {
             if let Some(commit) = ready.get_mut(log) {
                 commit.pending_io += 1;
                 commit.records_flushed = commit.is_all_copied();
-                let copied = commit.files.iter().filter(|it| it.is_copied);
+                let copied = commit.files.iter().filter(|file| file.is_copied);
                 files.extend(copied.map(|it| ((commit.log.clone(), it.segment), it.file.clone())));
             }
         }

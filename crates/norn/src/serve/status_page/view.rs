@@ -136,7 +136,7 @@ fn topics(snapshot: &Snapshot, selection: &Selection) -> Value {
     let other =
         snapshot.topics.get(OTHER).map(figures).filter(|it| it.iter().flatten().any(|figure| *figure > 0.0));
     rows.retain(|(name, _)| *name != OTHER && selection.matches(name));
-    if let Some(column) = COLUMNS.iter().position(|it| *it == selection.sort) {
+    if let Some(column) = COLUMNS.iter().position(|column| *column == selection.sort) {
         rows.sort_by(|a, b| b.1[column].unwrap_or(-1.0).total_cmp(&a.1[column].unwrap_or(-1.0)));
     }
     let matching = rows.len();

@@ -89,8 +89,11 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     for event in log.events {
         match event {
             Event::Read { reader, tp: of, records, .. } if reader.client == FINAL_READER && of == tp => {
-                found.extend(records.iter().filter(|it| is_kept(it.offset)).map(|it| {
-                    (it.offset, Some(it.epoch).filter(|_| !ctx.flipped(tp, it.offset, Duration::MAX)))
+                found.extend(records.iter().filter(|record| is_kept(record.offset)).map(|record| {
+                    (
+                        record.offset,
+                        Some(record.epoch).filter(|_| !ctx.flipped(tp, record.offset, Duration::MAX)),
+                    )
                 }));
             }
             Event::Txn(TxnEvent::Read { client: FINAL_READER, tp: of, records, .. })

@@ -17,7 +17,7 @@ const PREFIXES: [&str; 7] = ["acl", "acl-", "acl-", "acl-a", "acl-aa", "acl-ab",
 /// Works until the end of the faults.
 pub async fn run(actor: &mut Actor, realm: &Realm) {
     let guests =
-        actor.plan.clients.iter().filter(|it| it.role == Role::Access { acts_as: AccessRole::Guest });
+        actor.plan.clients.iter().filter(|client| client.role == Role::Access { acts_as: AccessRole::Guest });
     let hosts =
         Vec::from_iter(guests.chain([&actor.me]).map(|client| (realm.host_of)(client.number).to_string()));
     // Each process of the client has the same ones, and so removes those of the last.

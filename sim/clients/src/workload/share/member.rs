@@ -87,7 +87,8 @@ async fn take_break(actor: &mut Actor, consumer: &mut Consumer, positions: &BTre
 
 /// Sometimes deletes the records before one of these offsets, which is mostly within a batch.
 async fn trim(actor: &mut Actor, tp: &TopicPartition, offsets: &RangeInclusive<i64>) {
-    let is_allowed = actor.plan.topics.iter().any(|it| *it.name == *tp.topic && it.trim == TrimPlan::Records);
+    let is_allowed =
+        actor.plan.topics.iter().any(|topic| *topic.name == *tp.topic && topic.trim == TrimPlan::Records);
     if is_allowed && !offsets.is_empty() && actor.cluster.rng().chance(TRIMMED) {
         let before = actor.cluster.rng().range(*offsets.start() as u64..*offsets.end() as u64 + 1);
         let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;

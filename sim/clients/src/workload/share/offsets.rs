@@ -25,7 +25,9 @@ pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<T
     let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
     let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
     let response = group
-        .ask(actor, request, &[GroupIdNotFound], |it| first_error(it.groups.iter().map(|it| it.error_code)))
+        .ask(actor, request, &[GroupIdNotFound], |it| {
+            first_error(it.groups.iter().map(|group| group.error_code))
+        })
         .await?;
     let mut starts = BTreeMap::new();
     for topic in response.groups.iter().flat_map(|described| &described.topics) {
@@ -91,8 +93,8 @@ async fn delete(actor: &mut Actor, group: &mut Group, topic: &str) -> Result<(),
 
 async fn delete_group(actor: &mut Actor, group: &mut Group) -> Result<(), i16> {
     let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
-    let answer =
-        group.ask(actor, request, &REFUSALS, |it| first_error(it.results.iter().map(|it| it.error_code)));
+    let answer = group
+        .ask(actor, request, &REFUSALS, |it| first_error(it.results.iter().map(|result| result.error_code)));
     answer.await.map(drop)
 }
 

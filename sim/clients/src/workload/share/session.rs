@@ -68,9 +68,12 @@ impl Session {
         let is_limited = request.share_acquire_mode == 1 || request.is_renew_ack;
         let (floor, most) = if is_limited { (WITH_MODES, request.max_records.into()) } else { (0, i64::MAX) };
         let (response, span) = actor.cluster.call(&self.connection, floor, |_| request).await.ok()?;
-        let ranges =
-            response.responses.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.acquired_records);
-        if ranges.map(|it| it.last_offset + 1 - it.first_offset).sum::<i64>() > most {
+        let ranges = response
+            .responses
+            .iter()
+            .flat_map(|response| &response.partitions)
+            .flat_map(|it| &it.acquired_records);
+        if ranges.map(|range| range.last_offset + 1 - range.first_offset).sum::<i64>() > most {
             actor.unexpected(format!("a ShareFetch has acquired more than its limit of {most} records"));
         }
         let call = self.answered(actor, group, (ShareFetchRequest::KEY, response.error_code), span)?;
@@ -181,7 +184,9 @@ impl Session {
             let delivery = |offset| Delivery { offset, count, epoch: batches.epochs.get(&offset).copied() };
             deliveries.extend(offsets.map(delivery));
         }
-        batches.of_transactions.retain(|record| deliveries.iter().any(|it| it.offset == record.offset));
+        batches
+            .of_transactions
+            .retain(|record| deliveries.iter().any(|delivery| delivery.offset == record.offset));
         if plan.group.read_committed && !batches.of_transactions.is_empty() {
             let records = batches.of_transactions;
             actor.record_txn(TxnEvent::Acquired { client, tp: tp.clone(), records, at });

@@ -20,7 +20,12 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     for result in &described.results {
         group.judge(actor, DescribeConfigsRequest::KEY, result.error_code, &[]);
     }
-    if described.results.iter().flat_map(|it| &it.configs).any(|it| it.config_source == SET_FOR_THE_GROUP) {
+    if described
+        .results
+        .iter()
+        .flat_map(|result| &result.configs)
+        .any(|it| it.config_source == SET_FOR_THE_GROUP)
+    {
         return true;
     }
     // No record is that old.

@@ -20,7 +20,10 @@ fn assignable(counts: &[i32]) -> Assignment {
 }
 
 fn pairs(assignment: &Assignment) -> Vec<(TopicId, PartitionIndex)> {
-    assignment.iter().flat_map(|(id, partitions)| partitions.iter().map(move |it| (*id, *it))).collect()
+    assignment
+        .iter()
+        .flat_map(|(id, partitions)| partitions.iter().map(move |partition| (*id, *partition)))
+        .collect()
 }
 
 /// Each member's topics are the bits of a number.

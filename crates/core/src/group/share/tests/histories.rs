@@ -105,7 +105,10 @@ impl World {
         }
         let members = self.rig.core.describe_share_group(GROUP).map_or(vec![], |group| group.members);
         for (topic_id, partitions) in members.iter().flat_map(|member| member.current.partitions.iter()) {
-            assert!(partitions.iter().all(|it| self.rig.start_offset(*topic_id, it.0).is_some()), "no state");
+            assert!(
+                partitions.iter().all(|partition| self.rig.start_offset(*topic_id, partition.0).is_some()),
+                "no state"
+            );
         }
     }
 

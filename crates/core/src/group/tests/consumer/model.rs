@@ -239,7 +239,7 @@ impl Run {
         let consumers =
             self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
         let members: BTreeSet<_> =
-            classic.map(|it| it.member_id).chain(consumers.map(|it| it.member_id)).collect();
+            classic.map(|it| it.member_id).chain(consumers.map(|consumer| consumer.member_id)).collect();
         let mut owned = Partitions::new();
         for client in self.clients.values_mut().filter(|client| !client.owned.is_empty()) {
             if !members.contains(&client.id) {
