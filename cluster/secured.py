@@ -98,11 +98,11 @@ class Security:
 class SecuredNode(Node):
     """Its `properties` are written to a file at each start, since other users can read a command line."""
 
-    def __init__(self, node_id: int, voters: str, data: Path, security: Security, *, http: bool = True) -> None:
+    def __init__(self, node_id: int, voters: str, data: Path, security: Security) -> None:
         super().__init__(node_id, voters, data)
-        self.security, self.has_https = security, http
+        self.security = security
         self.settings = []
-        self.properties = security.node_settings(node_id, self.address, peers=True, http=http)
+        self.properties = security.node_settings(node_id, self.address, peers=True, http=True)
 
     def start(self) -> None:
         self.data.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -110,16 +110,16 @@ class SecuredNode(Node):
         super().start()
 
     def metrics_page(self) -> str:
-        return self.security.https_get(str(self.http), "/metrics") if self.has_https else super().metrics_page()
+        return self.security.https_get(str(self.http), "/metrics")
 
 
 class SecuredCluster(Cluster):
-    """All nodes, with their keys in DATA/keys unless `security` is given."""
+    """All nodes, with their keys in DATA/keys."""
 
-    def __init__(self, count: int, data: Path, security: Security | None = None, *, http: bool = True) -> None:
+    def __init__(self, count: int, data: Path) -> None:
         super().__init__(count, data)
-        self.security = security or Security(data / "keys")
-        self.nodes: list[Any] = [SecuredNode(node.id, self.voters, data, self.security, http=http) for node in self.nodes]
+        self.security = Security(data / "keys")
+        self.nodes: list[Any] = [SecuredNode(node.id, self.voters, data, self.security) for node in self.nodes]
 
 
 def print_settings(cluster: SecuredCluster) -> None:

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from broker import ROOT, Broker
+from profiles import AUTO_CREATE
 from tiered import Directory
 
 
@@ -12,15 +13,13 @@ from tiered import Directory
 def broker(tmp_path):
     with Broker(tmp_path) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
-@pytest.fixture(scope="module")
-def broker_four_partitions(tmp_path_factory):
-    """One broker for a module, with four partitions for automatically created topics."""
-    with Broker(tmp_path_factory.mktemp("broker"), num__partitions=4) as running:
+@pytest.fixture
+def broker_four_partitions(tmp_path):
+    """A broker with four partitions for automatically created topics."""
+    with Broker(tmp_path, num__partitions=4, **AUTO_CREATE) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 @pytest.fixture(scope="module")

@@ -5,10 +5,11 @@ from pathlib import Path
 import subprocess
 
 import pytest
+from selenium.common.exceptions import NoSuchElementException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
-from selenium.webdriver.support.wait import WebDriverWait
+from waiting import wait_for
 
 ROOT = Path(__file__).resolve().parents[2]
 SIM = ROOT / "target/sim/release/norn-sim"
@@ -32,14 +33,14 @@ def opened(browser, page):
     def open_at(end="", page=page):
         browser.get("about:blank")
         browser.get(page + end)
-        until(browser, lambda: browser.find_elements(By.CSS_SELECTOR, "body[data-ready=yes] #rows div"))
+        until(lambda: browser.find_elements(By.CSS_SELECTOR, "body[data-ready=yes] #rows div"))
 
     yield open_at
     assert [entry for entry in browser.get_log("browser") if entry["level"] == "SEVERE"] == []
 
 
-def until(browser, condition):
-    return WebDriverWait(browser, 20).until(lambda _: condition())
+def until(condition):
+    return wait_for(condition, ignoring=(NoSuchElementException,))
 
 
 def text(browser, selector):
@@ -88,14 +89,14 @@ def test_keys_zoom_and_the_address_keeps_the_view(browser, opened):
     whole = text(browser, "#note")
     assert whole.startswith("0.000000 s to ")
     browser.find_element(By.TAG_NAME, "body").send_keys("++")
-    until(browser, lambda: not text(browser, "#note").startswith("0.000000 s"))
+    until(lambda: not text(browser, "#note").startswith("0.000000 s"))
     near = text(browser, "#note").split(" · ")[0]
     address = browser.current_url.split("#")[1]
     assert "t=" in address
     opened("#" + address)
     assert text(browser, "#note").startswith(near)
     browser.find_element(By.TAG_NAME, "body").send_keys("0")
-    until(browser, lambda: text(browser, "#note") == whole)
+    until(lambda: text(browser, "#note") == whole)
 
 
 def test_a_line_leads_to_what_had_reached_its_node(browser, opened):
@@ -103,13 +104,13 @@ def test_a_line_leads_to_what_had_reached_its_node(browser, opened):
     found = lines(browser)
     assert found and all("leader epoch started" in line for line in found)
     browser.find_element(By.CSS_SELECTOR, "#rows div:nth-child(5)").click()
-    until(browser, lambda: "The last input from each source:" in text(browser, "#detail"))
+    until(lambda: "The last input from each source:" in text(browser, "#detail"))
     cause = browser.find_element(By.CSS_SELECTOR, "#detail a")
     came_from = cause.text.split(" at ")[0]
     cause.click()
-    until(browser, lambda: f"s {came_from}\n" in text(browser, "#detail"))
+    until(lambda: f"s {came_from}\n" in text(browser, "#detail"))
     browser.find_element(By.TAG_NAME, "body").send_keys(Keys.ESCAPE)
-    until(browser, lambda: text(browser, "#detail").startswith("Click an event"))
+    until(lambda: text(browser, "#detail").startswith("Click an event"))
 
 
 def test_the_causes_of_an_event_lead_back_through_disks_and_nodes(browser, opened, page, tmp_path):
@@ -148,7 +149,7 @@ def test_one_operation_can_be_chosen(browser, opened):
     opened()
     assert {"Produce", "Fetch"} < operations()
     Select(browser.find_element(By.ID, "operation")).select_by_visible_text("Fetch")
-    until(browser, lambda: operations() == {"Fetch"})
+    until(lambda: operations() == {"Fetch"})
     opened("#" + browser.current_url.split("#")[1])
     assert operations() == {"Fetch"}
 
@@ -158,7 +159,7 @@ def test_nodes_and_kinds_can_be_hidden(browser, opened):
     found = lines(browser)
     assert found and not any("broker-1 " in line or " DEBUG " in line for line in found)
     browser.find_element(By.XPATH, "//label[contains(., 'broker-1')]/input").click()
-    until(browser, lambda: any("broker-1 " in line for line in lines(browser)))
+    until(lambda: any("broker-1 " in line for line in lines(browser)))
 
 
 @pytest.mark.parametrize(("verdict", "faults", "span"), [
@@ -196,7 +197,7 @@ def test_other_partitions_can_be_hidden(browser, opened):
     found = lines(browser)
     assert found and all("t0-0" in line for line in found)
     browser.find_element(By.XPATH, "//label[contains(., 'other partitions')]/input").click()
-    until(browser, lambda: any("t0-0" not in line for line in lines(browser)))
+    until(lambda: any("t0-0" not in line for line in lines(browser)))
 
 
 def test_very_many_events_are_thinned_out_and_not_cut_off(browser, opened, page, tmp_path):
@@ -210,7 +211,7 @@ def test_very_many_events_are_thinned_out_and_not_cut_off(browser, opened, page,
         ends = drawn(browser, series, "to")
         assert len(ends) <= 1_500 and max(ends) > 9_900_000
     browser.execute_script("document.getElementById('log').scrollTop = 1e9")
-    until(browser, lambda: "line 9999900" in text(browser, "#rows"))
+    until(lambda: "line 9999900" in text(browser, "#rows"))
 
 
 def test_the_page_has_a_dark_and_a_printed_form(browser, opened):

@@ -166,7 +166,7 @@ def test_acknowledged_records_survive_a_power_loss_of_all_nodes(tmp_path, record
             machine.watch()
             machine.broker.launch()
         for machine in machines:
-            machine.broker.wait_until_answered()
+            machine.broker.wait_until_ready()
 
     start()
     create_topics(bootstrap, "idempotent")

@@ -174,8 +174,6 @@ def test_port_zero_selects_and_prints_a_free_port(tmp_path):
 def test_the_probes_answer(broker):
     assert ask(broker, "/healthz")[0] == 200
     assert ask(broker, "/readyz")[0] == 200
-    # Metrics are served a moment after clients, but before the addresses are printed.
-    broker.wait_for_log(f"http 127.0.0.1:{broker.http}")
     status, metrics = ask(broker, "/metrics")
     assert status == 200
     samples = [line for line in metrics.splitlines() if line and not line.startswith("#")]
@@ -186,6 +184,7 @@ def test_the_probes_answer(broker):
 
 
 def test_after_sigterm_the_next_start_scans_no_log(broker):
+    done("topic", "create", "orders", "-b", broker.bootstrap)
     producer = confluent_kafka.Producer({"bootstrap.servers": broker.bootstrap})
     producer.produce("orders", "1")
     assert producer.flush(20) == 0

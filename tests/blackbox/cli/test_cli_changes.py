@@ -4,17 +4,17 @@ import json
 import subprocess
 
 import pytest
-from broker import Broker, norn
-from cluster import wait_for
+from broker import Broker, norn, partitions_of
 from commands import Commands, numbers
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import ConfigResource
 from load import commit
+from waiting import wait_for
 
 
-@pytest.fixture(scope="module")
-def cli(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("node"), offsets__topic__num__partitions=1) as broker:
+@pytest.fixture
+def cli(tmp_path):
+    with Broker(tmp_path / "node", offsets__topic__num__partitions=1) as broker:
         yield Commands(broker.bootstrap)
 
 
@@ -64,7 +64,7 @@ def test_partitions_are_added_once(cli):
     cli.create("grown", 2)
     for _ in range(2):
         cli.done("topic", "add-partitions", "grown", "--total", 5)
-        assert len(cli.admin.list_topics("grown", 60).topics["grown"].partitions) == 5
+        assert len(partitions_of(cli.admin, "grown")) == 5
     assert "5" in cli.failed("topic", "add-partitions", "grown", "--total", 3)
 
 

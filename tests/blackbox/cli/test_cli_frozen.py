@@ -6,10 +6,11 @@ import subprocess
 import time
 
 import pytest
-from broker import Broker, freeze, norn
-from cluster import wait_for
+from broker import Broker, freeze, norn, partitions_of
 from commands import Commands, wait_for_lines
+from profiles import QUICK_DETECTION
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 # Without a deadline or another broker, a command waits this long for a response.
 RESPONSE_TIMEOUT_S = 30
@@ -88,14 +89,14 @@ def test_a_join_may_take_longer_than_the_timeout_until_the_coordinator_freezes(t
 
 
 def test_commands_go_on_with_the_other_nodes(tmp_path):
-    with three_voters(tmp_path, lambda *_: None) as nodes, contextlib.ExitStack() as stack:
+    with three_voters(tmp_path, lambda _, node: node.settings.update(QUICK_DETECTION)) as nodes, contextlib.ExitStack() as stack:
         cli = Commands(bootstrap(nodes))
         cli.create("t", partitions=3, replicas=3)
 
         led_by_first = []
 
         def first_leads():
-            led_by_first.extend(it.id for it in cli.admin.list_topics("t", 60).topics["t"].partitions.values() if it.leader == 1)
+            led_by_first.extend(it.id for it in partitions_of(cli.admin, "t").values() if it.leader == 1)
             return led_by_first
 
         wait_for(first_leads)

@@ -7,9 +7,10 @@ import subprocess
 
 import pytest
 from broker import NORN, Broker, norn
-from cluster import wait_for
 from commands import Commands, lines, numbers
 from confluent_kafka import Producer
+from profiles import AUTO_CREATE, CLEANER
+from waiting import wait_for
 
 VALUES = [f"value-{n:0200}" for n in range(30)]
 
@@ -33,8 +34,8 @@ def journaled_log(cli, data):
 def disks(tmp_path_factory):
     """The data of one node after a kill and after a clean stop, and what the commands said while it ran."""
     directory = tmp_path_factory.mktemp("node")
-    settings = {"transaction__state__log__num__partitions": 1, "log__cleaner__backoff__ms": 50}
-    with Broker(directory, **settings) as broker:
+    settings = {"transaction__state__log__num__partitions": 1, **CLEANER, "log__cleaner__backoff__ms": 50}
+    with Broker(directory, **settings, **AUTO_CREATE) as broker:
         cli, data = Commands(broker.bootstrap), directory / "data"
         cli.create("plain")
         for first in range(0, 30, 10):

@@ -9,17 +9,18 @@ import time
 from subprocess import PIPE
 
 import pytest
-from broker import NORN, ROOT, Broker
+from broker import NORN, ROOT, Broker, Cluster
 from clients import COMPRESSIONS
-from cluster import Cluster, wait_for
 from commands import Commands, lines, numbers, wait_for_lines
 from confluent_kafka import Consumer, Producer
+from profiles import AUTO_CREATE
+from waiting import wait_for
 
 
-@pytest.fixture(scope="module")
-def cli(tmp_path_factory):
+@pytest.fixture
+def cli(tmp_path):
     settings = {"offsets__topic__num__partitions": 1, "transaction__state__log__num__partitions": 1}
-    with Broker(tmp_path_factory.mktemp("node"), **settings) as broker:
+    with Broker(tmp_path / "node", **settings, **AUTO_CREATE) as broker:
         yield Commands(broker.bootstrap)
 
 
@@ -213,7 +214,7 @@ def test_both_commands_go_on_through_a_failover(tmp_path):
         wait_for(lambda: cli.run("topic", "describe", "durable").returncode == 0)
         leader = cluster.nodes[cli.json("topic", "describe", "durable")[0]["partitions"][0]["leader"] - 1]
         # The commands know only the node that dies.
-        through_leader = Commands(leader.address)
+        through_leader = Commands(leader.bootstrap)
         with (through_leader.running("topic", "produce", "durable", stdin=PIPE, stdout=PIPE) as producer,
               through_leader.running("topic", "consume", "durable", "-n", total, stdout=file) as consumer):
             for first in range(0, total, 1000):
@@ -224,5 +225,5 @@ def test_both_commands_go_on_through_a_failover(tmp_path):
                     leader.kill()
             assert producer.communicate(timeout=180)[0] == f"produced {total} records to topic durable\n"
             assert consumer.wait(180) == 0
-        survivors = Commands(",".join(node.address for node in cluster.nodes if node is not leader))
+        survivors = Commands(",".join(node.bootstrap for node in cluster.nodes if node is not leader))
         assert out.read_text().split() == survivors.values("durable") == numbers(total)

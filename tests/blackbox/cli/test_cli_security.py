@@ -11,31 +11,31 @@ import subprocess
 import sys
 import termios
 import threading
-import time
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from subprocess import PIPE
 
 import pytest
-from broker import NORN, ROOT, free_port, norn
+from broker import NORN, ROOT, free_port, norn, partitions_of
 from certificates import Authority, openssl, write_private
-from cluster import wait_for
 from commands import Commands, lines, numbers, wait_for_lines
 from confluent_kafka import Producer
 from confluent_kafka.admin import AclBindingFilter, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 from logins import Login, jaas, write_properties
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
+from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 OAUTH = "org.apache.kafka.common.security.oauthbearer"
 SESSION_MS = 3000
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
+@pytest.fixture
+def node(tmp_path):
     """A node with a listener for each protocol, whose sessions are short on that for SASL_PLAINTEXT."""
-    directory = tmp_path_factory.mktemp("node")
-    node = SecuredBroker(directory, offsets__topic__num__partitions=1, transaction__state__log__num__partitions=1)
+    directory = tmp_path / "node"
+    node = SecuredBroker(directory, **AUTO_CREATE)
     node.key = Key(directory, "ES256")
     node.addresses = {"SASL_SSL": node.bootstrap} | {name: f"127.0.0.1:{free_port()}" for name in ("SSL", "SASL_PLAINTEXT", "PLAINTEXT")}
     node.settings |= {
@@ -51,7 +51,7 @@ def node(tmp_path_factory):
         yield node
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cli(node):
     return Commands(node.bootstrap, "--command-config", node.security.admin_config, **node.security.admin.librdkafka())
 
@@ -253,16 +253,16 @@ def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):
     ours, theirs = pty.openpty()
     command = ["setsid", "--wait", "--ctty", NORN, "user", "set", "typist", *cli.flags]
     with subprocess.Popen(command, stdin=theirs, stdout=PIPE, stderr=subprocess.STDOUT, text=True) as process:
-        shown = b""
+        shown = bytearray()
+        os.set_blocking(ours, False)
+
+        def read_terminal():
+            assert process.poll() is None, shown
+            shown.extend(os.read(ours, 1000))
+            return shown
+
         for prompts, line in enumerate(typed, 1):
-            os.set_blocking(ours, False)
-            deadline = time.monotonic() + 60
-            while shown.count(b": ") < prompts:
-                assert process.poll() is None and time.monotonic() < deadline, shown
-                try:
-                    shown += os.read(ours, 1000)
-                except BlockingIOError:
-                    time.sleep(0.01)
+            wait_for(read_terminal, lambda text: text.count(b": ") >= prompts, ignoring=(BlockingIOError,))
             os.write(ours, line)
         assert outcome in process.communicate(timeout=60)[0]
     assert b"typed" not in shown and termios.tcgetattr(ours)[3] & termios.ECHO
@@ -349,7 +349,7 @@ def test_changes_of_topics_wait_for_their_quota(node, cli):
     user.done("topic", "create", "built-a", "--partitions", 24)
     user.done("topic", "create", "built-b")
     user.done("topic", "add-partitions", "built-b", "--total", 2)
-    assert len(cli.admin.list_topics("built-b", 60).topics["built-b"].partitions) == 2
+    assert len(partitions_of(cli.admin, "built-b")) == 2
 
 
 def test_the_secured_cluster_prints_settings_that_work(tmp_path):

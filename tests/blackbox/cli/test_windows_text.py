@@ -8,6 +8,7 @@ from certificates import Authority
 from commands import Commands
 from logins import PLAIN_MODULE, Login, jaas
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
+from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
 
 
@@ -19,9 +20,9 @@ def run(*arguments, given):
     return subprocess.run([NORN, *arguments], input=given, capture_output=True, timeout=120)
 
 
-@pytest.fixture(scope="module")
-def cli(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("node")) as broker:
+@pytest.fixture
+def cli(tmp_path):
+    with Broker(tmp_path / "node", **AUTO_CREATE) as broker:
         yield Commands(broker.bootstrap)
 
 

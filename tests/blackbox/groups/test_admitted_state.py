@@ -3,9 +3,9 @@
 import pytest
 from acl_server import Connection, batch, codes
 from broker import Broker
-from cluster import wait_for
 from commands import Commands
 from heartbeats import QUICK, beat
+from waiting import wait_for
 
 UNKNOWN_SERVER_ERROR = -1
 
@@ -24,10 +24,11 @@ def stable_offset(connection):
 def init(connection, timeout_ms):
     def ask():
         connection.ask("FindCoordinator", 1, key="p", key_type=1)
-        return connection.ask("InitProducerId", 1, transactional_id="p", transaction_timeout_ms=timeout_ms)
-
-    while codes(answer := ask()):
+        answer = connection.ask("InitProducerId", 1, transactional_id="p", transaction_timeout_ms=timeout_ms)
         assert answer["error_code"] != UNKNOWN_SERVER_ERROR
+        return answer
+
+    answer = wait_for(ask, lambda answer: not codes(answer))
     return answer["producer_id"], answer["producer_epoch"]
 
 
@@ -71,5 +72,5 @@ def test_a_member_gets_an_assignment_that_is_larger_than_the_limit_and_keeps_it_
     commands.done("topic", "config", "__consumer_offsets", "max.message.bytes=400")
     wait_for(lambda: assigned() == 120)
     node.kill()
-    node.start(60)
+    node.start()
     wait_for(lambda: assigned() == 120)

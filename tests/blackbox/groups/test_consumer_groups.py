@@ -7,8 +7,7 @@ import subprocess
 
 import pytest
 from acl_server import DESCRIBE, GROUP, READ, SETTINGS, TOPIC, TOPIC_DENIED, Acl, Connection, Server
-from broker import Broker, get, wait_until_healthy
-from cluster import wait_for
+from broker import Broker, partitions_of, wait_until_healthy
 from commands import Commands, numbers
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from false_source import FalseSource, framed
@@ -17,19 +16,19 @@ from group_wire import KEYS, LEAVING, description, heartbeat_answer
 from heartbeats import QUICK, answered, beat, share_beat
 from secured_broker import SecuredBroker
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 UNSUPPORTED_VERSION, INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 35, 42, 69, 111, 112, 128
 UNKNOWN_TOPIC_ID = 100
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("broker"), **QUICK) as running:
+@pytest.fixture
+def node(tmp_path):
+    with Broker(tmp_path / "broker", **QUICK) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def cli(node):
     return Commands(node.bootstrap)
 
@@ -83,7 +82,7 @@ def test_members_work_through_kills_of_their_coordinator_and_of_leaders(tmp_path
             yield
             write()
             group.wait_for_values(written)
-            nodes[node_id - 1].start(60)
+            nodes[node_id - 1].start()
             wait_until_healthy(bootstrap(nodes))
 
         cli.create("jobs", 6, 3)
@@ -93,7 +92,7 @@ def test_members_work_through_kills_of_their_coordinator_and_of_leaders(tmp_path
             with killed(described(cli, "workers")["coordinator"]):
                 third = group.join(Librdkafka, "jobs")
                 group.wait_for_shares(2, 2, 2)
-            with killed(cli.admin.list_topics("jobs", TIMEOUT_S).topics["jobs"].partitions[min(java.partitions)[1]].leader):
+            with killed(partitions_of(cli.admin, "jobs")[min(java.partitions)[1]].leader):
                 third.leave()
                 group.wait_for_shares(3, 3)
         assert all(member.values for member in group.members)
@@ -268,7 +267,7 @@ def test_the_commands_and_metrics_cover_the_group(node, cli, raw, kind):
     shown = described(cli, name)
     assert types(cli)[name] == shown["type"] == kind
     assert [row["member"] for row in shown["partitions"]] == [shown["members"][0]["member"]] * 2
-    assert re.search(rf'^norn_groups{{type="{kind}",state="\w+"}} [1-9]', get(f"127.0.0.1:{node.http}", "/metrics")[1], re.MULTILINE)
+    wait_for(lambda: re.search(rf'^norn_groups{{type="{kind}",state="\w+"}} [1-9]', node.metrics_page(), re.MULTILINE))
     for words in [("reset-offsets", name, "--topic", name, "--to", "start"), ("delete", name)]:
         assert "stop them first" in cli.failed("group", *words)
     assert send(LEAVING)["error_code"] == 0

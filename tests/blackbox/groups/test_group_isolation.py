@@ -1,11 +1,11 @@
 """One member's slow pattern or large record disturbs neither other groups nor its own."""
 
 from acl_server import Connection
-from broker import Broker, get
-from cluster import wait_for
+from broker import Broker
 from commands import Commands
 from confluent_kafka.admin import NewTopic
 from heartbeats import QUICK, beat, share_beat
+from waiting import wait_for
 
 UNKNOWN_SERVER_ERROR, UNKNOWN_MEMBER_ID = -1, 25
 # Each character of a name passes thousands of states.
@@ -45,7 +45,7 @@ def test_a_member_that_exceeds_the_present_batch_size_is_refused_before_any_writ
         wait_for(is_limited)
 
         def failed_writes():
-            return [line for line in get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines() if line.startswith("norn_group_failed_w")]
+            return [line for line in node.metrics_page().splitlines() if line.startswith("norn_group_failed_w")]
 
         before = failed_writes()
         for answer in (beat(connection, "g", "large", topics=names), share_beat(connection, "shared", 0, names)):

@@ -12,18 +12,19 @@ import kafka
 import pytest
 import share_group_wire
 from acl_server import Connection, codes
-from broker import JAVA_JAR, get, wait_until_healthy
-from cluster import wait_for
+from broker import JAVA_JAR, partitions_of, wait_until_healthy
 from commands import Commands
 from confluent_kafka import Producer, TopicPartition
+from profiles import CLEANER
 from share_members import PROMPT, Java, Librdkafka, configure
 from share_session import Session
 from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 NOT_LEADER = 6
 STATE_TOPIC = "__share_group_state"
-SETTINGS = {**PROMPT, "share.coordinator.state.topic.replication.factor": 3, "log.cleaner.backoff.ms": 50,
+SETTINGS = {**PROMPT, "share.coordinator.state.topic.replication.factor": 3, **CLEANER, "log.cleaner.backoff.ms": 50,
             "transaction.state.log.num.partitions": 1}
 
 
@@ -33,13 +34,13 @@ def clients():
         yield {"java": java, "librdkafka": Librdkafka()}
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory, clients):
-    with three_voters(tmp_path_factory.mktemp("cluster"), lambda _, node: node.settings.update(SETTINGS)) as running:
+@pytest.fixture
+def nodes(tmp_path, clients):
+    with three_voters(tmp_path / "cluster", lambda _, node: node.settings.update(SETTINGS)) as running:
         yield running
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def commands(nodes):
     return Commands(bootstrap(nodes), **{"topic.metadata.refresh.fast.interval.ms": 10, "reconnect.backoff.max.ms": 200})
 
@@ -126,7 +127,7 @@ def test_the_lag_leaves_out_finished_and_deleted_records_whichever_node_leads(no
         trimmed.result(60)
     wait_for(lambda: lags() == [6, 8, 6, 0, -1])
     series = f'norn_consumer_lag_records{{group="{topic}",topic="{topic}"}} 22\n'
-    wait_for(lambda: any(series in get(f"127.0.0.1:{node.http}", "/metrics")[1] for node in nodes))
+    wait_for(lambda: any(series in node.metrics_page() for node in nodes))
 
 
 def test_read_committed_members_get_neither_aborted_nor_open_transactions(clients, commands, topic):
@@ -200,7 +201,7 @@ def load(commands, topic):
 
 
 def leader(commands, topic):
-    return commands.admin.list_topics(topic, 60).topics[topic].partitions[0].leader
+    return partitions_of(commands.admin, topic)[0].leader
 
 
 def move(commands, topic, replicas):
@@ -246,7 +247,7 @@ def test_no_record_is_skipped_or_returns_through_kills_and_moves(clients, nodes,
                 node = nodes[leader(commands, victim or topic) - 1]
                 node.kill()
                 wait_for_progress(both)
-                node.start(60)
+                node.start()
                 wait_until_healthy(bootstrap(nodes))
             for moved in (topic, STATE_TOPIC):
                 move(commands, moved, sorted({1, 2, 3} - {leader(commands, moved)}))
@@ -267,9 +268,9 @@ def test_a_state_that_cannot_be_stored_shows_in_health_and_confirms_nothing(clie
         node = next(node for node in nodes if node is not led_by)
         node.stop()
         commands.write(topic, ["second"])
-        wait_for(lambda: "norn_share_stalled_partitions 2" in get(f"127.0.0.1:{led_by.http}", "/metrics")[1])
+        wait_for(lambda: "norn_share_stalled_partitions 2" in led_by.metrics_page())
         led_by.wait_for_log("share consumers get no records of")
         assert all(group.confirmed() == {"first"} for group in both)
-        node.start(60)
+        node.start()
         wait_for(lambda: all("second" in group.values() for group in both))
         wait_until_healthy(bootstrap(nodes))

@@ -9,23 +9,23 @@ from acl_rows import group as of_group
 from acl_rows import topic as of_topic
 from acl_server import READ, SETTINGS, TOPIC_DENIED, Connection, Server, batch, codes
 from broker import Broker
-from cluster import wait_for
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
+from profiles import CLEANER
 from secured_broker import SecuredBroker
 from share_members import PROMPT
 from share_queue import CORRUPT_MESSAGE, SESSION_NOT_FOUND, Queue, metric
 from share_session import Session, acquired
 from share_wire import ACCEPT, RELEASE
+from waiting import wait_for
 
 FETCH_SESSION_NOT_FOUND = 70
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    settings = {**PROMPT, "transaction.state.log.num.partitions": 1, "log.cleaner.backoff.ms": 50}
-    with Broker(tmp_path_factory.mktemp("node"), **settings) as running:
+@pytest.fixture
+def node(tmp_path):
+    settings = {**PROMPT, "transaction.state.log.num.partitions": 1, **CLEANER, "log.cleaner.backoff.ms": 50}
+    with Broker(tmp_path / "node", **settings) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 @pytest.fixture

@@ -9,26 +9,26 @@ import group_wire
 import pytest
 import share_group_wire as wire
 from acl_server import Connection, codes
-from broker import Broker, get
-from cluster import wait_for
+from broker import Broker
 from commands import Commands, numbers
 from confluent_kafka.admin import NewPartitions
+from profiles import AUTO_CREATE, CLEANER
 from share_members import PROMPT, configure
 from share_session import Session
 from share_wire import ACCEPT
+from waiting import wait_for
 
 UNKNOWN_TOPIC, LOADING, NOT_AVAILABLE, NOT_COORDINATOR, UNKNOWN_MEMBER, UNSUPPORTED_VERSION, INVALID_REQUEST = 3, 14, 15, 16, 25, 35, 42
 NON_EMPTY_GROUP, GROUP_NOT_FOUND, GROUP_FULL, FENCED_EPOCH = 68, 69, 81, 110
 STATE_TOPIC = "__share_group_state"
-SETTINGS = {**PROMPT, "group.share.max.size": 3, "share.coordinator.state.topic.num.partitions": 2, "log.cleaner.backoff.ms": 50,
+SETTINGS = {**PROMPT, "group.share.max.size": 3, "share.coordinator.state.topic.num.partitions": 2, **CLEANER, "log.cleaner.backoff.ms": 50,
             "share.coordinator.state.topic.segment.bytes": 1000, "offsets.topic.segment.bytes": 1000}
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("node"), **SETTINGS) as running:
+@pytest.fixture
+def node(tmp_path):
+    with Broker(tmp_path / "node", **SETTINGS) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 class Group:
@@ -104,7 +104,7 @@ def group(node):
 
 
 def metric(node, series):
-    lines = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
+    lines = node.metrics_page().splitlines()
     return next((int(line.split()[1]) for line in lines if line.startswith(f"{series} ")), None)
 
 
@@ -215,7 +215,8 @@ def test_the_state_survives_compaction_and_a_kill_and_goes_with_its_topic(tmp_pa
         wait_for(lambda: len(group.commands.read(STATE_TOPIC)) < 25)
         node.kill()
         node.start()
-        assert group.offsets() == [39, 5] and group.beat("a") == 0 and stored_states(node) == 2
+        assert group.offsets() == [39, 5] and group.beat("a") == 0
+        wait_for(lambda: stored_states(node) == 2)
         assert "cannot be deleted" in group.commands.failed("topic", "delete", STATE_TOPIC)
         Commands(node.bootstrap).done("topic", "delete", group.name)
         wait_for(lambda: group.beat("a") == 0 and not group.assigned["a"])
@@ -259,8 +260,8 @@ def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_repl
         assert [group.consume()[0] for group in groups] == [0, 0, 3]
         node.wait_for_log(f"skipped corrupt records of {STATE_TOPIC}")
         assert "group metadata" not in node.log()
-        assert f"1 partitions of {STATE_TOPIC} have lost records" in get(f"127.0.0.1:{node.http}", "/healthz")[1]
-        assert metric(node, "norn_share_state_corrupt_partitions") == 1
+        wait_for(lambda: f"1 partitions of {STATE_TOPIC} have lost records" in node.get("/healthz")[1])
+        wait_for(lambda: metric(node, "norn_share_state_corrupt_partitions") == 1)
 
         Commands(node.bootstrap).done("topic", "delete", STATE_TOPIC)
         wait_for(lambda: metric(node, "norn_share_state_corrupt_partitions") == 0)
@@ -271,7 +272,7 @@ def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_repl
 
 
 def test_below_its_feature_level_a_share_group_is_refused_with_the_remedy(tmp_path):
-    with Broker(tmp_path, **{"internal.feature.level.max": 4}) as node, Connection(node.port) as connection:
+    with Broker(tmp_path, internal__feature__level__max=4, **AUTO_CREATE) as node, Connection(node.port) as connection:
         requests = [("ShareGroupHeartbeat", 1, wire.heartbeat("g", "m", 0, ["t"])), ("ShareGroupDescribe", 1, group_wire.description("g")),
                     ("DescribeShareGroupOffsets", 0, wire.describe_offsets("g")), ("DeleteShareGroupOffsets", 0, wire.delete_offsets("g")),
                     ("AlterShareGroupOffsets", 0, wire.alter_offsets("g", {"t": {0: 0}}))]

@@ -12,6 +12,7 @@ import urllib.request
 import confluent_kafka
 from broker import NORN
 from descriptors import SEGMENT, idle_client, limit
+from waiting import wait_for
 
 
 def taken(broker):
@@ -79,10 +80,8 @@ def test_idle_connections_leave_descriptors_for_new_segments(broker):
     assert broker.log().count("could not accept ") < 5, "each failure is a line"
     for connection in idle:
         connection.close()
-    deadline = time.monotonic() + 20
-    while not broker.answers():
-        assert time.monotonic() < deadline, broker.log()
-    assert health(broker) == "ok\n"
+    wait_for(broker.answers)
+    wait_for(lambda: health(broker) == "ok\n")
 
 
 def test_a_log_waits_for_a_descriptor_for_its_next_segment(broker):

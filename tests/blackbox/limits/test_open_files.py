@@ -4,9 +4,9 @@ import pathlib
 import re
 
 import pytest
-from broker import NORN, Broker, get, norn
-from cluster import wait_for
+from broker import NORN, Broker, norn
 from confluent_kafka import Consumer, Producer, TopicPartition
+from waiting import wait_for
 
 LIMIT = 128
 CACHED = LIMIT // 8 * 3
@@ -52,7 +52,7 @@ def assert_reads(broker, records):
 
 
 def metric(broker, name):
-    found = re.search(rf"^{name}{{.*}} (\d+)$", get(f"127.0.0.1:{broker.http}", "/metrics")[1], re.M)
+    found = re.search(rf"^{name}{{.*}} (\d+)$", broker.metrics_page(), re.M)
     assert found, name
     return int(found[1])
 
@@ -61,13 +61,13 @@ def test_more_partitions_than_descriptors_are_written_and_read_after_a_kill_and_
     topic(limited, "create", "t", "-p", str(COUNT))
     records = [(n % COUNT, b"record %d" % n) for n in range(2 * COUNT)]
     write(limited, records)
-    assert metric(limited, "norn_log_file_reopens_total") > 0 and metric(limited, "norn_log_file_write_backs_total") > 0
+    wait_for(lambda: metric(limited, "norn_log_file_reopens_total") > 0 and metric(limited, "norn_log_file_write_backs_total") > 0)
     assert metric(limited, "norn_log_open_files") <= CACHED
     limited.kill()
-    limited.start(120)
+    limited.start()
     assert_reads(limited, records)
-    assert limited.stop(120) == 0 and "ERROR" not in limited.log(), limited.log()
-    limited.start(120)
+    assert limited.stop() == 0 and "ERROR" not in limited.log(), limited.log()
+    limited.start()
     limited.wait_for_log("the last shutdown was clean")
     assert_reads(limited, records)
 
@@ -78,12 +78,12 @@ def test_more_segments_than_descriptors_roll_and_are_read_and_removed(limited):
     write(limited, records)
     log = pathlib.Path(limited.settings["log.dirs"], "t-0")
     assert len(list(log.glob("*.log"))) == COUNT
-    assert limited.stop(120) == 0
-    limited.start(120)
+    assert limited.stop() == 0
+    limited.start()
     assert_reads(limited, records)
     topic(limited, "trim", "t", "-p", "0", "--before", str(COUNT - 1))
     assert len(list(log.glob("*.log"))) == 1
     wait_for(lambda: limited.open_segments("t") <= 1)
     # The consumer has made the broker create the offsets topic, whose files may be open too.
     wait_for(lambda: metric(limited, "norn_log_open_files") == limited.open_segments("t") + limited.open_segments("__consumer_offsets"))
-    assert get(f"127.0.0.1:{limited.http}", "/healthz") == (200, "ok\n"), limited.log()
+    wait_for(lambda: limited.get("/healthz") == (200, "ok\n"))

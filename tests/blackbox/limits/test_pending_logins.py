@@ -6,9 +6,9 @@ import socket
 import struct
 
 import pytest
-from cluster import wait_for
 from sasl_clients import TIMEOUT, Bare, login_error, total
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
@@ -27,6 +27,7 @@ BEGINNINGS = {
 CASES = [(700, "partial-frame"), (700, "partial-tls"), *(pytest.param(5000, kind, marks=pytest.mark.full) for kind in BEGINNINGS)]
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(("count", "kind"), CASES)
 def test_connections_without_a_login_use_bounded_memory_and_a_valid_client_connects(tmp_path, count, kind):
     protocol, beginning = BEGINNINGS[kind]

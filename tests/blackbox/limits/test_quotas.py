@@ -11,11 +11,12 @@ from concurrent.futures import ThreadPoolExecutor
 import kafka
 import pytest
 from acl_server import Connection, batch, codes
-from broker import Broker, get, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Broker, Cluster, norn, wait_until_healthy
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 TIMEOUT_S = 120
 RATE = 200_000
@@ -24,12 +25,11 @@ RECORD = 10_000
 RECORDS = 60
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
+@pytest.fixture
+def node(tmp_path):
     """Its clients save up one second of their quota."""
-    with Broker(tmp_path_factory.mktemp("quotas"), quota__window__num=1) as running:
+    with Broker(tmp_path / "quotas", quota__window__num=1, **AUTO_CREATE) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 def succeeds(ran):
@@ -46,7 +46,7 @@ def settings_of(node, client_id):
 
 
 def metric(node, name):
-    found = re.search(rf"^{re.escape(name)} (\S+)$", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.MULTILINE)
+    found = re.search(rf"^{re.escape(name)} (\S+)$", node.metrics_page(), re.MULTILINE)
     return float(found[1]) if found else 0
 
 
@@ -147,7 +147,7 @@ def test_a_close_is_seen_behind_requests_that_fill_the_sockets(tmp_path):
                 for _ in range(100):
                     produce(producer, "gone", size)
         node.wait_for_log("those records are not appended")
-        assert metric(node, 'norn_topic_records_in_total{topic="gone"}') == 2
+        wait_for(lambda: metric(node, 'norn_topic_records_in_total{topic="gone"}') == 2)
 
 
 def test_a_client_of_kafka_0_9_is_slowed_although_it_does_not_wait(node):
@@ -183,7 +183,7 @@ def test_a_consumer_whose_quota_is_below_a_batch_reads_all_partitions(node):
     before, began = throttled(node, "consumer_byte_rate"), time.monotonic()
     read(settings_of(node, "slow"), "slow", 3, 3)
     assert time.monotonic() - began > 1
-    assert throttled(node, "consumer_byte_rate") > before
+    wait_for(lambda: throttled(node, "consumer_byte_rate") > before)
 
 
 def test_a_users_quota_covers_all_client_ids_and_no_other_user(tmp_path):
@@ -191,6 +191,7 @@ def test_a_users_quota_covers_all_client_ids_and_no_other_user(tmp_path):
     with SecuredBroker(tmp_path, "SASL_PLAINTEXT", authorizer=False, plain_users=users, quota__window__num=1) as broker:
         succeeds(broker.norn("quota", "set", "--user", "alice", f"producer_byte_rate={RATE}"))
         alice, bob = (broker.librdkafka(broker.security.login(user, password, "PLAIN")) for user, password in users.items())
+        succeeds(broker.norn("topic", "create", "shared"))
         send(bob, "shared", RECORDS)
         assert throttled(broker, "producer_byte_rate") == 0
         began = time.monotonic()
@@ -205,19 +206,19 @@ def test_the_mutation_rate_holds_for_the_whole_cluster_and_outlasts_its_controll
         # Through Metadata, since its version of CreateTopics is only delayed.
         return admin.list_topics(topic, TIMEOUT_S).topics[topic].error
 
-    with Cluster(3, tmp_path) as cluster:
+    with Cluster(3, tmp_path, **AUTO_CREATE) as cluster:
         wait_until_healthy(cluster.bootstrap)
         limit(cluster.bootstrap, "maker", "controller_mutation_rate=0.0001")
         for node in cluster.nodes:
-            wait_for(lambda node=node: "maker" in succeeds(norn("quota", "list", "-b", node.address)))
+            wait_for(lambda node=node: "maker" in succeeds(norn("quota", "list", "-b", node.bootstrap)))
         wait_for(lambda: create(cluster.bootstrap, "first") is None)
-        errors = [create(node.address, f"t{node.id}") for node in cluster.nodes]
+        errors = [create(node.bootstrap, f"t{node.id}") for node in cluster.nodes]
         assert [error and error.code() for error in errors] == [KafkaError.LEADER_NOT_AVAILABLE] * 3
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic("of-another")])["of-another"].result(TIMEOUT_S)
         cluster.nodes[int(cluster.nodes[0].metric("kafka_server_raftmetrics_current_leader")) - 1].kill()
         survivor = next(node for node in cluster.nodes if node.process.poll() is None)
-        assert "maker" in succeeds(norn("quota", "list", "-b", survivor.address))
+        assert "maker" in succeeds(norn("quota", "list", "-b", survivor.bootstrap))
 
 
 @pytest.mark.kafka_tools

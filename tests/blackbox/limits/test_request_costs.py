@@ -15,11 +15,11 @@ import pytest
 import share_group_wire
 from acl_server import EVERYTHING, READ, SETTINGS, TOPIC, Acl, Connection, Server, codes, key_of
 from broker import IS_OPTIMISED
-from cluster import wait_for
 from cost_rows import EMPTY, ITEMS, MEMBER_GROUPS, OFFSET_GROUPS, PARTITIONS, REQUEST_BYTES_MAX, ROWS, SLOW_PATTERN, TRUE, i64, zstd_batch
 from group_wire import NO_TAGS, Reader, text
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
@@ -114,8 +114,7 @@ def server(tmp_path_factory):
     # Memory that the allocator keeps from one request would hide the growth of the next.
     env = {"MIMALLOC_PURGE_DELAY": "0"}
     sessions = {f"group.{kind}.{bound}session.timeout.ms": 1_800_000 for kind in ("consumer", "share") for bound in ("", "max.")}
-    # The cleaner would compact the large commits of one row while a later row is measured.
-    settings = {**SETTINGS, **sessions, "num.network.threads": 1, "log.cleaner.enable": "false"}
+    settings = {**SETTINGS, **sessions, "num.network.threads": 1}
     with SecuredBroker(tmp_path_factory.mktemp("costs"), "SASL_PLAINTEXT", env=env, **settings) as node, Server(node.port) as server:
         topics = [{"name": "t", "num_partitions": PARTITIONS, "replication_factor": 1}]
         done(server.admin, "CreateTopics", 7, timeout_ms=60_000, topics=topics)

@@ -9,13 +9,14 @@ import time
 import pytest
 from broker import Broker, admin_of, get
 from certificates import write_private
-from cluster import free_port, wait_for
+from cluster import free_port
 from confluent_kafka.admin import NewTopic
 from descriptors import limit
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
 from sasl_clients import AUTHENTICATE, HANDSHAKE, TIMEOUT, Bare, string, total
 from secured_broker import SecuredBroker
 from tls_clients import RPC_PREFACE
+from waiting import wait_for
 
 FOR_EVER = {"internal__login__timeout__ms": 600_000}
 # The port, and what each connection sends to it.
@@ -63,7 +64,7 @@ def test_a_crowd_on_one_port_leaves_descriptors_for_a_client_and_a_health_check(
             begin(sockets, node.ports[port], beginning)
         time.sleep(1)
         assert node.answers(TIMEOUT)
-        assert get(f"127.0.0.1:{node.http}", "/healthz")[0] == 200
+        assert node.get("/healthz")[0] == 200
 
 
 def test_each_port_closes_a_connection_whose_first_request_is_late(tmp_path):

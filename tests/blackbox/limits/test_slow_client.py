@@ -58,6 +58,7 @@ def round_trips(bootstrap, topic):
     return sorted(took[20:])
 
 
+@pytest.mark.timed
 def test_a_client_that_reads_a_byte_per_second_delays_no_other(broker):
     create_topics(broker.bootstrap, "large", "quick", partitions=1)
     producer = confluent_kafka.Producer({"bootstrap.servers": broker.bootstrap, "linger.ms": 5})

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 from broker import Broker, norn
 from confluent_kafka import Producer
+from profiles import AUTO_CREATE
 
 CLIENTS = 40
 
@@ -23,15 +24,15 @@ def topic(broker, *words, lines=None):
 
 
 def test_a_log_is_created_while_fetches_of_old_segments_wait_behind_unread_responses(tmp_path):
-    with Broker(tmp_path) as broker, ExitStack() as clients:
+    with Broker(tmp_path, **AUTO_CREATE) as broker, ExitStack() as clients:
         topic(broker, "create", "old", "--config", "internal.segment.bytes=256")
         producer = Producer({"bootstrap.servers": broker.bootstrap, "batch.num.messages": 1, "log_level": 0})
         for _ in range(CLIENTS):
             producer.produce("old", b"x" * 150)
         assert producer.flush(120) == 0
-        assert broker.stop(120) == 0
+        assert broker.stop() == 0
         # A start loads no index of a closed segment.
-        broker.start(120)
+        broker.start()
         topic(broker, "produce", "long", lines=("x" * 500_000 + "\n") * 32)
         for offset in range(CLIENTS):
             client = clients.enter_context(socket.socket())

@@ -6,15 +6,15 @@ import socket
 from contextlib import ExitStack
 
 import pytest
-from broker import admin_of, norn, wait_until_healthy
-from cluster import free_port, wait_for
+from broker import admin_of, norn, running, start, wait_until_healthy
+from cluster import free_port
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from voters import BOOTSTRAP_SERVERS, founders, http, node, number, quorum, running, start
+from voters import BOOTSTRAP_SERVERS, founders, node, quorum
+from waiting import wait_for
 
 VOTERS = "controller.quorum.voters"
 REFUSED = "refused a process that claims to be node"
-# A loaded machine must not look like a disturbance by a copy.
-PATIENT = {"broker.silence.timeout.ms": 8000, "min.insync.replicas": 1, "auto.leader.rebalance.enable": "false"}
+SETTINGS = {"min.insync.replicas": 1, "auto.leader.rebalance.enable": "false"}
 
 
 def produce(through, value):
@@ -32,7 +32,7 @@ def has_on_disk(of, value):
 
 
 def strangers(of):
-    found = re.search(r"^norn_peer_strangers_total (\d+)", http(of, "/metrics")[1], re.MULTILINE)
+    found = re.search(r"^norn_peer_strangers_total (\d+)", of.metrics_page(), re.MULTILINE)
     return int(found.group(1)) if found else 0
 
 
@@ -49,8 +49,8 @@ class Site:
 
     def __init__(self, directory, stack):
         self.directory, self.stack = directory, stack
-        self.voters, self.peers = founders(directory, 3, PATIENT)
-        self.observer = node(directory, 4, {BOOTSTRAP_SERVERS: ",".join(self.peers), **PATIENT})
+        self.voters, self.peers = founders(directory, 3, SETTINGS)
+        self.observer = node(directory, 4, {BOOTSTRAP_SERVERS: ",".join(self.peers), **SETTINGS})
         self.nodes = [*self.voters, self.observer]
         stack.enter_context(running(*self.nodes))
         topic = NewTopic("t", 2, replica_assignment=[[3, 1, 2, 4], [4, 2, 1, 3]])
@@ -58,13 +58,13 @@ class Site:
         admin.create_topics([topic], operation_timeout=30)["t"].result()
         produce(self.observer, "old")
         for each in reversed(self.nodes):
-            assert each.stop(60) == 0
-            shutil.copytree(each.directory / "data", directory / "backup" / str(number(each)) / "data")
+            assert each.stop() == 0
+            shutil.copytree(each.directory / "data", directory / "backup" / str(each.id) / "data")
         start(*self.nodes)
         wait_until_healthy(self.observer.bootstrap)
 
     def copy(self, of, settings):
-        copy = node(self.directory / "backup", of, {**PATIENT, **settings})
+        copy = node(self.directory / "backup", of, {**SETTINGS, **settings})
         self.stack.push(copy)
         return copy
 
@@ -88,15 +88,15 @@ def test_a_drill_and_the_running_cluster_leave_each_other_alone(site, copied, st
     copies = [site.copy(each, {VOTERS: voters, "unclean.leader.election.enable": "true"}) for each in range(1, copied + 1)]
     start(*copies)
     # Their metadata still name the brokers that were not copied.
-    wait_for(lambda: set(admin_of(copies[0].bootstrap).list_topics(timeout=30).brokers) == set(map(number, copies)))
+    wait_for(lambda: set(admin_of(copies[0].bootstrap).list_topics(timeout=30).brokers) == {copy.id for copy in copies})
     produce(copies[0], "drill")
     wait_for(lambda: strangers(site.observer) > 0)
     site.observer.wait_for_log(REFUSED)
 
     # A copy does not take the place of an original that is down, and a process that has just started knows its cluster too.
     one = site.voters[0]
-    assert one.stop(60) == 0
-    assert site.observer.stop(60) == 0
+    assert one.stop() == 0
+    assert site.observer.stop() == 0
     start(site.observer)
     wait_for(lambda: strangers(site.observer) > 2 * copied)
     start(one)
@@ -108,7 +108,7 @@ def test_a_drill_and_the_running_cluster_leave_each_other_alone(site, copied, st
 
 def test_a_copy_with_other_voters_does_not_replace_an_original_that_is_down(site):
     one, _, three = site.voters
-    assert one.stop(60) == 0
+    assert one.stop() == 0
     copy = site.copy(1, {VOTERS: listed(addresses(2))})
     copy.launch()
     wait_for(lambda: strangers(three) > 1)
@@ -120,7 +120,7 @@ def test_a_copy_with_other_voters_does_not_replace_an_original_that_is_down(site
 def test_copies_that_start_before_their_originals_do_not_win_over_the_third_voter(site):
     one, two, three = site.voters
     for each in (site.observer, one, two):
-        assert each.stop(60) == 0
+        assert each.stop() == 0
     voters = listed(addresses(3))
     copies = [site.copy(each, {VOTERS: voters}) for each in (1, 2)]
     start(*copies)
@@ -154,7 +154,7 @@ def test_a_drill_does_not_take_over_a_cluster_that_restarts_as_a_whole(site):
 def test_copies_that_list_only_each_other_do_not_win_over_the_third_voter(site):
     one, two, three = site.voters
     for each in (site.observer, one, two):
-        assert each.stop(60) == 0
+        assert each.stop() == 0
     voters = listed(addresses(2))
     copies = [site.copy(each, {VOTERS: voters}) for each in (1, 2)]
     start(*copies)
@@ -172,7 +172,7 @@ def test_a_clone_beside_its_original_ends_its_start(site):
     for advertised in ({}, {"advertised.listeners": clone.settings["listeners"]}):
         clone.settings |= advertised
         assert clone.launch().wait(30) == 1 and "has a copy of its data directory" in clone.log(), clone.log()
-    assert sum(map(strangers, site.nodes)) > 0
+    wait_for(lambda: sum(map(strangers, site.nodes)) > 0)
     site.assert_own_records()
 
 

@@ -6,11 +6,12 @@ import signal
 import subprocess
 
 import pytest
-from broker import Broker, admin_of, freeze, norn, wait_until_healthy
-from cluster import free_port, wait_for
+from broker import Broker, admin_of, freeze, norn, partitions_of, start, wait_until_healthy
+from cluster import free_port
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from kafka import KafkaAdminClient, TopicPartition
+from waiting import wait_for
 
 OUTDATED = "the cluster was recovered from a lost majority without this node"
 JUMP = 1_000_000
@@ -24,7 +25,6 @@ class Node(Broker):
         if peers:
             settings["controller.quorum.voters"] = ",".join(f"{node}@{at}" for node, at in peers.items())
         super().__init__(directory / str(node_id), node__id=node_id, **settings)
-        self.id, self.data = node_id, self.directory / "data"
 
     def recover(self, *flags):
         return norn("metadata", "recover", *(word for key, value in self.settings.items() for word in ("--set", f"{key}={value}")), *flags)
@@ -63,18 +63,10 @@ def new_node(tmp_path):
     yield new
     for node in nodes:
         node.__exit__()
-    assert not any("panicked" in path.read_text() for path in tmp_path.glob("*/*.log"))
 
 
 def three_peers():
     return {node: f"127.0.0.1:{free_port()}" for node in (1, 2, 3)}
-
-
-def start(*nodes):
-    for node in nodes:
-        node.launch()
-    for node in nodes:
-        node.wait_until_answered(60)
 
 
 def create(node, name, replicas, config=None):
@@ -83,17 +75,12 @@ def create(node, name, replicas, config=None):
 
 
 def partition(node, topic):
-    """The client may ask any broker, and one of them may not know the topic yet."""
-    admin, topics = admin_of(node.bootstrap), {}
-    wait_for(lambda: topics.update(admin.list_topics(timeout=30).topics) or topic in topics)
-    return topics[topic].partitions[0]
+    return partitions_of(admin_of(node.bootstrap), topic)[0]
 
 
 def producer_of(*nodes):
     bootstrap = ",".join(node.bootstrap for node in nodes)
-    # Even an idle producer asks for its topics when a node stops, which would create a deleted one again.
-    settings = {"enable.idempotence": True, "allow.auto.create.topics": False}
-    return Producer({"bootstrap.servers": bootstrap, **settings, "reconnect.backoff.max.ms": 100, "log_level": 0})
+    return Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "reconnect.backoff.max.ms": 100, "log_level": 0})
 
 
 def produce(producer, topic, numbers):
@@ -131,7 +118,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     produce(producer, "orders", range(20))
     produce(producer, "audit", range(5))
     one.refuses("this node runs")
-    assert one.stop(60) == 0
+    assert one.stop() == 0
     one.refuses("of this cluster runs")
     produce(producer_of(two), "orders", range(900, 905))
     admin, moved = KafkaAdminClient(bootstrap_servers=two.bootstrap), TopicPartition("moved", 0)
@@ -160,7 +147,7 @@ def test_one_survivor_goes_on_and_former_voters_return_only_as_learners(new_node
     three.process.send_signal(signal.SIGCONT)
     for node in (two, three):
         node.ends_as_outdated()
-    assert one.stop(60) == 0
+    assert one.stop() == 0
     two.launch()
     two.ends_as_outdated()
 
@@ -192,11 +179,11 @@ def test_a_learner_with_the_newest_metadata_keeps_the_records_of_another_survivo
     producer = producer_of(two)
     for name in ("orders", "deleted", "wide"):
         produce(producer, name, range(10))
-    assert four.stop(60) == 0
+    assert four.stop() == 0
     early = shutil.copy(four.report(), four.directory / "early")
     produce(producer, "orders", range(10, 20))
     # Node 4 gets newer metadata than node 1, but not its records.
-    assert one.stop(60) == 0
+    assert one.stop() == 0
     command(two, "topic", "delete", "deleted")
     start(four)
     for node in (two, three, four):

@@ -6,31 +6,21 @@ import subprocess
 import time
 
 import pytest
-from broker import ROOT, freeze, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import ROOT, Cluster, freeze, norn, start, wait_until_healthy
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from profiles import PRODUCTION
+from waiting import wait_for
 
 RECORDS = 20
 
 
-def cluster_with(tmp_path, *settings):
-    cluster = Cluster(3, tmp_path)
-    for node in cluster.nodes:
-        node.settings += settings
-    return cluster
-
-
 def metadata(node):
-    return node.data / "data/__cluster_metadata"
+    return node.directory / "data/__cluster_metadata"
 
 
 def newest(node, pattern):
     return max(metadata(node).glob(pattern))
-
-
-def log(node):
-    return (node.data / "log").read_text()
 
 
 def roles(nodes):
@@ -50,13 +40,7 @@ def roles(nodes):
 
 
 def stop(node):
-    node.stop()
-    assert node.process.wait(60) == 0, log(node)
-
-
-def start(node):
-    node.start()
-    node.wait_until_served()
+    assert node.stop() == 0, node.logs()
 
 
 def flip(path, position):
@@ -66,7 +50,7 @@ def flip(path, position):
 
 
 def create(node, name, **options):
-    admin = AdminClient({"bootstrap.servers": node.address})
+    admin = AdminClient({"bootstrap.servers": node.bootstrap})
     admin.create_topics([NewTopic(name, 1, **options)], operation_timeout=50, request_timeout=55)[name].result()
 
 
@@ -93,7 +77,7 @@ HARMS = {
 
 
 def test_each_node_in_turn_replaces_a_lost_metadata_log_and_keeps_its_partitions(tmp_path):
-    with cluster_with(tmp_path) as cluster:
+    with Cluster(3, tmp_path) as cluster:
         wait_until_healthy(cluster.bootstrap)
         for node in cluster.nodes:
             create(node, f"only-{node.id}", replica_assignment=[[node.id]], config={"min.insync.replicas": "1"})
@@ -102,56 +86,56 @@ def test_each_node_in_turn_replaces_a_lost_metadata_log_and_keeps_its_partitions
             stop(node)
             harm(node)
             left = {path.name: path.read_bytes() for path in metadata(node).glob("*")}
-            before = set((node.data / "data").glob("*-corrupt"))
+            before = set((node.data).glob("*-corrupt"))
             start(node)
             assert node.metric("norn_metadata_log_repairs_total") == 1, name
-            kept = set((node.data / "data").glob("*-corrupt")) - before
+            kept = set((node.data).glob("*-corrupt")) - before
             assert {path.name: path.read_bytes() for directory in kept for path in directory.iterdir()} == left, name
             # Only then it votes again, which the next node needs.
-            wait_until_healthy(node.address)
+            wait_until_healthy(node.bootstrap)
         for node in cluster.nodes:
-            assert sum("WARN" in line and "copies a new metadata log" in line for line in log(node).splitlines()) == 2
+            wait_for(lambda: sum("WARN" in line and "copies a new metadata log" in line for line in node.logs().splitlines()) == 2)
             assert consume(cluster.bootstrap, f"only-{node.id}") == [str(number) for number in range(RECORDS)]
 
 
 @pytest.mark.parametrize("copied", ["data/__cluster_metadata", "data"])
 def test_a_voter_with_an_old_copy_of_its_metadata_replaces_it(tmp_path, copied):
     # Of a copy of the whole data directory only the leader knows, so it has to stay.
-    with cluster_with(tmp_path, "controller.quorum.fetch.timeout.ms=4000") as cluster:
+    with Cluster(3, tmp_path) as cluster:
         wait_until_healthy(cluster.bootstrap)
         _, node, _ = roles(cluster.nodes)
         stop(node)
-        shutil.copytree(node.data / copied, tmp_path / "copy")
+        shutil.copytree(node.directory / copied, tmp_path / "copy")
         start(node)
         create(node, "later", replica_assignment=[[node.id]])
         stop(node)
-        shutil.rmtree(node.data / copied)
-        shutil.move(tmp_path / "copy", node.data / copied)
+        shutil.rmtree(node.directory / copied)
+        shutil.move(tmp_path / "copy", node.directory / copied)
         start(node)
         assert node.metric("norn_metadata_log_repairs_total") == 1
-        wait_for(lambda: "old copy" in log(node))
+        wait_for(lambda: "old copy" in node.logs())
         wait_until_healthy(cluster.bootstrap)
 
 
 def test_without_a_majority_a_corrupt_log_stays_as_it_is_and_its_node_waits(tmp_path):
-    with cluster_with(tmp_path) as cluster:
+    with Cluster(3, tmp_path) as cluster:
         wait_until_healthy(cluster.bootstrap)
         _, absent, node = roles(cluster.nodes)
         absent.kill()
         node.kill()
         flip(newest(node, "*.wal"), 100)
         corrupt = newest(node, "*.wal").read_bytes()
-        node.start()
-        wait_for(lambda: "must be up with intact metadata logs" in log(node))
-        wait_for(lambda: f"node {absent.id} has not answered" in log(node))
+        node.launch()
+        wait_for(lambda: "must be up with intact metadata logs" in node.logs())
+        wait_for(lambda: f"node {absent.id} has not answered" in node.logs())
         assert newest(node, "*.wal").read_bytes() == corrupt
         start(absent)
-        node.wait_until_served()
+        node.wait_until_ready()
         wait_until_healthy(cluster.bootstrap)
 
 
 def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
-    with cluster_with(tmp_path, "internal.metadata.snapshot.entries=30", "controller.quorum.fetch.timeout.ms=20000") as cluster:
+    with Cluster(3, tmp_path, internal__metadata__snapshot__entries=30) as cluster:
         wait_until_healthy(cluster.bootstrap)
         leader, follower, _ = roles(cluster.nodes)
         stop(follower)
@@ -164,9 +148,9 @@ def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
                 topics += 1
         flip(newest(leader, "snapshot-*"), -50)
         start(follower)
-        assert leader.metric("norn_metadata_snapshot_repairs_total") >= 1
-        wait_for(lambda: "writes a new snapshot" in log(leader))
-        assert f"topic-{topics - 1}" in norn("topic", "list", "-b", follower.address).stdout
+        wait_for(lambda: leader.metric("norn_metadata_snapshot_repairs_total") >= 1)
+        wait_for(lambda: "writes a new snapshot" in leader.logs())
+        assert f"topic-{topics - 1}" in norn("topic", "list", "-b", follower.bootstrap).stdout
         stop(leader)
         start(leader)
         assert [node.metric("norn_metadata_log_repairs_total") for node in cluster.nodes] == [0, 0, 0]
@@ -177,7 +161,7 @@ def test_with_syncs_of_a_second_the_controller_is_replaced_and_commits(tmp_path,
     subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "cluster/slow_disk.c"], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))
     monkeypatch.setenv("NORN_TEST_SLOW_DISK", str(delay))
-    with cluster_with(tmp_path) as cluster:
+    with Cluster(3, tmp_path, profile=PRODUCTION) as cluster:
         wait_until_healthy(cluster.bootstrap)
         controller, *rest = roles(cluster.nodes)
         create(controller, "orders", replica_assignment=[[controller.id, *(node.id for node in rest)]])
@@ -186,17 +170,17 @@ def test_with_syncs_of_a_second_the_controller_is_replaced_and_commits(tmp_path,
         try:
             controller.kill()
             create(rest[0], "later", replica_assignment=[[rest[0].id]])
-            produce(",".join(node.address for node in rest), "orders")
+            produce(",".join(node.bootstrap for node in rest), "orders")
         finally:
             delay.unlink()
 
 
 def test_a_silent_controller_stays_for_the_stated_timeout_and_an_ended_one_does_not(tmp_path):
     timeouts = {"fetch.timeout": 600_000, "election.timeout": 500, "election.backoff.max": 2_000, "request.timeout": 10_000}
-    with cluster_with(tmp_path, *(f"controller.quorum.{name}.ms={ms}" for name, ms in timeouts.items())) as cluster:
+    with Cluster(3, tmp_path, **{f"controller.quorum.{name}.ms": ms for name, ms in timeouts.items()}) as cluster:
         wait_until_healthy(cluster.bootstrap)
         controller, *rest = roles(cluster.nodes)
-        assert "controller.quorum" not in "".join(line for line in log(controller).splitlines() if "WARN" in line)
+        assert "controller.quorum" not in "".join(line for line in controller.logs().splitlines() if "WARN" in line)
         freeze(controller.process)
         try:
             # Several times the default.

@@ -6,12 +6,12 @@ import threading
 from contextlib import contextmanager
 
 import pytest
-from broker import FULL, IS_OPTIMISED, wait_until_healthy
-from cluster import wait_for
+from broker import FULL, IS_OPTIMISED, running, start, wait_until_healthy
 from confluent_kafka import Consumer, KafkaError
 from load import PARTITIONS, QUICK, Reader, TimedLoad
 from node_commands import SECONDS, attempt, begun, exchange, fill, is_moving, listed, private, run, throttle
-from voters import BOOTSTRAP_SERVERS, create, founders, node, number, running, start
+from voters import BOOTSTRAP_SERVERS, create, founders, node
+from waiting import wait_for
 
 INVALID_REQUEST, POLICY_VIOLATION, NOT_REGISTERED = 42, 44, 102
 
@@ -106,20 +106,21 @@ def five(tmp_path):
 def join(through, *nodes):
     start(*nodes)
     for each in nodes:
-        assert f"node {number(each)} votes" in run(through, f"node add {number(each)}")
+        assert f"node {each.id} votes" in run(through, f"node add {each.id}")
 
 
+@pytest.mark.timed
 def test_two_nodes_join_two_leave_and_the_last_founder_is_killed_under_load(five):
     one, two, three, *later = five
     with clients([one, two, three], later[0]) as load:
         join(one, *later)
         for each in (one, two):
-            assert f"node {number(each)} is removed" in run(each, f"node remove {number(each)}")
+            assert f"node {each.id} is removed" in run(each, f"node remove {each.id}")
             assert each.process.wait(SECONDS) == 0, each.log()
         load.await_ack()
         pause = max(load.take_gaps().values())
         print(f"longest pause of a partition before the kill: {pause:.3f} s")
-        assert pause < (0.5 if FULL and IS_OPTIMISED else 30)
+        assert pause < (0.5 if FULL and IS_OPTIMISED else 3)
         assert listed(three, "QUORUM") == {3: "voter", 4: "voter", 5: "voter"}
         wait_until_healthy(three.bootstrap)
         three.kill()
@@ -137,7 +138,7 @@ def test_the_same_with_the_controller_killed_in_the_middle_of_a_move(five):
             controller = five[private(two)["controller"] - 1]
             controller.kill()
             witness = two if controller is not two else three
-            wait_for(lambda: private(witness)["controller"] not in (None, number(controller)))
+            wait_for(lambda: private(witness)["controller"] not in (None, controller.id))
             assert is_moving(witness, "ballast")
             start(controller)
             throttle(witness, None)
@@ -187,7 +188,7 @@ def test_a_removal_is_refused_cancelled_and_repeated_and_a_balance_fills_a_new_n
     four.kill()
     run(one, "node remove 4")
     start(five)
-    assert five.stop(SECONDS) == 0
+    assert five.stop() == 0
     assert unregister(one, 5)[0] == 0
     assert listed(one, "REPLICAS") == {1: "3", 2: "3", 3: "3"}
     wait_until_healthy(one.bootstrap)

@@ -9,11 +9,13 @@ import subprocess
 import uuid
 
 import pytest
-from broker import admin_of, norn, wait_until_healthy
-from cluster import free_port, wait_for
+from broker import admin_of, norn, running, start, wait_until_healthy
+from cluster import free_port
 from confluent_kafka.admin import ConfigResource
 from load import PARTITIONS, Load, Reader
-from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, http, node, number, quorum, running, start
+from profiles import AUTO_CREATE
+from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, node, quorum
+from waiting import wait_for
 
 ADD, REMOVE = 80, 81
 REQUEST_TIMED_OUT = 7
@@ -22,14 +24,12 @@ UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER
 
 def change(*arguments):
     """As `change_once`, but tries again while the new voter has not caught up in time."""
-    answers = []
-    wait_for(lambda: answers.append(change_once(*arguments)) or answers[-1][0] != REQUEST_TIMED_OUT)
-    return answers[-1]
+    return wait_for(lambda: change_once(*arguments), lambda answer: answer[0] != REQUEST_TIMED_OUT)
 
 
 def change_once(through, key, of, directory=None):
     """Sends AddRaftVoter or RemoveRaftVoter, which no Python client has. Returns the error code and the message."""
-    voter = struct.pack(">i", number(of)) + (directory or base64.urlsafe_b64decode(directory_id(of) + "=="))
+    voter = struct.pack(">i", of.id) + (directory or base64.urlsafe_b64decode(directory_id(of) + "=="))
     body = b"\0" + (struct.pack(">i", 25_000) + voter + b"\1" if key == ADD else voter) + b"\0"
     request = struct.pack(">hhihb", key, 0, 1, -1, 0) + body
     with socket.create_connection(("127.0.0.1", through.port), 40) as connection, connection.makefile("rb") as responses:
@@ -151,17 +151,17 @@ def as_kafkas_files(tmp_path):
 
 def test_a_controller_that_lists_only_itself_founds_a_cluster_for_a_broker(tmp_path):
     controller, broker = as_kafkas_files(tmp_path)
-    broker.settings["num.partitions"] = "2"
+    broker.settings |= {**AUTO_CREATE, "num.partitions": "2"}
     with running(broker, controller):
-        assert http(controller, "/healthz")[0] == 200
+        assert controller.get("/healthz")[0] == 200
         assert create(broker, "orders") == [{2}] * PARTITIONS
         admin = admin_of(broker.bootstrap)
         assert set(admin.list_topics(timeout=30).brokers) == {2}
         with pytest.raises(Exception, match="no such broker"):
             create(broker, "misplaced", replica_assignment=[[1]] * PARTITIONS)
         wait_for(lambda: len(admin.list_topics("on-demand", 30).topics["on-demand"].partitions) == 2)
-        wait_for(lambda: "kafka_controller_kafkacontroller_activebrokercount 1\n" in http(controller, "/metrics")[1])
-        status, reason = http(controller, "/stoppablez")
+        wait_for(lambda: "kafka_controller_kafkacontroller_activebrokercount 1\n" in controller.metrics_page())
+        status, reason = controller.get("/stoppablez")
         assert status == 503 and "majority" in reason, reason
 
         assert broker.stop() == 0
@@ -179,17 +179,17 @@ def test_brokers_outlast_one_of_three_dedicated_controllers(tmp_path):
     with running(*controllers, four, five):
         wait_until_healthy(four.bootstrap)
         assert create(four, "orders") == [{4, 5}] * PARTITIONS
-        wait_for(lambda: http(controllers[0], "/stoppablez")[0] == 200)
+        wait_for(lambda: controllers[0].get("/stoppablez")[0] == 200)
         leader = controllers.pop(quorum(four)[0] - 1)
         leader.kill()
         load = Load(four.bootstrap, "orders", pause=0.01)
         load.await_ack()
         load.stop()
-        wait_for(lambda: f"controller {number(leader)} is fenced" in norn("cluster", "health", "-b", five.bootstrap).stderr)
+        wait_for(lambda: f"controller {leader.id} is fenced" in norn("cluster", "health", "-b", five.bootstrap).stderr)
         code, reason = change(four, REMOVE, controllers[0])
-        assert code == POLICY_VIOLATION and f"[{number(leader)}] are down" in reason, reason
+        assert code == POLICY_VIOLATION and f"[{leader.id}] are down" in reason, reason
         assert change(four, REMOVE, leader)[0] == 0
-        row = [str(number(leader)), peers[number(leader) - 1], "fenced", "observer"]
+        row = [str(leader.id), peers[leader.id - 1], "fenced", "observer"]
         wait_for(lambda: row in map(str.split, norn("cluster", "describe", "-b", four.bootstrap).stdout.splitlines()))
 
 

@@ -14,12 +14,15 @@ from pathlib import Path
 
 import pytest
 from acl_server import Connection
-from cluster import Cluster, free_port, wait_for
+from broker import Cluster, partitions_of
+from cluster import free_port
 from commands import Commands
 from confluent_kafka import Consumer, Producer
 from logins import write_properties
 from mirrored import records
 from mirrored_records import COMPACTED, offset, write_codecs, write_transactions, write_until_compacted
+from profiles import CLEANER
+from waiting import wait_for
 
 pytestmark = pytest.mark.kafka_tools
 
@@ -123,11 +126,7 @@ def test_a_move_from_kafka_keeps_each_offset_while_leaders_are_killed(kafka_port
     if path := os.environ.get("NORN_TEST_RECORD"):
         Path(path).write_text("".join(json.dumps(recorded(kafka_port, source, topic)) + "\n" for topic in ("table", "ledger")))
 
-    cluster = Cluster(3, tmp_path / "norn")
-    for node in cluster.nodes:
-        node.settings += ["mirror.sync.interval.ms=1000", "offsets.topic.num.partitions=3", "group.initial.rebalance.delay.ms=0",
-                          "auto.create.topics.enable=false"]
-    with cluster:
+    with Cluster(3, tmp_path / "norn", mirror__sync__interval__ms=1000, **CLEANER) as cluster:
         target, read = Commands(cluster.bootstrap), []
 
         def catch_up():
@@ -136,7 +135,7 @@ def test_a_move_from_kafka_keeps_each_offset_while_leaders_are_killed(kafka_port
                 wait_for(lambda: (offset(target, "orders", partition=index) or 0) > end)
 
         def partitions():
-            return target.admin.list_topics("orders", 60).topics["orders"].partitions
+            return partitions_of(target.admin, "orders")
 
         with producing(source):
             target.done("mirror", "create", "old", "--from", f"127.0.0.1:{kafka_port}", "--topics", ".*")
@@ -148,7 +147,6 @@ def test_a_move_from_kafka_keeps_each_offset_while_leaders_are_killed(kafka_port
                 write_transactions(source, "ledger")
                 catch_up()
                 leader.start()
-                leader.wait_until_served()
                 wait_for(lambda: all(len(partition.isrs) == 3 for partition in partitions().values()))
         target.done("mirror", "promote", "old")
 

@@ -8,8 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from acl_server import Connection, batch, codes
-from broker import Broker, get
-from cluster import wait_for
+from broker import Broker
 from commands import Commands, numbers
 from false_source import FETCH, METADATA, FalseSource, fetch_response, framed
 from group_wire import varint
@@ -24,21 +23,23 @@ from mirrored_records import (
     write_transactions,
     write_until_compacted,
 )
+from profiles import CLEANER
 from sasl_clients import total
 from tiered import EARLIEST, EARLIEST_LOCAL
+from waiting import wait_for
 
 POLICY_VIOLATION = 44
-SMALL = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1, "log.cleaner.backoff.ms": 100}
+SMALL = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1, **CLEANER, "log.cleaner.backoff.ms": 100}
 TARGET = {"mirror.sync.interval.ms": 200, "mirror.buffer.bytes": 1 << 20, "log.retention.check.interval.ms": 100,
           "remote.log.copy.interval.ms": 1000, "remote.log.manager.task.interval.ms": 1000}
 
 
-@pytest.fixture(scope="module")
-def clusters(tmp_path_factory):
-    source = Broker(tmp_path_factory.mktemp("source"), **SMALL, log__retention__check__interval__ms=3_600_000)
+@pytest.fixture
+def clusters(tmp_path):
+    source = Broker(tmp_path / "source", **SMALL, log__retention__check__interval__ms=3_600_000)
     with FalseSource(source.port) as relay:
         source.settings["advertised.listeners"] = f"PLAINTEXT://{relay.address}"
-        with source, Broker(tmp_path_factory.mktemp("target"), **SMALL, **TARGET) as node:
+        with source, Broker(tmp_path / "target", **SMALL, **TARGET) as node:
             yield SimpleNamespace(source=Commands(relay.address), target=Commands(node.bootstrap), relay=relay, node=node)
             assert node.alive(), node.log()
 
@@ -72,7 +73,7 @@ def assert_equal(it, topic):
 
 
 def health(it):
-    return get(f"127.0.0.1:{it.node.http}", "/healthz")[1]
+    return it.node.get("/healthz")[1]
 
 
 def delete_before(port, topic, end):
@@ -202,7 +203,7 @@ def test_a_batch_above_the_buffer_stops_only_its_partition(it):
 
 
 def test_a_source_that_has_replaced_records_halts_the_topic(it, tmp_path):
-    with Broker(tmp_path / "source") as node:
+    with Broker(tmp_path / "forked") as node:
         source = Commands(node.bootstrap)
         source.create("forked")
         source.write("forked", ["shared"])

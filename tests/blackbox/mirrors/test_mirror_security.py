@@ -4,9 +4,10 @@ import re
 
 from broker import Broker
 from commands import Commands, numbers
-from mirrored import QUICK, Mirror, eventually
+from mirrored import QUICK, Mirror
 from secured import AUTHORIZER
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 PASSWORD = "of-the-mirror"
 
@@ -44,14 +45,14 @@ def test_create_names_each_missing_grant_and_then_records_and_acls_follow(tmp_pa
         target.done(*create, "--wait")
         mirror = Mirror("old", source, target)
         assert target.values("orders") == numbers(10)
-        eventually(lambda: "User:intruder" in target.done("acl", "list"))
+        wait_for(lambda: "User:intruder" in target.done("acl", "list"))
         source.done("acl", "remove", *denial)
-        assert "User:local" in eventually(lambda: target.done("acl", "list"), lambda text: "User:intruder" not in text)
+        assert "User:local" in wait_for(lambda: target.done("acl", "list"), lambda text: "User:intruder" not in text)
 
         # A topic that the source hides is not a deleted one.
         hiding = ["--deny", "mirror", "--operation", "all", "--topic", "orders"]
         source.done("acl", "add", *hiding)
-        eventually(mirror.status, lambda status: "user needs READ on topic orders" in str(status["errors"]))
+        wait_for(mirror.status, lambda status: "user needs READ on topic orders" in str(status["errors"]))
         source.write("orders", numbers(10, 20))
         source.done("acl", "remove", *hiding)
         fence = ["--deny", "writer", "--operation", "write", "--topic", "orders"]
@@ -93,7 +94,7 @@ def test_the_acls_of_a_promoted_topic_stop_following_and_all_others_with_the_las
         target.done("acl", "remove", *writes("deny", "fenced", "first"))
         source.done("acl", "remove", *writes("allow", "moved", "first"))
         source.done("acl", "add", *writes("allow", "staying", "second"))
-        assert eventually(users, lambda now: "staying" in now) == {"moved", "staying"}
+        assert wait_for(users, lambda now: "staying" in now) == {"moved", "staying"}
 
         mirror.promote()
         source.done("acl", "add", *writes("deny", "moved", "*"))

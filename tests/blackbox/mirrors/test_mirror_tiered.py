@@ -1,9 +1,9 @@
 """A mirror whose topics are tiered in both clusters."""
 
-from cluster import wait_for
 from commands import numbers
 from mirrored import QUICK, Mirror
 from tiered import EARLIEST, Directory, TieredCluster
+from waiting import wait_for
 
 
 def test_a_tiered_copy_of_a_tiered_topic_follows_its_source_and_is_promoted(tmp_path):

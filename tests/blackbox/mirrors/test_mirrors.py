@@ -4,29 +4,29 @@ import contextlib
 
 import pytest
 from acl_server import Connection
-from broker import Broker, wait_until_healthy
-from cluster import Cluster, free_port
+from broker import Broker, Cluster, wait_until_healthy
+from cluster import free_port
 from commands import Commands, lines, numbers
 from confluent_kafka import Consumer, Producer, TopicPartition
 from load import commit
-from mirrored import QUICK, Mirror, eventually, records
+from mirrored import QUICK, Mirror, records
 from sasl_clients import total
+from waiting import wait_for
 
 
-@pytest.fixture(scope="module")
-def brokers(tmp_path_factory):
-    folder = tmp_path_factory.mktemp
-    with Broker(folder("source"), log__retention__hours=9000, **QUICK) as source, Broker(folder("target"), **QUICK) as target:
+@pytest.fixture
+def brokers(tmp_path):
+    with Broker(tmp_path / "source", log__retention__hours=9000, **QUICK) as source, Broker(tmp_path / "target", **QUICK) as target:
         yield source, target
-        assert target.alive() and "panicked" not in target.log(), target.log()
+        assert target.alive(), target.log()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def source(brokers):
     return Commands(brokers[0].bootstrap)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def target(brokers):
     return Commands(brokers[1].bootstrap)
 
@@ -38,7 +38,7 @@ def consumer(cluster, group, **more):
 
 def set_offset(cluster, group, topic, offset):
     with consumer(cluster, group) as outside:
-        commit(outside, TopicPartition(topic, 0, offset), timeout=60)
+        commit(outside, TopicPartition(topic, 0, offset))
 
 
 def take(member, count):
@@ -55,19 +55,16 @@ def test_a_group_goes_on_after_a_move_during_which_a_leader_is_killed(source, tm
             source.write("orders", numbers(first + partition, first + 300, 3), partition, key="k", headers={"h": "v"})
 
     produce(0)
-    cluster = Cluster(3, tmp_path)
-    for node in cluster.nodes:
-        node.settings += [f"{name}={value}" for name, value in QUICK.items()]
-    with cluster:
+    with Cluster(3, tmp_path, **QUICK) as cluster:
         wait_until_healthy(cluster.bootstrap)
         mirror = Mirror("old", source, Commands(cluster.bootstrap)).create("orders", "--wait")
         with consumer(source, "billing") as member:
             member.subscribe(["orders"])
             read = take(member, 200)
-            eventually(mirror.waits, lambda text: "group billing has members" in text)
+            wait_for(mirror.waits, lambda text: "group billing has members" in text)
             # It leads a partition, and supervises the mirror.
             cluster.nodes[0].kill()
-            target = mirror.target = Commands(cluster.nodes[2].address)
+            target = mirror.target = Commands(cluster.nodes[2].bootstrap)
             produce(300)
             read += take(member, 200)
             member.commit(asynchronous=False)
@@ -102,7 +99,7 @@ def test_topics_partitions_and_settings_follow_the_source(brokers, source, targe
     source.done("topic", "config", "f-first", "max.message.bytes=5000")
     mirror.wait_for("f-later", state="copying")
     mirror.wait_for("f-first", partitions=2)
-    eventually(settings, lambda now: now["max.message.bytes"] == "5000")
+    wait_for(settings, lambda now: now["max.message.bytes"] == "5000")
     for change in (["config", "f-first", "retention.ms=1"], ["add-partitions", "f-first", "--total", 5]):
         assert "source of mirror follows" in target.failed("topic", *change)
     assert "still has topics" in target.failed("mirror", "delete", "follows")
@@ -121,17 +118,17 @@ def test_offsets_end_at_the_log_and_never_replace_those_of_a_consumer_here(sourc
         set_offset(source, group, "read", 4)
     mirror = Mirror("offsets", source, target).create("read", "--groups", "g-.*", "--wait")
     for group in ("g-moved", "g-joined"):
-        eventually(lambda group=group: target.committed(group, "read") == [4])
+        wait_for(lambda group=group: target.committed(group, "read") == [4])
     set_offset(target, "g-moved", "read", 8)
     with consumer(target, "g-joined") as member:
         member.subscribe(["read"])
         assert take(member, 1) == ["4"]
         for group, offset in (("g-moved", 5), ("g-joined", 2), ("g-two\nlines", 1000)):
             set_offset(source, group, "read", offset)
-        eventually(mirror.waits, lambda text: "g-joined has members here" in text)
+        wait_for(mirror.waits, lambda text: "g-joined has members here" in text)
         assert target.committed("g-joined", "read") == [4]
         # Once the member has left, the promotion that has not lapsed yet may end the warning.
-        eventually(mirror.status, lambda status: "g-moved has committed offsets here" in str(status["warnings"]))
+        wait_for(mirror.status, lambda status: "g-moved has committed offsets here" in str(status["warnings"]))
     mirror.promote()
     assert [target.committed(group, "read")[0] for group in ("g-moved", "g-joined", "g-two\nlines", "unselected")] == [8, 2, 10, -1]
 
@@ -147,12 +144,12 @@ def test_a_promotion_waits_for_a_transaction_and_a_member_and_names_late_records
     assert producer.flush(60) == 0
     mirror = Mirror("planned", source, target).create("p-.*")
     mirror.wait_for("p-one", lag=1)
-    eventually(lambda: mirror.waits("p-one"), lambda text: "open transaction at the source, from offset 5" in text)
+    wait_for(lambda: mirror.waits("p-one"), lambda text: "open transaction at the source, from offset 5" in text)
     with consumer(source, "modern", **{"group.protocol": "consumer"}) as member:
         member.subscribe(["p-one"])
         take(member, 5)
         producer.commit_transaction(60)
-        eventually(lambda: mirror.waits("p-one"), lambda text: "group modern has members" in text)
+        wait_for(lambda: mirror.waits("p-one"), lambda text: "group modern has members" in text)
     assert "promoted 1 topic" in target.done("mirror", "promote", "planned", "p-one")
     assert "would promote" in target.done("mirror", "promote", "planned", "--dry-run", "--timeout", 90)
     assert [it["state"] for it in mirror.status()["topics"]] == ["promoted", "copying"]
@@ -161,7 +158,7 @@ def test_a_promotion_waits_for_a_transaction_and_a_member_and_names_late_records
     source.write("p-one", ["late", "too"])
     again = target.run("mirror", "promote", "planned", "p-one")
     assert again.returncode == 1 and "p-one-0, offsets 7 to 8" in again.stdout, again
-    eventually(lambda: "p-one after the promotion" in target.run("cluster", "health").stderr)
+    wait_for(lambda: "p-one after the promotion" in target.run("cluster", "health").stderr)
     assert target.values("p-one") == numbers(6)
 
 
@@ -174,8 +171,8 @@ def test_a_topic_that_is_deleted_at_the_source_halts_and_stays_readable(brokers,
     source.write("gone", numbers(10, 20))
     assert "deleted" in mirror.wait_for("gone", state="halted")["halt"]
     assert target.values("gone") == numbers(3)
-    eventually(lambda: target.run("cluster", "health"), lambda it: it.returncode == 1 and "mirror halts has halted gone" in it.stderr)
-    eventually(lambda: total(brokers[1], "norn_mirror_halted_topics", '"halts"') == 1)
+    wait_for(lambda: target.run("cluster", "health"), lambda it: it.returncode == 1 and "mirror halts has halted gone" in it.stderr)
+    wait_for(lambda: total(brokers[1], "norn_mirror_halted_topics", '"halts"') == 1)
     assert "--force" in target.failed("mirror", "promote", "halts")
     brokers[1].wait_for_log("mirror halts has halted topic gone")
     target.admin.delete_topics(["gone"])["gone"].result(60)
@@ -191,9 +188,9 @@ def test_a_forced_promotion_says_what_it_loses_and_another_cluster_halts_the_res
         mirror = Mirror("standby", source, target).create("s-.*", "--wait")
         # At this rate the next fetch is the last one.
         mirror.create("s-.*", "--rate", 1, "--replace")
-        eventually(lambda: source.write("s-forced", ["x" * 5000]) or mirror.wait_for("s-forced"), lambda it: (it["lag"] or 0) > 5)
+        wait_for(lambda: source.write("s-forced", ["x" * 5000]) or mirror.wait_for("s-forced"), lambda it: (it["lag"] or 0) > 5)
         primary.kill()
-        eventually(lambda: target.run("cluster", "health").stderr, lambda text: "mirror standby cannot follow its source" in text)
+        wait_for(lambda: target.run("cluster", "health").stderr, lambda text: "mirror standby cannot follow its source" in text)
         [lost] = mirror.promote("s-forced", "--force", "--dry-run")["topics"][0]["behind"]
         forced = target.done("mirror", "promote", "standby", "s-forced", "--force")
         assert f"s-forced-0, offsets {len(target.values('s-forced'))} to {lost['sourceEnd'] - 1}" in forced
@@ -205,7 +202,7 @@ def test_a_forced_promotion_says_what_it_loses_and_another_cluster_halts_the_res
         assert "unknown how much of topic s-halted" in target.done("mirror", "promote", "standby", "--force")
         assert target.values("s-halted") == numbers(3)
         target.done("mirror", "delete", "standby")
-        eventually(lambda: "standby" not in target.run("cluster", "health").stderr)
+        wait_for(lambda: "standby" not in target.run("cluster", "health").stderr)
 
 
 def test_another_cluster_at_one_of_the_addresses_is_passed_over(brokers, source, target, tmp_path):

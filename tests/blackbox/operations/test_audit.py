@@ -8,9 +8,10 @@ import pytest
 import share_group_wire
 from acl_rows import ROWS, produce
 from acl_server import READ, SETTINGS, TOPIC, Acl, Connection, Server, acl_filter, batch, codes, key_of
-from broker import Broker
-from cluster import free_port, wait_for
-from voters import BOOTSTRAP_SERVERS, directory_id, founders, node, running
+from broker import Broker, running
+from cluster import free_port
+from voters import BOOTSTRAP_SERVERS, directory_id, founders, node
+from waiting import wait_for
 
 OF_APPLICATIONS = {
     "ApiVersions", "SaslHandshake", "SaslAuthenticate", "Produce", "Fetch", "OffsetForLeaderEpoch", "FindCoordinator", "JoinGroup",
@@ -90,9 +91,9 @@ def with_logins(broker):
     return port
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    (broker,), (peer,) = founders(tmp_path_factory.mktemp("audit"), 1)
+@pytest.fixture
+def server(tmp_path):
+    (broker,), (peer,) = founders(tmp_path / "audit", 1)
     port = with_logins(broker)
     with running(broker), Server(port) as server:
         server.broker, server.peer = broker, peer
@@ -170,4 +171,4 @@ def test_a_client_that_leaves_before_its_answer_is_logged(server):
                     topics=[{"topic": "t", "partitions": [{"partition": 0, "partition_max_bytes": 1 << 20}]}])
         client.send("DeleteGroups", 1, groups_names=["left"])
         wait_for(lambda: "left" not in [group["group_id"] for group in server.admin.ask("ListGroups", 0)["groups"]])
-    server.broker.wait_for_log('change="delete group left"', 20)
+    server.broker.wait_for_log('change="delete group left"')

@@ -2,23 +2,22 @@
 
 import re
 import subprocess
-from contextlib import ExitStack
 
 import pytest
-from broker import Broker, free_port, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Broker, Cluster, free_port, norn, wait_until_healthy
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka.protocol.admin import DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse
 from kafka.protocol.metadata import MetadataRequest, MetadataResponse
 from packaged import defaults_of_image
-from raw_requests import ask, page
+from raw_requests import ask
+from waiting import wait_for
 
 LEADER_NOT_AVAILABLE, LISTENER_NOT_FOUND = 5, 72
 
 
 def create(node, name, replicas):
-    admin = AdminClient({"bootstrap.servers": node.address, "log_level": 0})
+    admin = AdminClient({"bootstrap.servers": node.bootstrap, "log_level": 0})
     admin.create_topics([NewTopic(name, 1, replica_assignment=[replicas], config={"min.insync.replicas": "3"})])[name].result(60)
 
 
@@ -28,14 +27,11 @@ def test_nodes_replicate_however_their_controller_listeners_are_spelt(tmp_path):
     # Bound and advertised: a name that must be resolved, no host, and a wildcard.
     spellings = [("127.1", None), ("127.0.0.1", ""), ("127.0.0.1", "0.0.0.0")]
     for node, port, (bound, advertised) in zip(cluster.nodes, ports, spellings):
-        clients = f"PLAINTEXT://{node.address}"
-        node.settings = [f"listeners={clients},CONTROLLER://{bound}:{port}", "controller.listener.names=CONTROLLER"]
+        clients = f"PLAINTEXT://{node.bootstrap}"
+        node.settings |= {"listeners": f"{clients},CONTROLLER://{bound}:{port}", "controller.listener.names": "CONTROLLER"}
         if advertised is not None:
-            node.settings.append(f"advertised.listeners={clients},CONTROLLER://{advertised}:{port}")
-    with ExitStack() as stack:
-        # Stops the other nodes also if one does not start.
-        stack.push(cluster)
-        cluster.start()
+            node.settings["advertised.listeners"] = f"{clients},CONTROLLER://{advertised}:{port}"
+    with cluster:
         wait_until_healthy(cluster.bootstrap)
         create(cluster.nodes[0], "orders", [1, 2, 3])
         errors = []
@@ -61,18 +57,18 @@ def test_a_new_node_refuses_ssl_between_nodes_and_one_that_has_run_warns(tmp_pat
         assert "listener CONTROLLER uses SSL" in broker.log()
     broker.settings[protocols] = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT"
     with broker:
-        wait_for(lambda: page(broker, "/healthz").strip() == "ok")
+        wait_for(lambda: broker.get("/healthz")[1].strip() == "ok")
     broker.settings[protocols] = "PLAINTEXT:PLAINTEXT,CONTROLLER:SSL"
     with broker:
         broker.wait_for_log("listener CONTROLLER is set to SSL")
-        wait_for(lambda: "listener CONTROLLER is set to SSL" in page(broker, "/healthz"))
+        wait_for(lambda: "listener CONTROLLER is set to SSL" in broker.get("/healthz")[1])
 
 
 def test_a_leader_without_the_listener_of_a_client_is_not_named(tmp_path):
     cluster, port = Cluster(3, tmp_path), free_port()
     first = cluster.nodes[0]
-    first.settings = [f"listeners=PLAINTEXT://{first.address},OUTSIDE://127.0.0.1:{port}",
-                      "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OUTSIDE:PLAINTEXT"]
+    first.settings["listeners"] += f",OUTSIDE://127.0.0.1:{port}"
+    first.settings["listener.security.protocol.map"] = "PLAINTEXT:PLAINTEXT,OUTSIDE:PLAINTEXT"
     with cluster:
         wait_until_healthy(cluster.bootstrap)
         create(first, "orders", [2, 3, 1])
@@ -82,7 +78,7 @@ def test_a_leader_without_the_listener_of_a_client_is_not_named(tmp_path):
             [found] = ask(port, request, version, MetadataResponse).topics[0].partitions
             return found.error_code, found.leader_id, list(found.offline_replicas)
 
-        wait_for(lambda: "orders" in norn("topic", "list", "-b", first.address).stdout)
+        wait_for(lambda: "orders" in norn("topic", "list", "-b", first.bootstrap).stdout)
         assert partition(first.port, 6) == (0, 2, [])
         assert partition(port, 5) == (LEADER_NOT_AVAILABLE, -1, [2, 3])
         assert partition(port, 6) == (LISTENER_NOT_FOUND, -1, [2, 3])
@@ -102,5 +98,5 @@ def test_the_defaults_of_the_image_are_valid_beside_the_variables_of_kubernetes(
 
 def test_the_path_of_a_data_directory_is_escaped_in_labels(tmp_path):
     with Broker(tmp_path, log__dirs=tmp_path / 'a"b\\c\nd') as broker:
-        wait_for(lambda: "norn_budget_bytes" in page(broker, "/metrics"))
-        assert rf'log_directory="{tmp_path}/a\"b\\c\nd"' in page(broker, "/metrics")
+        wait_for(lambda: "norn_budget_bytes" in broker.metrics_page())
+        assert rf'log_directory="{tmp_path}/a\"b\\c\nd"' in broker.metrics_page()

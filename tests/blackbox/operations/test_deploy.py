@@ -8,6 +8,7 @@ import subprocess
 import yaml
 from broker import NORN, ROOT, norn, wait_until_healthy
 from confluent_kafka import Consumer, Producer
+from profiles import TIMEOUT_VARIABLES
 
 DEPLOY = ROOT / "deploy"
 READY_SECONDS = 60
@@ -22,7 +23,7 @@ def run_cluster(nodes, bootstrap):
         for arguments, env, directory in nodes:
             with open(directory / "log", "w") as log:
                 command = [NORN, *arguments]
-                processes.append(subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **env, **QUICK}))
+                processes.append(subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **env, **QUICK, **TIMEOUT_VARIABLES}))
         wait_until_healthy(bootstrap)
         assert norn("topic", "create", "orders", "-b", bootstrap).returncode == 0
         producer = Producer({"bootstrap.servers": bootstrap, "acks": "all"})

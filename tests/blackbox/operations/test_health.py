@@ -6,20 +6,21 @@ import struct
 
 import pytest
 from acl_server import Connection, batch, codes
-from broker import freeze, get, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Cluster, freeze, get, norn, start, wait_until_healthy
 from confluent_kafka import Consumer, ElectionType, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import PARTITIONS, QUICK, Load
+from profiles import QUICK_DETECTION
 from relayed import REPLICATION, RelayedCluster
+from waiting import wait_for
 
 # Readers create the offsets topic.
-SETTINGS = ("broker.session.timeout.ms=4000", "offsets.topic.num.partitions=1")
+SETTINGS = {**QUICK_DETECTION, "offsets.topic.num.partitions": 1}
 GAUGES = ("quorum_unreachable", "unreachable_peers", "fenced", "fenced_brokers", "stuck_replicas", "isolated_partitions")
 
 
 def admin_at(node):
-    return AdminClient({"bootstrap.servers": node.address, **QUICK})
+    return AdminClient({"bootstrap.servers": node.bootstrap, **QUICK})
 
 
 def create(cluster, topic, *assignment):
@@ -29,7 +30,7 @@ def create(cluster, topic, *assignment):
 
 
 def producer_at(node):
-    return Producer({"bootstrap.servers": node.address, "acks": 1, "linger.ms": 0, **QUICK})
+    return Producer({"bootstrap.servers": node.bootstrap, "acks": 1, "linger.ms": 0, **QUICK})
 
 
 def send(producer, topic, value):
@@ -47,7 +48,7 @@ def read(node, topic):
 def read_with_partitions(node, topic, partitions):
     """All committed values, each with its partition."""
     settings = {"group.id": "none", "enable.auto.commit": False, "enable.partition.eof": True}
-    consumer = Consumer({"bootstrap.servers": node.address, **settings, **QUICK})
+    consumer = Consumer({"bootstrap.servers": node.bootstrap, **settings, **QUICK})
     consumer.assign([TopicPartition(topic, partition, 0) for partition in range(partitions)])
     values, ended = [], set()
     while len(ended) < partitions:
@@ -63,24 +64,21 @@ def read_with_partitions(node, topic, partitions):
 
 def assert_told(node, text, gauge, value=1, asked=None):
     """The node tells of a trouble in all four places. `asked` is the node that `norn cluster health` connects to."""
-    wait_for(lambda: text in get(node.http, "/healthz")[1] and node.metric(f"norn_{gauge}") >= value)
-    wait_for(lambda: any("WARN" in line and text in line for line in (node.data / "log").read_text().splitlines()))
+    wait_for(lambda: text in node.get("/healthz")[1] and node.metric(f"norn_{gauge}") >= value)
+    wait_for(lambda: any("WARN" in line and text in line for line in node.logs().splitlines()))
     # The command omits a node that does not answer within 3 s.
-    wait_for(lambda: (health := norn("cluster", "health", "-b", (asked or node).address)).returncode != 0 and text in health.stderr)
+    wait_for(lambda: (health := norn("cluster", "health", "-b", (asked or node).bootstrap)).returncode != 0 and text in health.stderr)
 
 
 def assert_all_is_well(cluster):
     wait_until_healthy(cluster.bootstrap)
     for node in cluster.nodes:
-        wait_for(lambda: get(node.http, "/healthz") == (200, "ok\n") and not any(node.metric(f"norn_{it}") for it in GAUGES))
-        assert get(node.http, "/readyz") == (200, "ready\n")
+        wait_for(lambda: node.get("/healthz") == (200, "ok\n") and not any(node.metric(f"norn_{it}") for it in GAUGES))
+        assert node.get("/readyz") == (200, "ready\n")
 
 
 def test_the_last_node_tells_what_it_has_lost_and_still_serves_readers(tmp_path):
-    cluster = Cluster(3, tmp_path)
-    for node in cluster.nodes:
-        node.settings.extend(SETTINGS)
-    with cluster:
+    with Cluster(3, tmp_path, **SETTINGS) as cluster:
         last, second, third = cluster.nodes
         create(cluster, "orders", [1, 2, 3])
         producer = producer_at(last)
@@ -96,19 +94,16 @@ def test_the_last_node_tells_what_it_has_lost_and_still_serves_readers(tmp_path)
         producer.produce("orders", b"at risk", partition=0)
         wait_for(lambda: last.metric("kafka_server_brokertopicmetrics_failedproducerequests_total") > 0)
         assert producer.flush(0) == 1, "it retries"
-        status, reason = get(last.http, "/stoppablez")
+        status, reason = last.get("/stoppablez")
         assert status == 503 and "no metadata quorum" in reason
-        for node in (second, third):
-            node.start()
-        for node in (second, third):
-            node.wait_until_served()
+        start(second, third)
         assert_all_is_well(cluster)
         assert producer.flush(60) == 0
         wait_for(lambda: read(last, "orders") == [b"committed", b"at risk"])
 
 
 def test_an_isolated_node_sends_its_clients_to_the_new_leader(tmp_path):
-    with RelayedCluster(tmp_path, *SETTINGS) as cluster:
+    with RelayedCluster(tmp_path, **SETTINGS) as cluster:
         isolated, second, _ = cluster.nodes
         create(cluster, "orders", [1, 2, 3])
         create(cluster, "local", [1])
@@ -118,7 +113,7 @@ def test_an_isolated_node_sends_its_clients_to_the_new_leader(tmp_path):
         cluster.is_silent = lambda nodes, _: 1 in nodes
         assert_told(isolated, "accepts no records for", "isolated_partitions")
         assert_told(second, "broker 1 is fenced", "fenced_brokers")
-        assert get(isolated.http, "/readyz") == (503, "isolated from the cluster\n")
+        assert isolated.get("/readyz") == (503, "isolated from the cluster\n")
         assert send(producer, "orders", b"after") is None
         wait_for(lambda: read(isolated, "orders") == [b"before", b"after"])
         # A real client might ask another node, for which this partition has no leader.
@@ -140,7 +135,7 @@ def heartbeat_error(node):
 
 
 def test_an_isolated_coordinator_sends_its_members_away(tmp_path):
-    with RelayedCluster(tmp_path, *SETTINGS) as cluster:
+    with RelayedCluster(tmp_path, **SETTINGS) as cluster:
         create(cluster, "orders", [1, 2, 3])
         assert read(cluster.nodes[0], "orders") == []
 
@@ -164,7 +159,7 @@ def test_a_replica_that_gets_no_records_is_told_although_its_node_is_in_the_quor
         assert send(producer_at(leader), "orders", b"unreplicated") is None
         assert_told(leader, "node 3 is unreachable for replication", "unreachable_peers", asked=second)
         assert_told(leader, "orders-0 on node 3 make no progress", "stuck_replicas", asked=second)
-        assert get(leader.http, "/readyz")[0] == 200
+        assert leader.get("/readyz")[0] == 200
         cluster.is_silent = lambda *_: False
         assert_all_is_well(cluster)
 
@@ -173,24 +168,22 @@ def test_a_node_is_stoppable_only_while_the_others_can_do_without_it(tmp_path):
     with RelayedCluster(tmp_path) as cluster:
         first, _, third = cluster.nodes
         create(cluster, "orders", [1, 2, 3])
-        wait_for(lambda: get(first.http, "/stoppablez") == (200, "stoppable\n"))
+        wait_for(lambda: first.get("/stoppablez") == (200, "stoppable\n"))
         freeze(third.process)
-        assert get(first.http, "/stoppablez")[0] == 503, "it is neither fenced nor out of the ISR yet"
+        assert first.get("/stoppablez")[0] == 503, "it is neither fenced nor out of the ISR yet"
         third.process.send_signal(signal.SIGCONT)
-        third.stop()
-        assert third.process.wait(60) == 0
-        wait_for(lambda: "would lose its majority: 1 of 3 voters" in get(first.http, "/stoppablez")[1])
+        assert third.stop() == 0
+        wait_for(lambda: "would lose its majority: 1 of 3 voters" in first.get("/stoppablez")[1])
         cluster.is_silent = lambda nodes, purpose: 3 in nodes and purpose == REPLICATION
         third.start()
-        third.wait_until_served()
         behind = (503, "too few other replicas are in sync and reachable for orders-0\n")
-        wait_for(lambda: get(first.http, "/stoppablez") == behind)
-        assert get(first.http, "/stoppablez?ignore=permanent")[0] == 503
+        wait_for(lambda: first.get("/stoppablez") == behind)
+        assert first.get("/stoppablez?ignore=permanent")[0] == 503
         cluster.is_silent = lambda *_: False
-        wait_for(lambda: get(first.http, "/stoppablez")[0] == 200)
+        wait_for(lambda: first.get("/stoppablez")[0] == 200)
         create(cluster, "local", [1])
-        wait_for(lambda: "local-0 (permanent" in get(first.http, "/stoppablez")[1])
-        wait_for(lambda: get(first.http, "/stoppablez?ignore=permanent")[0] == 200)
+        wait_for(lambda: "local-0 (permanent" in first.get("/stoppablez")[1])
+        wait_for(lambda: first.get("/stoppablez?ignore=permanent")[0] == 200)
 
 
 def test_a_single_node_is_stoppable_only_for_who_accepts_an_outage(broker):
@@ -221,8 +214,8 @@ class LeaderAcked(Load):
 @pytest.mark.parametrize("election", [pytest.param("requested", marks=pytest.mark.full), "periodic"])
 def test_a_clean_stop_and_a_preferred_election_lose_no_record_of_acks_1(tmp_path, election):
     """The followers are always some records behind."""
-    balancing = "leader.imbalance.check.interval.seconds=1" if election == "periodic" else "auto.leader.rebalance.enable=false"
-    with RelayedCluster(tmp_path, balancing) as cluster:
+    balancing = {"leader.imbalance.check.interval.seconds": 1} if election == "periodic" else {"auto.leader.rebalance.enable": "false"}
+    with RelayedCluster(tmp_path, **balancing) as cluster:
         first, second, _ = cluster.nodes
         create(cluster, "orders", *[[1, 2, 3]] * PARTITIONS)
         admin = admin_at(second)
@@ -239,10 +232,8 @@ def test_a_clean_stop_and_a_preferred_election_lose_no_record_of_acks_1(tmp_path
         cluster.delay = lambda _, purpose: 0.15 if purpose == REPLICATION else 0
         load = LeaderAcked(cluster.bootstrap, "orders")
         load.await_acks()
-        first.stop()
-        assert first.process.wait(60) == 0
+        assert first.stop() == 0
         first.start()
-        first.wait_until_served()
         load.await_acks()
         wait_for(is_led_by_first)
         load.await_acks()

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from broker import Broker, admin_of, norn
+from broker import Broker, admin_of, norn, start
 from certificates import Authority, write_private
-from cluster import wait_for
 from commands import Commands
 from logins import PLAIN_MODULE, Login, jaas
+from profiles import TIMEOUTS
 
 CLUSTER_ID = "q7Zt0cXbR1mYw3LkP9sVdA"
 
@@ -24,18 +24,13 @@ def containers(directory, network, environments):
         for number, environment in enumerate(environments, 1):
             node = stack.push(Broker(directory / str(number)))
             node.settings = {}
+            node.profile = TIMEOUTS
             for name, value in {"KAFKA_LOG_DIRS": "/var/lib/kafka/data", **environment}.items():
                 named = re.sub(r"://(0\.0\.0\.0)?:", f"://kafka-{number}:", str(value))
                 node.env[name] = re.sub(r"kafka-(\d):", rf"127.0.{network}.\1:", named).replace("/var/lib/kafka", str(node.directory))
-            node.launch()
             nodes.append(node)
-        wait_for(lambda: all([has_started(node) for node in nodes]))
+        start(*nodes)
         yield nodes
-
-
-def has_started(node):
-    assert node.alive(), node.log()
-    return re.search(r"(?m)^http \S+$", node.log())
 
 
 def unused(node):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from broker import NORN, Broker
-from cluster import wait_for
+from waiting import wait_for
 
 MALFORMED = bytes.fromhex("00000004") + b"abcd"
 # On a busy machine the watchdog may warn at any time, which changes the counts of lines. Its target is norn::serve, without submodules.
@@ -22,15 +22,11 @@ class Logger(Broker):
     """A broker with redirected standard error and output."""
 
     def launch(self, stderr=None, stdout=subprocess.DEVNULL, levels="info"):
-        args = [str(NORN), "serve"]
-        for key, value in self.settings.items():
-            args += ["--set", f"{key}={value}"]
+        args = [str(NORN), "serve", *self.flags()]
         self.process = subprocess.Popen(args, stdout=stdout, stderr=stderr, env={**os.environ, "NORN_LOG": levels})
         self.log_path = self.directory / "none"
-        deadline = time.monotonic() + 30
-        while not self.answers():
-            assert self.alive() and time.monotonic() < deadline, self.process.poll()
-            time.sleep(0.02)
+        wait_for(lambda: self.answers() or not self.alive())
+        assert self.alive(), self.process.returncode
         return self.process
 
     def log_lines(self, count):

@@ -8,11 +8,12 @@ import subprocess
 import sys
 
 import pytest
-from broker import JAVA_JAR, NORN, ROOT, Broker, norn, wait_until_healthy
-from cluster import wait_for
+from broker import JAVA_JAR, NORN, ROOT, Broker, norn, running, start, wait_until_healthy
 from confluent_kafka import Consumer, TopicPartition
+from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
-from voters import founders, running, start
+from voters import founders
+from waiting import wait_for
 
 
 def client_blocks(language):
@@ -30,7 +31,7 @@ def shell(script, **variables):
 def test_the_client_examples_produce_consume_and_commit(tmp_path, is_secured):
     address, *logins = client_blocks("properties")
     runners = {"python": [sys.executable], "java": ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{JAVA_JAR.parent}/libs/*"]}
-    with (SecuredBroker if is_secured else Broker)(tmp_path / "node", offsets__topic__num__partitions=1) as broker:
+    with (SecuredBroker if is_secured else Broker)(tmp_path / "node", **AUTO_CREATE) as broker:
         admin = {"bootstrap.servers": broker.bootstrap}
         if is_secured:
             admin = broker.librdkafka()
@@ -83,12 +84,12 @@ def run_on(node, script):
 
 
 def test_a_backup_restores_the_cluster_and_a_deleted_topic(tmp_path):
-    nodes, _ = founders(tmp_path, 3, {"offsets.topic.num.partitions": 1})
+    nodes, _ = founders(tmp_path, 3, AUTO_CREATE)
     one = nodes[0]
     with running(*nodes):
         run_on(one, "seq 3 | norn topic produce orders; norn topic consume orders -g billing -n 1")
         wait_until_healthy(one.bootstrap)
-        assert [node.stop(60) for node in nodes] == [0, 0, 0]
+        assert [node.stop() for node in nodes] == [0, 0, 0]
         for node in nodes:
             follow("Making a backup", node)
             shutil.rmtree(node.directory / "data")
@@ -104,11 +105,11 @@ def test_a_backup_restores_the_cluster_and_a_deleted_topic(tmp_path):
 
 def test_a_restored_metadata_log_keeps_later_records(broker, tmp_path):
     data = tmp_path / "data"
-    run_on(broker, "echo early | norn topic produce orders")
+    run_on(broker, "norn topic create orders; echo early | norn topic produce orders")
     assert broker.stop() == 0
     shutil.copytree(data / "__cluster_metadata", tmp_path / "saved")
     start(broker)
-    run_on(broker, "echo late | norn topic produce orders; echo late | norn topic produce newer")
+    run_on(broker, "echo late | norn topic produce orders; norn topic create newer; echo late | norn topic produce newer")
     assert broker.stop() == 0
 
     (data / "__cluster_metadata").rename(tmp_path / "lost")

@@ -10,14 +10,14 @@ import urllib.parse
 
 import pytest
 import yaml
-from broker import ROOT, Broker, get, norn, wait_until_healthy
-from cluster import Cluster, free_port, wait_for
+from broker import ROOT, Broker, Cluster, get, norn, wait_until_healthy
+from cluster import free_port
 from confluent_kafka import Consumer, Producer, TopicPartition
-from load import commit
+from load import commit, create_topics
 from mirrored import idle_mirror
 from oauth_provider import Key, jwks
-from secured import SecuredCluster
-from secured_broker import SecuredBroker, with_tokens
+from secured_broker import SecuredBroker, SecuredCluster, with_tokens
+from waiting import wait_for
 
 RULES = ROOT / "deploy/prometheus-rules.yml"
 DASHBOARD = ROOT / "deploy/grafana-dashboard.json"
@@ -56,14 +56,14 @@ def consume(settings, group, topic, counts):
         for partition, count in enumerate(counts):
             consumer.assign([TopicPartition(topic, partition, 0)])
             assert len(consumer.consume(count, TIMEOUT_S)) == count
-        commit(consumer, *(TopicPartition(topic, partition, count) for partition, count in enumerate(counts)), timeout=TIMEOUT_S)
+        commit(consumer, *(TopicPartition(topic, partition, count) for partition, count in enumerate(counts)))
 
 
 def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
     with SecuredBroker(tmp_path, **with_tokens(tmp_path)) as broker:
-        wait_for(lambda: series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], "norn_jwks_failing"))
-        with idle_mirror(tmp_path, broker, lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[1]):
-            _, page = get(f"127.0.0.1:{broker.http}", "/metrics")
+        wait_for(lambda: series(broker.metrics_page(), "norn_jwks_failing"))
+        with idle_mirror(tmp_path, broker, lambda: broker.metrics_page()):
+            _, page = broker.get("/metrics")
     labels = {"up": {"job", "instance"}}
     for name, text in re.findall(r"^(\w+)(\S*)", page, re.MULTILINE):
         labels.setdefault(name, set()).update(re.findall(r'[{,](\w+)="', text))
@@ -76,9 +76,7 @@ def test_each_metric_and_label_of_the_dashboard_and_the_rules_exists(tmp_path):
 
 
 def test_lag_counts_the_partitions_of_all_leaders_and_traffic_is_counted_once(tmp_path):
-    cluster = Cluster(3, tmp_path)
-    for node in cluster.nodes:
-        node.settings.append("offsets.topic.num.partitions=1")
+    cluster = Cluster(3, tmp_path, offsets__topic__num__partitions=1)
 
     def total(name, labels):
         return sum(series(node.metrics_page(), name).get(labels, 0) for node in cluster.nodes)
@@ -92,22 +90,23 @@ def test_lag_counts_the_partitions_of_all_leaders_and_traffic_is_counted_once(tm
         consume(settings, 'a "b"\\\n', "orders", [1, 2, 3])
         wait_for(lambda: total("norn_consumer_lag_records", 'group="a \\"b\\"\\\\\ufffd",topic="orders"') == 594)
         orders = 'topic="orders"'
-        assert total("norn_topic_records_in_total", orders) == 600
-        assert total("norn_topic_size_bytes", orders) == total("norn_topic_bytes_in_total", orders) > 600 * len(VALUE)
-        assert total("norn_topic_bytes_out_total", orders) >= 6 * len(VALUE)
-        assert 300 * len(VALUE) < total("kafka_log_log_size", f'{orders},partition="2"') < 400 * len(VALUE)
-        assert sum(sum(series(node.metrics_page(), "norn_log_sync_seconds_count").values()) for node in cluster.nodes) > 0
+        wait_for(lambda: total("norn_topic_records_in_total", orders) == 600)
+        wait_for(lambda: total("norn_topic_size_bytes", orders) == total("norn_topic_bytes_in_total", orders) > 600 * len(VALUE))
+        wait_for(lambda: total("norn_topic_bytes_out_total", orders) >= 6 * len(VALUE))
+        wait_for(lambda: 300 * len(VALUE) < total("kafka_log_log_size", f'{orders},partition="2"') < 400 * len(VALUE))
+        wait_for(lambda: sum(sum(series(node.metrics_page(), "norn_log_sync_seconds_count").values()) for node in cluster.nodes) > 0)
 
 
 def test_series_are_bounded_and_still_add_up(tmp_path):
     with Broker(tmp_path, metrics__series__max=2, offsets__topic__num__partitions=1) as broker:
         settings = {"bootstrap.servers": broker.bootstrap, "log_level": 0, "enable.idempotence": True}
         for number in range(1, 5):
+            create_topics(broker.bootstrap, f"t{number}", partitions=1)
             produce(settings, f"t{number}", [10 * number + 1])
             consume(settings, "g", f"t{number}", [1])
 
         def now(name):
-            return series(get(f"127.0.0.1:{broker.http}", "/metrics")[1], name)
+            return series(broker.metrics_page(), name)
 
         lags = {'group="g",topic="t4"': 40, 'group="g",topic="t3"': 30, 'group="(other)",topic="(other)"': 30}
         wait_for(lambda: now("norn_consumer_lag_records") == lags)
@@ -150,11 +149,11 @@ def prometheus(directory, targets):
 
 @pytest.mark.prometheus
 def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
-    cluster = SecuredCluster(3, tmp_path, http=False)
+    cluster = SecuredCluster(3, tmp_path)
     (tmp_path / "jwks.json").write_text(jwks([Key(tmp_path, "ES256")]))
     for node in cluster.nodes:
-        node.properties |= with_tokens(tmp_path)
-    with cluster, prometheus(tmp_path, [node.http for node in cluster.nodes]) as query:
+        node.settings |= with_tokens(tmp_path)
+    with cluster, prometheus(tmp_path, [node.http_address for node in cluster.nodes]) as query:
         # A rate needs a sample from before the load.
         wait_for(lambda: len(query("norn_feature_level")) == 3)
         admin = ["-b", cluster.bootstrap, "--command-config", cluster.security.admin_config]
@@ -170,19 +169,17 @@ def test_prometheus_answers_each_query_and_alerts_of_a_stopped_node(tmp_path):
         def without_data():
             return [text for text in of_series if all(math.isnan(float(one["value"][1])) for one in query(text))]
 
-        with idle_mirror(tmp_path, cluster, cluster.nodes[0].metrics_page), contextlib.suppress(SystemExit):
+        with idle_mirror(tmp_path, cluster, cluster.nodes[0].metrics_page):
             wait_for(lambda: not without_data())
-        assert without_data() == []
         assert query('ALERTS{alertstate="firing"}') == []
 
         stopped = cluster.nodes[2]
         stopped.stop()
-        stopped.process.wait()
         # The rule waits for half a minute.
         wait_for(lambda: query('ALERTS{alertname="NornNodeDown"}') and query('ALERTS{alertname="NornReplicasOutOfSync"}'))
         wait_for(lambda: query('ALERTS{alertstate="firing"}'))
         firing = [(alert["metric"]["alertname"], alert["metric"].get("instance")) for alert in query('ALERTS{alertstate="firing"}')]
-        assert firing == [("NornNodeDown", stopped.http)]
+        assert firing == [("NornNodeDown", stopped.http_address)]
 
 
 @pytest.mark.prometheus

@@ -9,8 +9,9 @@ import subprocess
 import pytest
 import yaml
 from broker import NORN, ROOT, get, wait_until_healthy
-from cluster import wait_for
 from packaged import built_packages, defaults_of_image
+from profiles import TIMEOUT_VARIABLES
+from waiting import wait_for
 
 DEPLOY = ROOT / "deploy"
 SECONDS = 120
@@ -29,7 +30,7 @@ def running(nodes, directory):
     try:
         for number, (command, env) in enumerate(nodes, 1):
             with open(directory / f"{number}.log", "w") as log:
-                processes.append(subprocess.Popen(command, stdout=log, stderr=log, env=env, cwd=directory))
+                processes.append(subprocess.Popen(command, stdout=log, stderr=log, env=env | TIMEOUT_VARIABLES, cwd=directory))
         yield
     finally:
         for process in processes:

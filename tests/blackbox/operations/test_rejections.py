@@ -3,23 +3,25 @@
 from contextlib import ExitStack
 
 from acl_server import Connection, codes
-from broker import Broker, norn, wait_until_healthy
-from cluster import free_port, wait_for
+from broker import Broker, norn, running, wait_until_healthy
+from cluster import free_port
 from commands import Commands
-from health_reports import assert_ends, assert_told, gauge
+from health_reports import assert_ends, assert_told
 from logins import jaas
 from node_commands import attempt, run
 from oauth_node import MODULE
-from voters import BOOTSTRAP_SERVERS, founders, http, node, running
+from profiles import AUTO_CREATE
+from voters import BOOTSTRAP_SERVERS, founders, node
+from waiting import wait_for
 
 
 def assert_unhealthy(asked, affected, text):
     def fails():
         health = norn("cluster", "health", "-b", asked.bootstrap)
-        return health.returncode == 1 and text in health.stderr and text in http(affected, "/healthz")[1]
+        return health.returncode == 1 and text in health.stderr and text in affected.get("/healthz")[1]
 
     wait_for(fails)
-    assert http(affected, "/readyz")[0] == 200
+    assert affected.get("/readyz")[0] == 200
 
 
 def factors(client, topic):
@@ -96,7 +98,7 @@ def test_an_internal_topic_that_cannot_be_created_until_a_broker_joins(tmp_path)
 def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_path):
     topics = ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
     settings = {f"{topic}.num.partitions": 1 for topic in topics} | {"share.coordinator.state.topic.replication.factor": 1}
-    (first,), (peer,) = founders(tmp_path, 1, settings)
+    (first,), (peer,) = founders(tmp_path, 1, settings | AUTO_CREATE)
     others = [node(tmp_path, number, {**settings, BOOTSTRAP_SERVERS: peer}) for number in (2, 3)]
     with running(first), Connection(first.port) as client:
         cli = Commands(first.bootstrap)
@@ -112,7 +114,7 @@ def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_
             client.ask("Metadata", 12, topics=[{"name": "__transaction_state"}, {"name": "__share_group_state"}],
                        allow_auto_topic_creation=True)
             assert "__consumer_offsets" in run(first, "cluster balance --dry-run")
-            wait_for(lambda: gauge(first, "norn_internal_partitions_short") == 2)
+            wait_for(lambda: first.metric("norn_internal_partitions_short") == 2)
             run(first, "cluster balance")
             assert_ends(first, "norn_internal_partitions_short")
             expected = {"__consumer_offsets": {3}, "__transaction_state": {3}, "__share_group_state": {1}, "t": {1}}

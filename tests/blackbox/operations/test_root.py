@@ -3,9 +3,9 @@
 import os
 
 import pytest
-from broker import Broker, norn
+from broker import Broker, norn, running
 from commands import Commands
-from voters import founders, running
+from voters import founders
 
 pytestmark = pytest.mark.root
 OWNER = (65534, 65533)
@@ -42,7 +42,7 @@ def test_a_recovery_and_all_other_commands_keep_the_owner(tmp_path):
 def test_a_first_start_creates_its_directory_for_the_owner_of_the_one_above(tmp_path):
     give_away(tmp_path)
     with Broker(tmp_path) as broker:
-        broker.wait_for_log(f"new files belong to user {OWNER[0]}", 10)
+        broker.wait_for_log(f"new files belong to user {OWNER[0]}")
     assert owners(tmp_path / "data") == {OWNER}
 
 

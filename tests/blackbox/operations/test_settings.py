@@ -12,11 +12,10 @@ INCREMENTAL_ALTER_CONFIGS, BROKER = 44, 4
 SET, DELETE = AlterConfigOpType.SET, AlterConfigOpType.DELETE
 
 
-@pytest.fixture(scope="module")
-def broker_async(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("async"), flush__mode="async") as running:
+@pytest.fixture
+def broker_async(tmp_path):
+    with Broker(tmp_path / "async", flush__mode="async") as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 def alter(broker, resource, **edits):

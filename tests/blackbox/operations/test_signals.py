@@ -13,6 +13,6 @@ def test_repeated_signals_cause_a_clean_shutdown(broker):
 
 def test_a_broker_serves_after_sighup_and_then_shuts_down_cleanly(broker):
     broker.process.send_signal(signal.SIGHUP)
-    broker.wait_for_log("ignored SIGHUP", 10)
+    broker.wait_for_log("ignored SIGHUP")
     assert broker.answers()
     assert broker.stop() == 0 and "clean shutdown" in broker.log()

@@ -2,13 +2,14 @@
 
 import os
 import signal
-import time
 import urllib.error
 
 import confluent_kafka
 import pytest
 from broker import Broker, free_port, get
 from confluent_kafka.admin import AdminClient, NewTopic
+from load import create_topics
+from waiting import wait_for
 
 
 def ask(broker, path):
@@ -18,11 +19,8 @@ def ask(broker, path):
         return None, ""
 
 
-def wait_for(broker, path, wanted):
-    deadline = time.monotonic() + 20
-    while (answer := ask(broker, path)) != wanted:
-        assert time.monotonic() < deadline and broker.alive(), (answer, broker.log())
-        time.sleep(0.01)
+def wait_for_page(broker, path, wanted):
+    wait_for(lambda: ask(broker, path) == wanted)
 
 
 @pytest.fixture
@@ -64,28 +62,30 @@ def end(broker):
 
 
 def test_a_start_that_waits_is_alive_not_ready_and_says_what_it_waits_for(waiting):
-    wait_for(waiting, "/readyz", (503, "starting: opening the partitions\n"))
+    wait_for_page(waiting, "/readyz", (503, "starting: opening the partitions\n"))
     assert ask(waiting, "/healthz") == (200, "ok\n")
-    assert not waiting.answers(), "clients are refused, and come again"
+    assert not waiting.answers(2), "clients are refused, and come again"
     waiting.wait_for_log("still starting: opening the partitions")
     waiting.release()
-    wait_for(waiting, "/readyz", (200, "ready\n"))
+    wait_for_page(waiting, "/readyz", (200, "ready\n"))
     assert waiting.answers() and end(waiting) == 10
     assert waiting.stop() == 0, waiting.log()
 
 
 def test_a_start_that_waits_can_be_stopped(waiting):
-    wait_for(waiting, "/readyz", (503, "starting: opening the partitions\n"))
+    wait_for_page(waiting, "/readyz", (503, "starting: opening the partitions\n"))
     waiting.process.send_signal(signal.SIGTERM)
     assert waiting.process.wait(10) == 0, waiting.log()
 
 
 def test_a_restart_of_either_kind_serves_from_its_first_answer_on(tmp_path):
     broker = Broker(tmp_path).start()
+    create_topics(broker.bootstrap, "orders", partitions=1)
     produce(broker, 10)
     for ending in (Broker.stop, Broker.kill, Broker.kill, Broker.stop):
         ending(broker)
-        broker.start()
+        broker.launch()
+        wait_for(broker.answers)
         assert ask(broker, "/readyz") == (200, "ready\n")
         admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
         [node] = admin.list_topics(timeout=10).brokers.values()

@@ -3,13 +3,13 @@
 from itertools import takewhile
 
 import pytest
-from broker import Broker, admin_of, wait_until_healthy
-from cluster import wait_for
+from broker import Broker, admin_of, running, start, wait_until_healthy
 from confluent_kafka.admin import NewTopic
 from health_reports import assert_ends, assert_told
 from mover import configure
 from node_commands import SECONDS, attempt, begun, fill, is_moving, listed, run, throttle
-from voters import BOOTSTRAP_SERVERS, founders, http, node, running, start
+from voters import BOOTSTRAP_SERVERS, founders, node
+from waiting import wait_for
 
 
 def test_a_topic_is_reported_as_frozen_until_its_setting_is_corrected(tmp_path):
@@ -18,7 +18,7 @@ def test_a_topic_is_reported_as_frozen_until_its_setting_is_corrected(tmp_path):
         admin = admin_of(broker.bootstrap)
         for created in admin.create_topics([NewTopic("orders", 2, config={lag: "7200000"}), NewTopic("others", 1)]).values():
             created.result(SECONDS)
-        assert broker.stop(SECONDS) == 0
+        assert broker.stop() == 0
         broker.settings["log.cleaner.max.compaction.lag.ms"] = "3600000"
         start(broker)
         assert_told(broker, "cannot honour the settings of orders, so", "norn_frozen_topics")
@@ -51,6 +51,7 @@ def test_a_removal_is_reported_as_blocked_while_no_broker_can_take_the_replicas(
         assert "reaches no controller" in attempt(first, "node list").stderr
 
 
+@pytest.mark.timed
 @pytest.mark.full
 def test_the_troubles_with_a_dead_node_end_with_its_removal(tmp_path):
     """A script may ask at once. On a loaded machine, a node may learn of the removal later than that."""
@@ -59,6 +60,6 @@ def test_the_troubles_with_a_dead_node_end_with_its_removal(tmp_path):
         first, _, last = nodes
         wait_until_healthy(first.bootstrap)
         last.kill()
-        wait_for(lambda: "node 3 is unreachable for replication" in http(first, "/healthz")[1])
+        wait_for(lambda: "node 3 is unreachable for replication" in first.get("/healthz")[1])
         assert attempt(first, "node remove 3").returncode == 0
-        assert http(first, "/healthz") == (200, "ok\n")
+        assert first.get("/healthz") == (200, "ok\n")

@@ -10,7 +10,9 @@ import time
 import pytest
 from broker import IS_OPTIMISED, Broker
 from load import create_topics
+from profiles import AUTO_CREATE
 from raw_requests import API_VERSIONS, FETCH, METADATA, PRODUCE, head, replies, sized, talk, text
+from waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
@@ -22,7 +24,7 @@ GROWTH_MAX = 20 << 20
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("bad"), socket__request__max__bytes=REQUEST_MAX) as running:
+    with Broker(tmp_path_factory.mktemp("bad"), socket__request__max__bytes=REQUEST_MAX, **AUTO_CREATE) as running:
         create_topics(running.bootstrap, "there", partitions=1)
         yield running
         assert running.alive() and running.answers()
@@ -61,12 +63,11 @@ VALID = {
 def closed_line(broker, port, since):
     """The log line about the closed connection from this port. Skips the first `since` characters of the log, since an
     earlier connection may have had the same port."""
-    for _ in range(200):
-        for line in broker.log()[since:].splitlines():
-            if "connection closed" in line and f"127.0.0.1:{port}" in line:
-                return line
-        time.sleep(0.01)
-    raise AssertionError(f"no log line about port {port}")
+
+    def lines():
+        return [line for line in broker.log()[since:].splitlines() if "connection closed" in line and f"127.0.0.1:{port}" in line]
+
+    return wait_for(lines)[0]
 
 
 CLOSING = {
@@ -197,9 +198,10 @@ LONG = {
 }
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("name", LONG)
 def test_a_request_with_very_many_elements_delays_no_other_client(tmp_path, name):
-    with Broker(tmp_path) as broker:
+    with Broker(tmp_path, **AUTO_CREATE) as broker:
         create_topics(broker.bootstrap, "there", partitions=1)
         create_topics(broker.bootstrap, "a" + ".a" * 16, partitions=1)
         talk(broker, sized(head(10, 0) + text("g")))
@@ -240,6 +242,7 @@ def unfinished(broker, claimed, sent):
     return s
 
 
+@pytest.mark.timed
 def test_incomplete_requests_take_bounded_memory(tmp_path):
     with Broker(tmp_path, queued__max__request__bytes=10 << 20) as broker:
         before = broker.rss()

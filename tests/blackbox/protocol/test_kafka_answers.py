@@ -14,9 +14,9 @@ INVALID_GROUP_ID, UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_PRODUCER_EPOCH 
 TOKENS_DISABLED, TOKENS_NOT_ALLOWED, UNKNOWN_TOPIC_ID = 61, 64, 100
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    node, plain_port = SecuredBroker(tmp_path_factory.mktemp("node"), "SASL_PLAINTEXT", **SETTINGS), free_port()
+@pytest.fixture
+def server(tmp_path):
+    node, plain_port = SecuredBroker(tmp_path / "node", "SASL_PLAINTEXT", **SETTINGS), free_port()
     node.settings["listeners"] += f",PLAINTEXT://127.0.0.1:{plain_port}"
     with node, Server(node.port) as running, Connection(plain_port) as anonymous:
         running.anonymous = anonymous

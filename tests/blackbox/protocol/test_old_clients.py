@@ -8,19 +8,14 @@ from contextlib import suppress
 import confluent_kafka
 import kafka
 import pytest
-from broker import admin_of, get, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Cluster, admin_of, wait_until_healthy
 from load import create_topics
+from waiting import wait_for
 
 PYTHON_VERSIONS = [(0, 9), (0, 10, 0), (0, 10, 1), (0, 10, 2)]
 CODECS = [None, "gzip", "snappy", "lz4"]
 TIMEOUT = 60
 COUNT = 20
-
-
-@pytest.fixture(scope="module")
-def shared(broker_four_partitions):
-    return broker_four_partitions
 
 
 def records_of(codec):
@@ -70,15 +65,13 @@ def poll(consumer):
 
 def conversions(broker, direction):
     name = f"kafka_server_brokertopicmetrics_{direction}messageconversions_total "
-    # Metrics are served a moment after clients.
-    wait_for(lambda: get(f"127.0.0.1:{broker.http}", "/metrics")[0] == 200)
-    lines = get(f"127.0.0.1:{broker.http}", "/metrics")[1].splitlines()
+    lines = broker.metrics_page().splitlines()
     return next(int(line.removeprefix(name)) for line in lines if line.startswith(name))
 
 
 def stored_codecs(broker, topic):
     """The codecs of the batches in a log, which must all be of format v2."""
-    log, at, codecs = (broker.directory / "data" / f"{topic}-0" / f"{0:020}.log").read_bytes(), 0, set()
+    log, at, codecs = (broker.data / f"{topic}-0" / f"{0:020}.log").read_bytes(), 0, set()
     while length := int.from_bytes(log[at + 8 : at + 12], "big"):
         assert log[at + 16] == 2
         codecs.add([*CODECS, "zstd"][log[at + 22] & 7])
@@ -130,13 +123,13 @@ def librdkafka_round_trip(broker, fallback):
 
 
 @pytest.mark.parametrize(("round_trip", "versions"), [(python_round_trip, PYTHON_VERSIONS), (librdkafka_round_trip, ["0.9.0"])])
-def test_old_and_new_clients_read_each_others_records_with_each_compression(shared, round_trip, versions):
-    before = [conversions(shared, direction) for direction in ("produce", "fetch")]
+def test_old_and_new_clients_read_each_others_records_with_each_compression(broker, round_trip, versions):
+    before = [conversions(broker, direction) for direction in ("produce", "fetch")]
     # Clients spend most of their time in pauses.
     with ThreadPoolExecutor(len(versions)) as pool:
-        list(pool.map(lambda version: round_trip(shared, version), versions))
+        list(pool.map(lambda version: round_trip(broker, version), versions))
     for direction, count in zip(("produce", "fetch"), before, strict=True):
-        assert conversions(shared, direction) >= count + 3 * COUNT
+        wait_for(lambda: conversions(broker, direction) >= count + 3 * COUNT)
 
 
 def test_kafka_python_produces_and_consumes_in_a_group_through_a_failover(tmp_path):

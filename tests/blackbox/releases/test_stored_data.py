@@ -10,10 +10,10 @@ from broker import FULL, NORN, Broker, norn, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 from load import PARTITIONS, Load, Reader, create_topics
-from peer_links import wait_until
 from stored_data import FIXTURES, Client, Fixture
 from stored_features import Features
 from voters import bootstrap
+from waiting import wait_for
 
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
@@ -50,7 +50,7 @@ def elect_preferred(node, topic):
             return False
         return sum(partition.leader == partition.replicas[0] for partition in partitions) == PARTITIONS
 
-    wait_until(is_elected, node)
+    wait_for(is_elected)
 
 
 def test_there_are_directories_of_each_release():
@@ -62,7 +62,7 @@ def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name)
     fixture = Fixture(name, tmp_path)
     with fixture.broker as broker:
         client = fixture.check()
-        assert ("migrated the data directory" in broker.log()) == name.startswith(FIRST_RELEASE)
+        wait_for(lambda: ("migrated the data directory" in broker.log()) == name.startswith(FIRST_RELEASE))
         assert "ERROR" not in broker.log() and "snapshot is missing or corrupt" not in broker.log(), broker.log()
         batch = fixture.expected["batches"][0]
         end = fixture.expected["seen"]["topics"]["orders"]["partitions"][0]["records"][-1][0] + 1
@@ -105,11 +105,11 @@ def test_a_cluster_of_the_last_release_rolls_forward_and_back_under_load_and_kee
             for node in nodes:
                 assert not end(node), node.log()
                 node.binary = binary
-                node.start(60)
+                node.start()
                 wait_until_healthy(servers)
                 # The node takes its partitions back, also from leaders of the other build.
                 elect_preferred(node, "orders")
-                load.await_ack(60)
+                load.await_ack()
                 features.check()
         features.commands.done("cluster", "upgrade")
         features.check()

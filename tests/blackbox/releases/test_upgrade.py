@@ -7,13 +7,14 @@ import os
 import re
 
 import pytest
-from broker import NORN, Broker, get, norn, wait_until_healthy
-from cluster import wait_for
+from broker import NORN, Broker, norn, wait_until_healthy
 from confluent_kafka import Consumer, TopicPartition
 from kafka import errors
 from kafka.admin import KafkaAdminClient
 from load import Load, Reader, commit, create_topics
+from profiles import PRODUCTION, TESTS
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 RELEASE = os.environ.get("NORN_TEST_OLD_BINARY")
 CAP = "internal.feature.level.max"
@@ -24,15 +25,14 @@ pytestmark = pytest.mark.parametrize("old", ["capped", "release"] if RELEASE els
 def install(node, build):
     """Chooses what the node's next start runs."""
     node.binary = RELEASE if build == "release" else NORN
+    node.profile = PRODUCTION if build == "release" else TESTS
     node.settings.pop(CAP, None)
     if build == "capped":
         node.settings[CAP] = "1"
 
 
 def level(node):
-    # Metrics are served a moment after clients.
-    wait_for(lambda: get(f"127.0.0.1:{node.http}", "/metrics")[0] == 200)
-    return int(re.search(r"^norn_feature_level (\d+)", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M).group(1))
+    return int(re.search(r"^norn_feature_level (\d+)", node.metrics_page(), re.M).group(1))
 
 
 def upgrade(node, *flags):
@@ -56,11 +56,11 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
             for node in some:
                 assert not end(node), node.log()
                 install(node, build)
-                node.start(60)
+                node.start()
                 wait_until_healthy(servers)
                 # Each mix of builds writes metadata that all have to read.
                 create_topics(servers, f"after-{sum(node.starts for node in nodes)}", partitions=1)
-                load.await_ack(60)
+                load.await_ack()
 
         roll(nodes[:2], "new")
         assert_fails(upgrade(nodes[0]), "Node 3 only supports versions 1-1")
@@ -75,7 +75,7 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         roll(nodes[:1], "new")
         assert upgrade(nodes[1]) == (0, "raised the feature level from 1 to 6\n")
         wait_for(lambda: [level(node) for node in nodes] == [6, 6, 6])
-        load.await_ack(60)
+        load.await_ack()
         load.stop()
         reader = Reader(servers, "orders")
         reader.catch_up()
@@ -95,12 +95,12 @@ def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path
         wait_for(lambda: level(second) == 6)
         last.launch()
         first.wait_for_log("node 3 speaks versions 1 to 1 of the protocol between nodes")
-        assert not last.answers()
+        assert not last.answers(2)
         last.kill()
         install(last, "new")
-        last.start(60)
+        last.start()
         wait_until_healthy(first.bootstrap)
-        assert level(last) == 6
+        wait_for(lambda: level(last) == 6)
 
 
 def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, old):

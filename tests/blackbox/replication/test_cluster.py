@@ -4,16 +4,15 @@ import re
 import shutil
 import signal
 import time
-from contextlib import suppress
 
 import pytest
-from broker import freeze, norn, wait_until_healthy
+from broker import Cluster, freeze, norn, wait_until_healthy
 from clients import CLIENTS
-from cluster import Cluster, wait_for
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from group_of_two import assert_complete_and_in_order, read_by_two
 from load import PARTITIONS, Load, Reader, TimedLoad, create_topics
+from waiting import wait_for
 
 # Few records on their way leave some of the machine to three brokers.
 QUEUE = 30
@@ -38,17 +37,14 @@ def test_nodes_end_and_return_and_clients_notice_nothing(cluster):
     create_topics(cluster.bootstrap, "orders")
     load = TimedLoad(cluster.bootstrap, "orders", QUEUE, **{"enable.idempotence": True})
     for node in cluster.nodes:
-        node.stop()
-        assert node.process.wait(30) == 0, (node.data / "log").read_text()
+        assert node.stop() == 0, node.logs()
         node.start()
-        node.wait_until_served()
         wait_until_healthy(cluster.bootstrap)
     rolling_gap = max(load.take_gaps().values())
     victim = cluster.nodes[1]
     victim.kill()
     wait_for(lambda: "broker 2 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
     victim.start()
-    victim.wait_until_served()
     wait_until_healthy(cluster.bootstrap)
     wait_for(lambda: len(load.acked) > 200 * PARTITIONS)
     load.stop()
@@ -82,16 +78,16 @@ def test_metrics_tell_what_a_cluster_lacks(cluster):
     victim.kill()
     wait_for(lambda: total(replicas + "underreplicatedpartitions", rest) == 6)
     wait_for(lambda: total(controller + "fencedbrokercount", rest) == 1)
-    assert total(replicas + "isrshrinks_total", rest) == 4, "two partitions were led by the node that has ended"
-    assert total(controller + "offlinepartitionscount", rest) == 0
+    # Two partitions were led by the node that has ended.
+    wait_for(lambda: total(replicas + "isrshrinks_total", rest) == 4)
+    wait_for(lambda: total(controller + "offlinepartitionscount", rest) == 0)
     victim.start()
-    victim.wait_until_served()
     wait_for(lambda: total(replicas + "underreplicatedpartitions") == 0)
-    assert total(replicas + "isrexpands_total") == 6
+    wait_for(lambda: total(replicas + "isrexpands_total") == 6)
     load.stop()
     wait_for(lambda: total("norn_replication_lag_records") == 0)
-    assert total("kafka_server_brokertopicmetrics_replicationbytesin_total") > 0
-    assert total("kafka_server_raftmetrics_high_watermark") > 0
+    wait_for(lambda: total("kafka_server_brokertopicmetrics_replicationbytesin_total") > 0)
+    wait_for(lambda: total("kafka_server_raftmetrics_high_watermark") > 0)
 
 
 def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster):
@@ -105,20 +101,19 @@ def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster
         node.kill()
     first, second, third = cluster.nodes
     for node in (second, third):
-        (node.data / "data").rename(node.data / "former")
-        (node.data / "log").unlink()
-        node.start()
+        (node.data).rename(node.directory / "former")
+        node.launch()
     # Several election timeouts.
     time.sleep(3)
     for node in (second, third):
-        assert node.process.poll() is None and "broker started" not in (node.data / "log").read_text()
+        assert node.process.poll() is None and "broker started" not in node.log()
     second.kill()
-    shutil.rmtree(second.data / "data")
-    (second.data / "former").rename(second.data / "data")
+    shutil.rmtree(second.data)
+    (second.directory / "former").rename(second.data)
     for node in (first, second):
-        node.start()
+        node.launch()
     for node in cluster.nodes:
-        node.wait_until_served()
+        node.wait_until_ready()
     wait_until_healthy(cluster.bootstrap)
     assert_each_acked_once(cluster, load)
 
@@ -132,31 +127,27 @@ def test_a_replica_that_may_have_lost_records_with_the_power_is_not_elected(clus
     admin.create_topics([NewTopic("orders", 1, replica_assignment=[[2, 3]], config=settings)])["orders"].result(30)
 
     def leader():
-        for _ in range(10):
-            # If the client asks a node that has just ended, it waits for that one.
-            with suppress(KafkaException):
-                return admin.list_topics("orders", 2).topics["orders"].partitions[0].leader
-        raise AssertionError("no node answers")
+        # If the client asks a node that has just ended, it waits for that one.
+        partitions = wait_for(lambda: admin.list_topics("orders", 2).topics["orders"].partitions, ignoring=(KafkaException,))
+        return partitions[0].leader
 
     second, third = cluster.nodes[1:]
     second.kill()
     wait_for(lambda: leader() == 3)
     third.kill()
     if not has_power:
-        (second.data / "data" / ".lock").write_text("the boot before this one")
+        (second.data / ".lock").write_text("the boot before this one")
     second.start()
-    second.wait_until_served()
     wait_for(lambda: "broker 3 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
     wait_for(lambda: leader() == (2 if has_power else -1))
     third.start()
-    third.wait_until_served()
     wait_for(lambda: leader() == (2 if has_power else 3))
 
 
 def test_an_unclean_election_is_counted(cluster):
     wait_until_healthy(cluster.bootstrap)
     first, second, third = cluster.nodes
-    admin = AdminClient({"bootstrap.servers": first.address, "log_level": 0})
+    admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
     settings = {"unclean.leader.election.enable": "true", "min.insync.replicas": "1"}
     admin.create_topics([NewTopic("orders", 1, replica_assignment=[[2, 3]], config=settings)])["orders"].result(30)
     unclean = "kafka_controller_controllerstats_uncleanleaderelections_total"
@@ -165,25 +156,18 @@ def test_an_unclean_election_is_counted(cluster):
     assert third.metric(unclean) == 0
     third.kill()
     second.start()
-    second.wait_until_served()
     wait_for(lambda: second.metric(unclean) == 1)
 
 
-@pytest.fixture(scope="module")
-def shared_cluster(tmp_path_factory):
-    with Cluster(3, tmp_path_factory.mktemp("cluster")) as running:
-        yield running
-
-
 @pytest.mark.parametrize("number, client_type", list(enumerate(CLIENTS)), ids=lambda value: getattr(value, "name", None))
-def test_each_client_goes_on_when_a_node_is_killed(shared_cluster, number, client_type):
+def test_each_client_goes_on_when_a_node_is_killed(cluster, number, client_type):
     """The node leads some of the partitions, and for some client it coordinates the group."""
-    client = client_type(shared_cluster.bootstrap)
+    client = client_type(cluster.bootstrap)
     wait_until_healthy(client.bootstrap)
     topic, half = f"failover-{client.name}", 2_000
     create_topics(client.bootstrap, topic, partitions=4)
     client.produce(topic, 0, half, "lz4")
-    victim = shared_cluster.nodes[number % 3]
+    victim = cluster.nodes[number % 3]
 
     def produce_the_rest_without_a_node():
         victim.kill()
@@ -191,28 +175,15 @@ def test_each_client_goes_on_when_a_node_is_killed(shared_cluster, number, clien
 
     records = read_by_two(client, topic, f"group-{topic}", 0, 2 * half, produce_the_rest_without_a_node)
     assert_complete_and_in_order(records, 2 * half)
-    victim.start()
-    victim.wait_until_served()
 
 
-@pytest.fixture
-def patient_cluster(tmp_path):
-    """A frozen node stays in the ISR for longer than a client needs to start."""
-    cluster = Cluster(3, tmp_path)
-    for node in cluster.nodes:
-        node.settings += ["broker.session.timeout.ms=60000"]
-    with cluster:
-        yield cluster
-
-
-def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_cluster):
-    cluster = patient_cluster
+def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(cluster):
     wait_until_healthy(cluster.bootstrap)
     create_topics(cluster.bootstrap, "orders")
     time.sleep(1.2)
 
     def report(node, *options):
-        return norn("debug", "waits", node.http, *options).stdout
+        return norn("debug", "waits", node.http_address, *options).stdout
 
     # A wait for work that counted as blocked would hide the real ones.
     for node in cluster.nodes:
@@ -221,11 +192,11 @@ def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_
     frozen = cluster.nodes[2]
     freeze(frozen.process)
     try:
-        producer = Producer({"bootstrap.servers": cluster.nodes[0].address, "acks": "all", "log_level": 0})
+        producer = Producer({"bootstrap.servers": cluster.nodes[0].bootstrap, "acks": "all", "log_level": 0})
         for partition in range(PARTITIONS):
             producer.produce("orders", b"held up", partition=partition)
         wait_for(lambda: re.search(r"partition orders-\d+ waits for the ISR to flush .* on node 3", report(cluster.nodes[0])))
-        assert "does not answer" in norn("debug", "waits", frozen.http).stderr
+        assert "does not answer" in norn("debug", "waits", frozen.http_address).stderr
     finally:
         frozen.process.send_signal(signal.SIGCONT)
-    assert "http.port" in norn("debug", "waits", cluster.nodes[0].address).stderr
+    assert "http.port" in norn("debug", "waits", cluster.nodes[0].bootstrap).stderr

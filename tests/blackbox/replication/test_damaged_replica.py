@@ -7,13 +7,12 @@ import shutil
 from contextlib import suppress
 
 import pytest
-from broker import FULL, Broker, admin_of, get, wait_until_healthy
+from broker import FULL, Broker, Cluster, admin_of, start, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from damage import HARMS, SCOPES, damage
-from load import PARTITIONS, Load, Reader
-
-from cluster import Cluster, wait_for
+from load import PARTITIONS, Load, Reader, create_topics
+from waiting import wait_for
 
 TOPIC = "orders"
 SEGMENT_BYTES = 1 << 20
@@ -44,24 +43,16 @@ def fill(bootstrap, segments):
 
 def partitions(node):
     with suppress(KafkaException):
-        return admin_of(node.address).list_topics(TOPIC, 5).topics[TOPIC].partitions
+        return admin_of(node.bootstrap).list_topics(TOPIC, 5).topics[TOPIC].partitions
     return {}
 
 
 def stop(node):
-    node.stop()
-    assert node.process.wait(60) == 0
-
-
-def start(*nodes):
-    for node in nodes:
-        node.start()
-    for node in nodes:
-        node.wait_until_served()
+    assert node.stop() == 0
 
 
 def elect(node, election, partition):
-    admin = admin_of(node.address)
+    admin = admin_of(node.bootstrap)
     with suppress(KafkaException):
         admin.elect_leaders(election, [TopicPartition(TOPIC, partition)]).result(30)
 
@@ -80,7 +71,7 @@ def make_leader(cluster, node, partition):
 def records(node, partition):
     """The bytes of a replica's segments; none while one is being replaced."""
     with suppress(FileNotFoundError):
-        return b"".join(path.read_bytes() for path in sorted(node.data.glob(f"*/{TOPIC}-{partition}/*.log")))
+        return b"".join(path.read_bytes() for path in sorted(node.directory.glob(f"*/{TOPIC}-{partition}/*.log")))
     return b""
 
 
@@ -111,7 +102,7 @@ def test_random_damage_under_load_loses_nothing(cluster, tmp_path, flush_mode):
     for scope, harm in rng.sample(kinds, 20 if FULL else 4):
         partition = rng.randrange(PARTITIONS)
         node = cluster.nodes[partition]
-        log, older = node.data / "data" / f"{TOPIC}-{partition}", tmp_path / "older"
+        log, older = node.data / f"{TOPIC}-{partition}", tmp_path / "older"
         shutil.rmtree(older, ignore_errors=True)
         copy_open_log(log, older)
         wait_for(lambda enough=len(load.acked) + 300: len(load.acked) > enough)
@@ -132,13 +123,13 @@ def test_lost_first_segments_are_copied_again_and_told(cluster):
     create(cluster, [[1, 2, 3]] * PARTITIONS)
     acked, node = fill(cluster.bootstrap, 3), cluster.nodes[0]
     stop(node)
-    for path in (node.data / "data" / f"{TOPIC}-0").glob("0" * 20 + ".*"):
+    for path in (node.data / f"{TOPIC}-0").glob("0" * 20 + ".*"):
         path.unlink()
     start(node)
     make_leader(cluster, node, 0)
     assert_nothing_lost(cluster, acked, cluster.nodes)
-    assert (node.metric("norn_log_losses_total"), node.metric("norn_incomplete_logs")) == (1, 0)
-    assert "has lost records" in (node.data / "log").read_text()
+    wait_for(lambda: (node.metric("norn_log_losses_total"), node.metric("norn_incomplete_logs")) == (1, 0))
+    wait_for(lambda: "has lost records" in node.logs())
 
 
 @pytest.mark.parametrize("flush_mode", ["sync", "async"])
@@ -147,7 +138,7 @@ def test_the_last_leader_gives_way_if_its_directory_is_removed(cluster, flush_mo
     acked, (first, second, _) = fill(cluster.bootstrap, 1), cluster.nodes
     stop(second)
     stop(first)
-    shutil.rmtree(first.data / "data" / f"{TOPIC}-0")
+    shutil.rmtree(first.data / f"{TOPIC}-0")
     start(first)
     start(second)
     make_leader(cluster, first, 0)
@@ -159,10 +150,10 @@ def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluste
     acked, (first, second, _) = fill(cluster.bootstrap, 1), cluster.nodes
     stop(second)
     stop(first)
-    shutil.rmtree(first.data / "data" / f"{TOPIC}-0")
+    shutil.rmtree(first.data / f"{TOPIC}-0")
     start(first, second)
-    wait_for(lambda: "--election-type unclean" in (first.data / "log").read_text())
-    wait_for(lambda: "offline" in get(first.http, "/healthz")[1])
+    wait_for(lambda: "--election-type unclean" in first.logs())
+    wait_for(lambda: "offline" in first.get("/healthz")[1])
 
     def second_leads():
         elect(second, ElectionType.UNCLEAN, 0)
@@ -183,7 +174,7 @@ def test_a_killed_leader_misses_what_was_cut_from_its_segment(cluster, flush_mod
     load.stop()
     stop(second)
     first.kill()
-    os.truncate(min((first.data / "data" / f"{TOPIC}-0").glob("*.log")), 5000)
+    os.truncate(min((first.data / f"{TOPIC}-0").glob("*.log")), 5000)
     start(first, second)
     wait_for(lambda: first.metric("norn_log_losses_total") == 1)
     make_leader(cluster, first, 0)
@@ -193,7 +184,7 @@ def test_a_killed_leader_misses_what_was_cut_from_its_segment(cluster, flush_mod
 def test_an_older_copy_on_the_last_leader_gets_the_records_after_a_deletion(cluster, tmp_path):
     create(cluster, [[1, 2]] * PARTITIONS, **{"min.insync.replicas": "1"})
     first, second, _ = cluster.nodes
-    log = first.data / "data" / f"{TOPIC}-0"
+    log = first.data / f"{TOPIC}-0"
     fill(cluster.bootstrap, 1)
     copy_open_log(log, tmp_path / "older")
     log_start = max(fill(cluster.bootstrap, 2))[1] - 100
@@ -212,22 +203,23 @@ def test_an_older_copy_on_the_last_leader_gets_the_records_after_a_deletion(clus
 def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
     cluster = Cluster(3, tmp_path)
     node = cluster.nodes[0]
-    node.log_dirs.append(node.data / "other")
+    node.settings["log.dirs"] += f",{node.directory / 'other'}"
     with cluster:
         create(cluster, [[1, 2, 3]] * PARTITIONS)
         acked = fill(cluster.bootstrap, 1)
         stop(node)
-        (log,) = node.data.glob(f"*/{TOPIC}-0")
-        moved = shutil.move(log, node.data / ("data" if log.parent.name == "other" else "other"))
+        (log,) = node.directory.glob(f"*/{TOPIC}-0")
+        moved = shutil.move(log, node.directory / ("data" if log.parent.name == "other" else "other"))
         os.truncate(min(pathlib.Path(moved).glob("*.log")), 5000)
         start(node)
         make_leader(cluster, node, 0)
-        assert node.metric("norn_log_losses_total") == 1
+        wait_for(lambda: node.metric("norn_log_losses_total") == 1)
         assert_nothing_lost(cluster, acked, cluster.nodes)
 
 
 def test_a_single_replica_whose_directory_is_removed_begins_anew(tmp_path):
     with Broker(tmp_path) as broker:
+        create_topics(broker.bootstrap, TOPIC, partitions=1)
         fill(broker.bootstrap, 1)
         assert broker.stop() == 0
         shutil.rmtree(tmp_path / "data" / f"{TOPIC}-0")

@@ -5,25 +5,26 @@ import pathlib
 import re
 
 import pytest
-from broker import Broker, admin_of, get, norn, wait_until_healthy
+from broker import Broker, admin_of, norn, wait_until_healthy
 from confluent_kafka import Producer
 from confluent_kafka.admin import ConfigResource
-from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
+from peer_links import create, in_sync, linked_cluster, produce, start_all
+from waiting import wait_for
 
 LANES = 3
 LARGE, SMALL = 100_000, 1_000
 
 
-@pytest.fixture(scope="module")
-def brokers(tmp_path_factory):
+@pytest.fixture
+def brokers(tmp_path):
     """A cluster at feature level 4, whose nodes allow higher ones."""
-    settings = {"num.replica.fetchers": LANES, "internal.feature.level.max": 4, "broker.silence.timeout.ms": 30_000}
-    with linked_cluster(tmp_path_factory.mktemp("path"), **settings) as brokers:
+    settings = {"num.replica.fetchers": LANES, "internal.feature.level.max": 4}
+    with linked_cluster(tmp_path / "path", **settings) as brokers:
         start_all(brokers)
         for broker in brokers:
             broker.stop()
             del broker.settings["internal.feature.level.max"]
-            broker.start(60)
+            broker.start()
             wait_until_healthy(broker.bootstrap)
         yield brokers
 
@@ -33,13 +34,13 @@ def segment(broker, topic, partition=0):
 
 
 def sent(broker, source):
-    lines = get(f"127.0.0.1:{broker.http}", "/metrics")[1].splitlines()
+    lines = broker.metrics_page().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(f"norn_replication_{source}_bytes_total "))
 
 
 def lanes(broker):
     """The connections on which the broker sends records. Each has one task that reads its answers."""
-    report = get(f"127.0.0.1:{broker.http}", "/debug/waits")[1]
+    report = broker.get("/debug/waits")[1]
     return sum(1 + int(alike or 0) for alike in re.findall(r", lane \d+ waits for bytes from .*?(?:, and (\d+) like it)?$", report, re.M))
 
 
@@ -54,17 +55,17 @@ def can_ask_page_cache(path):
 def assert_equal_logs(brokers, topic, partitions):
     for partition in range(partitions):
         logs = [segment(broker, topic, partition) for broker in brokers]
-        wait_until(lambda logs=logs: len({log.read_bytes() for log in logs}) == 1, brokers[0])
+        wait_for(lambda logs=logs: len({log.read_bytes() for log in logs}) == 1)
 
 
 def test_lanes_open_when_the_feature_level_allows_them(brokers):
     leader = brokers[0]
     create(leader, "lanes", [1, 2, 3], 12)
     produce(leader, "lanes", [SMALL], 12)
-    wait_until(lambda: lanes(leader) == 2, leader)
-    wait_until(lambda: norn("cluster", "upgrade", "-b", leader.bootstrap).returncode == 0, leader)
+    wait_for(lambda: lanes(leader) == 2)
+    wait_for(lambda: norn("cluster", "upgrade", "-b", leader.bootstrap).returncode == 0)
     produce(leader, "lanes", [SMALL, LARGE], 12)
-    wait_until(lambda: all(lanes(broker) == 2 * LANES for broker in brokers), leader)
+    wait_for(lambda: all(lanes(broker) == 2 * LANES for broker in brokers))
     produce(leader, "lanes", [SMALL, LARGE], 12)
     assert_equal_logs(brokers, "lanes", 12)
 
@@ -83,8 +84,8 @@ def test_followers_in_sync_get_records_without_a_read_of_the_log(brokers, timest
         grown = {name: sent(leader, name) - count for name, count in before.items()}
         return grown[source] >= 6 * size and sum(grown.values()) < 6 * (size + 200)
 
-    wait_until(lambda: goes_by("memory", SMALL), leader)
-    wait_until(lambda: goes_by(large, LARGE), leader)
+    wait_for(lambda: goes_by("memory", SMALL))
+    wait_for(lambda: goes_by(large, LARGE))
     assert_equal_logs(brokers, timestamps, 1)
 
 
@@ -98,26 +99,26 @@ def test_a_batch_that_becomes_corrupt_on_its_way_does_not_spread(brokers):
     producer = Producer({"bootstrap.servers": leader.bootstrap, "acks": 1, "message.max.bytes": 100 << 20, "log_level": 0})
     producer.produce("corrupt", b"x" * size, partition=0)
     assert producer.flush(100) == 0
-    wait_until(lambda: segment(fast, "corrupt").stat().st_size > size, fast)
+    wait_for(lambda: segment(fast, "corrupt").stat().st_size > size)
     with open(segment(leader, "corrupt"), "r+b") as file:
         file.seek(size)
         file.write(b"y")
     # Otherwise the follower gets a valid copy from before the change, and nobody reads the file.
     is_from_file = sent(leader, "read") - read < size
     slow.relay.rate = None
-    wait_until(lambda: segment(slow, "corrupt").stat().st_size == segment(fast, "corrupt").stat().st_size, leader)
+    wait_for(lambda: segment(slow, "corrupt").stat().st_size == segment(fast, "corrupt").stat().st_size)
     assert segment(slow, "corrupt").read_bytes() == segment(fast, "corrupt").read_bytes()
     if is_from_file:
-        wait_until(lambda: "replaced corrupt records" in leader.log(), leader)
+        wait_for(lambda: "replaced corrupt records" in leader.log())
         assert_equal_logs(brokers, "corrupt", 1)
-    wait_until(lambda: in_sync(leader, "corrupt") == {1, 2, 3}, leader)
+    wait_for(lambda: in_sync(leader, "corrupt") == {1, 2, 3})
 
 
 def test_kafkas_settings_size_the_threads_and_an_invalid_one_is_ignored(tmp_path):
     with Broker(tmp_path, num__network__threads=5, num__io__threads="many") as broker:
         names = [(task / "comm").read_text() for task in pathlib.Path(f"/proc/{broker.process.pid}/task").iterdir()]
         assert sum(name.startswith("tokio-") for name in names) >= 5
-        assert 'num.io.threads = "many" has no effect' in broker.log()
+        broker.wait_for_log('num.io.threads = "many" has no effect')
         admin = admin_of(broker.bootstrap)
         [described] = [found.result(30) for found in admin.describe_configs([ConfigResource("broker", "1")]).values()]
         assert (described["num.network.threads"].value, int(described["num.io.threads"].value) >= 8) == ("5", True)
@@ -149,8 +150,8 @@ def test_a_flipped_bit_that_no_checksum_covers_is_repaired_and_not_copied(broker
         with open(segment(leader, topic), "r+b") as file:
             at = positions[topic] + byte
             os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ bit]), at)
-    away.start(60)
+    away.start()
     for topic in flips:
-        wait_until(lambda topic=topic: in_sync(leader, topic) == {1, 2, 3}, away)
+        wait_for(lambda topic=topic: in_sync(leader, topic) == {1, 2, 3})
         assert_equal_logs(brokers, topic, 1)
     assert "ERROR" not in away.log()

@@ -10,9 +10,11 @@ import pytest
 from broker import Broker, norn
 from confluent_kafka import Producer
 from mover import Mover
-from peer_links import create, in_sync, produce, wait_until
-from transactional import TIMEOUT_S, becomes, begin, producer_of, read
+from peer_links import create, in_sync, produce
+from profiles import CLEANER
+from transactional import TIMEOUT_S, begin, producer_of, read
 from voters import three_voters
+from waiting import wait_for
 
 EXPIRING = {"producer.id.expiration.ms": 1000, "log.retention.check.interval.ms": 100}
 
@@ -39,7 +41,7 @@ def test_a_copy_of_a_compacted_log_is_not_repaired_with_aborted_records(tmp_path
     def values(node):
         return [value[:7] for value in read(node, "t")]
 
-    with three_voters(tmp_path, with_settings({"log.cleaner.backoff.ms": 200})) as (uncleaned, leader, copy):
+    with three_voters(tmp_path, with_settings({**CLEANER, "log.cleaner.backoff.ms": 200})) as (uncleaned, leader, copy):
         # A cleaner that is off stands for one that is busy with another log.
         for node_id in (1, 2, 3):
             set_cleaner(node_id, "false")
@@ -53,18 +55,18 @@ def test_a_copy_of_a_compacted_log_is_not_repaired_with_aborted_records(tmp_path
                 assert producer.flush(TIMEOUT_S) == 0
                 end(TIMEOUT_S)
         set_cleaner(2, "true")
-        wait_until(lambda: is_cleaned(leader), leader)
-        copy.start(60)
-        wait_until(lambda: in_sync(leader, "t") == {1, 2, 3}, copy)
+        wait_for(lambda: is_cleaned(leader))
+        copy.start()
+        wait_for(lambda: in_sync(leader, "t") == {1, 2, 3})
         copy.stop()
         segments(copy)[1].unlink()
-        copy.start(60)
-        wait_until(lambda: in_sync(leader, "t") == {1, 2, 3}, copy)
+        copy.start()
+        wait_for(lambda: in_sync(leader, "t") == {1, 2, 3})
         leader.stop()
-        becomes(lambda: values(copy), ["commits"] * 12)
-        leader.start(60)
+        wait_for(lambda: values(copy) == ["commits"] * 12)
+        leader.start()
         set_cleaner(3, "true")
-        wait_until(lambda: is_cleaned(copy), copy)
+        wait_for(lambda: is_cleaned(copy))
         assert values(uncleaned) == ["commits"] * 12
 
 
@@ -85,13 +87,13 @@ def test_a_repair_reads_the_log_a_few_times_however_much_is_lost(tmp_path, harm)
             os.truncate(segment, len(whole))
         for derived in [*segment.parent.glob("*.snapshot"), *segment.parent.glob("*.index")]:
             derived.unlink()
-        follower.start(60)
-        wait_until(lambda: b"".join(path.read_bytes() for path in segments(follower)) == whole, follower)
-        wait_until(lambda: in_sync(leader, "t") == {1, 2}, follower)
+        follower.start()
+        wait_for(lambda: b"".join(path.read_bytes() for path in segments(follower)) == whole)
+        wait_for(lambda: in_sync(leader, "t") == {1, 2})
         bytes_read = int(pathlib.Path(f"/proc/{follower.process.pid}/io").read_text().split()[1])
         assert bytes_read < 8 * size
         leader.stop()
-        becomes(lambda: [value[0] for value in read(follower, "t")], ["x"] * (size // 500_000))
+        wait_for(lambda: [value[0] for value in read(follower, "t")] == ["x"] * (size // 500_000))
 
 
 def write(node, **record):
@@ -114,7 +116,7 @@ def expire_producers(node):
     long_ago = int(time.time() * 1000) - 86_400_000
     for _ in range(3):
         write(node, timestamp=long_ago)
-    becomes(lambda: producers(node), 0)
+    wait_for(lambda: producers(node) == 0)
     done = norn("cluster", "config", "producer.id.expiration.ms=3600000", "-b", node.bootstrap)
     assert done.returncode == 0, done.stderr
     write(node, timestamp=long_ago)
@@ -127,8 +129,8 @@ def test_a_new_replica_forgets_expired_producers_and_keeps_one_that_writes_old_r
         cluster = Mover(nodes)
         cluster.move("t", [[2]])
         # Only one of the nodes is known to have applied the end of the move.
-        wait_until(lambda: cluster.metric(2, "norn_leader_elections_total") > 0, nodes[1])
-        becomes(lambda: producers(nodes[1], leader=2), 1)
+        wait_for(lambda: cluster.metric(2, "norn_leader_elections_total") > 0)
+        wait_for(lambda: producers(nodes[1], leader=2) == 1)
 
 
 def test_expired_producers_do_not_return_after_a_crash(tmp_path):
@@ -137,5 +139,5 @@ def test_expired_producers_do_not_return_after_a_crash(tmp_path):
         expire_producers(node)
         node.kill()
         node.start()
-        becomes(lambda: read(node, "t"), ["x"] * 4)
+        wait_for(lambda: read(node, "t") == ["x"] * 4)
         assert producers(node) == 1

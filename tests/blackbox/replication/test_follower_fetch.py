@@ -1,12 +1,12 @@
 """A consumer with a rack reads from the follower in that rack (KIP-392)."""
 
 import json
-import time
 
 from broker import admin_of, wait_until_healthy
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
@@ -30,10 +30,12 @@ class RackConsumer:
 
     def read(self, count, broker):
         """Polls until it has so many records, and fetches from this broker."""
-        deadline = time.monotonic() + 60
-        while len(self.values) < count or self.broker != broker:
-            assert time.monotonic() < deadline, f"{len(self.values)} records, from broker {self.broker}"
+
+        def poll():
             self.values += [int(message.value()) for message in self.consumer.consume(100, 0.05) if not message.error()]
+            return {"records": len(self.values), "broker": self.broker}
+
+        wait_for(poll, lambda seen: seen["records"] >= count and seen["broker"] == broker)
 
 
 def test_a_consumer_reads_in_its_rack_while_the_replica_there_is_in_sync(tmp_path):
@@ -56,7 +58,7 @@ def test_a_consumer_reads_in_its_rack_while_the_replica_there_is_in_sync(tmp_pat
         # The follower sends the consumer to the leader, whose error resets it.
         near.consumer.seek(TopicPartition("orders", 0, 1000))
         near.read(40, broker=3)
-        assert nodes[2].stop(60) == 0
+        assert nodes[2].stop() == 0
         produce(range(20, 30))
         near.read(50, broker=1)
         assert near.values == [*range(20), *range(30)]

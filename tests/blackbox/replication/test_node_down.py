@@ -4,11 +4,11 @@ import shutil
 from collections import Counter
 
 import pytest
-from broker import Broker, admin_of, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Broker, Cluster, admin_of, norn, wait_until_healthy
 from confluent_kafka import Consumer, ElectionType, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
-from raw_requests import page
+from profiles import AUTO_CREATE
+from waiting import wait_for
 
 SECONDS = 60
 
@@ -40,25 +40,23 @@ def commits(consumer, offset):
 
 
 def test_topics_and_groups_begin_while_a_node_is_stopped(tmp_path):
-    with Cluster(3, tmp_path) as cluster:
+    with Cluster(3, tmp_path, **AUTO_CREATE) as cluster:
         wait_until_healthy(cluster.bootstrap)
         first, _, third = cluster.nodes
-        third.stop()
-        assert third.process.wait(SECONDS) == 0
-        admin = admin_of(first.address)
+        assert third.stop() == 0
+        admin = admin_of(first.bootstrap)
         admin.create_topics([NewTopic("skewed", 8, replica_assignment=[[1]] * 8)])["skewed"].result(SECONDS)
         wait_for(lambda: sorted(admin.list_topics(timeout=SECONDS).brokers) == [1, 2])
         assert admin.list_consumer_groups().result(SECONDS).errors == []
-        assert norn("group", "list", "-b", first.address).returncode == 0
+        assert norn("group", "list", "-b", first.bootstrap).returncode == 0
         admin.create_topics([NewTopic("orders", 4, 3)])["orders"].result(SECONDS)
         admin.create_partitions([NewPartitions("orders", 6)])["orders"].result(SECONDS)
         wait_for(lambda: Counter(partition.leader for partition in partitions(admin, "orders")) == {1: 3, 2: 3})
-        assert produce(first.address, "orders", 5) == produce(first.address, "automatic") == 0
-        consumer = Consumer({"bootstrap.servers": first.address, "group.id": "first", "log_level": 0})
+        assert produce(first.bootstrap, "orders", 5) == produce(first.bootstrap, "automatic") == 0
+        consumer = Consumer({"bootstrap.servers": first.bootstrap, "group.id": "first", "log_level": 0})
         wait_for(lambda: commits(consumer, TopicPartition("orders", 5, 1)))
         consumer.close()
         third.start()
-        third.wait_until_served()
         wait_for(lambda: all(len(partition.isrs) == 3 for partition in partitions(admin, "orders")))
 
 
@@ -90,7 +88,7 @@ def test_an_unclean_election_brings_back_a_partition_whose_disk_is_lost(two_disk
         assert partitions(admin, "orders")[0].leader == -1
         elect_uncleanly(admin, "orders")
         assert (produce(broker.bootstrap, "orders"), produce(broker.bootstrap, "others")) == (0, 1)
-        wait_for(lambda: page(broker, "/healthz").strip() == "ok")
+        wait_for(lambda: broker.get("/healthz")[1].strip() == "ok")
     with broker:
         assert produce(broker.bootstrap, "orders") == 1
 

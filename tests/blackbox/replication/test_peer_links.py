@@ -5,13 +5,18 @@ import socket
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
-from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
+from peer_links import create, in_sync, linked_cluster, produce, start_all
+from profiles import PRODUCTION
 from raw_requests import fetch_all
+from waiting import wait_for
+
+# The default, which the slow transfers of these tests outlast.
+REQUEST_TIMEOUT = {"controller.quorum.request.timeout.ms": 3000}
 
 
 @pytest.fixture
 def brokers(tmp_path):
-    with linked_cluster(tmp_path, socket__request__max__bytes=200 << 20) as brokers:
+    with linked_cluster(tmp_path, socket__request__max__bytes=200 << 20, **REQUEST_TIMEOUT) as brokers:
         start_all(brokers)
         yield brokers
 
@@ -30,17 +35,15 @@ def test_a_follower_behind_a_slow_link_gets_each_record_once(brokers, partitions
     produce(leader, "t", sizes, partitions)
     follower.relay.rate, before = 200_000, follower.relay.passed
     follower.start()
-    wait_until(lambda: 3 in in_sync(leader, "t"), follower)
+    wait_for(lambda: 3 in in_sync(leader, "t"))
     assert follower.relay.passed - before < 1.5 * partitions * sum(sizes)
 
 
 def test_a_node_behind_a_slow_link_gets_a_long_entry_of_the_metadata(tmp_path):
-    with linked_cluster(tmp_path) as brokers:
+    with linked_cluster(tmp_path, **REQUEST_TIMEOUT) as brokers:
         first, second, slow = brokers
-        # The majority needs both of them, so on a busy machine a short pause of either would end the term. Each new leader
-        # sends the entry again. The slow node keeps its short timeout, and campaigns while the entry is on its way.
-        for broker in (first, second):
-            broker.settings["controller.quorum.fetch.timeout.ms"] = "4000"
+        # With the default timeouts, the slow node campaigns while the entry is on its way.
+        slow.profile = PRODUCTION
         start_all(brokers)
         slow.stop()
         admin = AdminClient({"bootstrap.servers": first.bootstrap, "log_level": 0})
@@ -49,7 +52,7 @@ def test_a_node_behind_a_slow_link_gets_a_long_entry_of_the_metadata(tmp_path):
         for created in admin.create_topics(topics).values():
             created.result(60)
         slow.relay.rate, before = 200_000, slow.relay.passed
-        slow.start(60)
+        slow.start()
         assert 900_000 < slow.relay.passed - before < 4_000_000
 
 
@@ -69,7 +72,7 @@ def test_corrupt_records_are_replaced_over_a_slow_link(brokers):
             consumer.recv(4)
         return "replaced corrupt records" in corrupt.log()
 
-    wait_until(is_replaced, corrupt)
+    wait_for(is_replaced)
     assert segment(corrupt, "t").read_bytes() == segment(source, "t").read_bytes()
 
 
@@ -83,9 +86,9 @@ def test_a_batch_of_any_allowed_length_is_replicated(brokers):
 def test_connections_that_the_other_node_has_lost_are_closed(brokers):
     for broker in brokers:
         # Raft and replication, from two nodes.
-        wait_until(lambda: len(broker.relay.established()) >= 4, broker)
+        wait_for(lambda: len(broker.relay.established()) >= 4)
         broker.relay.abandon()
-    wait_until(lambda: not any(far in broker.relay.abandoned for broker in brokers for _, far in broker.relay.established()), brokers[0])
+    wait_for(lambda: not any(far in broker.relay.abandoned for broker in brokers for _, far in broker.relay.established()))
 
 
 def test_concurrent_calls_to_a_new_controller_share_a_connection(brokers):
@@ -94,5 +97,5 @@ def test_concurrent_calls_to_a_new_controller_share_a_connection(brokers):
     for broker in brokers:
         broker.stop()
         broker.start()
-        wait_until(lambda: all(len(in_sync(brokers[0], f"t{node}")) == 3 for node in (1, 2, 3)), broker)
+        wait_for(lambda: all(len(in_sync(brokers[0], f"t{node}")) == 3 for node in (1, 2, 3)))
     assert sum(broker.relay.calls for broker in brokers) <= 18, "three processes of each node, and two others for each"

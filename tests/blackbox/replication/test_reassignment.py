@@ -5,24 +5,25 @@ import time
 import kafka
 import pytest
 from broker import FULL, Broker, admin_of, norn, wait_until_healthy
-from cluster import wait_for
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 from load import PARTITIONS, Reader, TimedLoad, commit
 from mover import OFFSETS, Mover, configure
 from voters import three_voters
+from waiting import wait_for
 
 LEADER_RATE, FOLLOWER_RATE = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+@pytest.fixture
+def cluster(tmp_path):
     def prepare(_, node):
         node.settings["offsets.topic.num.partitions"] = "1"
 
-    with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
+    with three_voters(tmp_path / "cluster", prepare) as nodes:
         yield Mover(nodes)
 
 
+@pytest.mark.timed
 def test_partitions_move_under_load_and_lose_nothing(cluster):
     cluster.create("all", [[1, 2]] * PARTITIONS)
     cluster.create("one", [[1]] * PARTITIONS, **{"flush.mode": "async"})
@@ -45,7 +46,7 @@ def test_partitions_move_under_load_and_lose_nothing(cluster):
         assert (load.failed, reader.missing(load.acked)) == (0, [])
         if load.topic == "all":
             reader.assert_each_once_in_order()
-        assert max(load.take_gaps().values()) < (0.5 if FULL else 30)
+        assert max(load.take_gaps().values()) < (0.5 if FULL else 3)
 
 
 def test_committed_offsets_move_with_their_coordinator(cluster):
@@ -61,6 +62,7 @@ def test_committed_offsets_move_with_their_coordinator(cluster):
     consumer.close()
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("rate", [LEADER_RATE, FOLLOWER_RATE, "reassignment.rate"])
 def test_a_rate_holds(cluster, rate):
     """Two leaders copy to one follower, or one leader to two."""
@@ -73,7 +75,7 @@ def test_a_rate_holds(cluster, rate):
         took = cluster.move(rate, targets)
     finally:
         cluster.set_rates({rate: None})
-    assert 0.85 * seconds < took < (1.15 if FULL else 20) * seconds
+    assert 0.85 * seconds < took < (1.15 if FULL else 1.75) * seconds
 
 
 def test_a_throttled_move_is_no_trouble_spares_replicas_in_sync_and_can_be_cancelled(cluster):
@@ -105,11 +107,11 @@ def test_a_throttled_move_is_no_trouble_spares_replicas_in_sync_and_can_be_cance
 
 def test_a_replica_that_left_a_stopped_broker_is_deleted_at_its_start(cluster):
     cluster.create("away", [[1, 3], [1, 3]], megabytes=1)
-    assert cluster.nodes[3].stop(60) == 0
+    assert cluster.nodes[3].stop() == 0
     cluster.move("away", [[1, 2], [1, 2]])
     # The second partition returns to the broker, whose old log is of use.
     cluster.begin("away", [[1, 2], [1, 3]])
-    cluster.nodes[3].start(60)
+    cluster.nodes[3].start()
     cluster.wait_for_moves()
     cluster.wait_for_logs("away", [[1, 2], [1, 3]])
     wait_until_healthy(cluster.servers)

@@ -8,11 +8,11 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from broker import admin_of, freeze, get, wait_until_healthy
+from broker import Cluster, admin_of, freeze, wait_until_healthy
 from load import Load, Reader, create_topics
+from profiles import PRODUCTION, QUICK_DETECTION
 from voters import bootstrap, three_voters
-
-from cluster import wait_for
+from waiting import wait_for
 
 SPIN = "import time\nend = time.time() + 60\nwhile time.time() < end: pass"
 SYNC = """import os, sys, time
@@ -27,19 +27,19 @@ def leaders(admin):
 
 
 def test_each_frozen_node_loses_its_partitions_within_its_session_and_no_record_is_lost(tmp_path):
-    timeouts = {"broker.session.timeout.ms": 3_600_000, "broker.silence.timeout.ms": 2000}
+    timeouts = {**QUICK_DETECTION, "broker.session.timeout.ms": 3_600_000, "broker.silence.timeout.ms": 2000}
     with three_voters(tmp_path, lambda _, node: node.settings.update(timeouts)) as nodes:
         create_topics(bootstrap(nodes), "load")
         load = Load(bootstrap(nodes), "load", pause=0.01, **{"enable.idempotence": True, "request.timeout.ms": 2000, "socket.timeout.ms": 2000})
         for node_id, node in enumerate(nodes, 1):
-            load.await_ack(60)
+            load.await_ack()
             other = nodes[node_id % 3]
             freeze(node.process)
             try:
-                wait_for(lambda other=other: "\nnorn_fenced_brokers 1\n" in get(f"127.0.0.1:{other.http}", "/metrics")[1])
+                wait_for(lambda other=other: "\nnorn_fenced_brokers 1\n" in other.metrics_page())
             finally:
                 node.process.send_signal(signal.SIGCONT)
-            wait_for(lambda other=other: "\nnorn_fenced_brokers 0\n" in get(f"127.0.0.1:{other.http}", "/metrics")[1])
+            wait_for(lambda other=other: "\nnorn_fenced_brokers 0\n" in other.metrics_page())
             wait_until_healthy(bootstrap(nodes))
         load.stop()
         reader = Reader(bootstrap(nodes), "load")
@@ -48,9 +48,12 @@ def test_each_frozen_node_loses_its_partitions_within_its_session_and_no_record_
         assert not reader.missing(load.acked)
 
 
+@pytest.mark.timed
 @pytest.mark.full
 def test_saturated_processors_and_disks_fence_nobody(tmp_path):
-    with three_voters(tmp_path, lambda *_: None) as nodes, ExitStack() as running:
+    with Cluster(3, tmp_path, profile=PRODUCTION) as cluster, ExitStack() as running:
+        nodes = cluster.nodes
+        wait_until_healthy(cluster.bootstrap)
         create_topics(bootstrap(nodes), "load")
         admin = admin_of(bootstrap(nodes))
         before = leaders(admin)

@@ -13,8 +13,8 @@ from acl_rows import DENIAL, INDEXES, NO_NODE, ROWS, fetch, group, topic, transa
 from acl_server import (ALL, ALTER, CLUSTER, CLUSTER_DENIED, CREATE, DENIALS, DESCRIBE, DESCRIBE_CONFIGS, EVERYTHING, GROUP,
                         GROUP_DENIED, LITERAL, MATCH, PREFIXED, READ, SETTINGS, TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, WRITE, Acl,
                         Connection, Server, acl_filter, batch, codes, key_of)
-from cluster import wait_for
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 KAFKA_PORT = os.environ.get("NORN_TEST_KAFKA_PORT")
 SERVERS = ["norn", *([pytest.param("kafka", marks=pytest.mark.kafka_tools)] if KAFKA_PORT else [])]
@@ -36,7 +36,6 @@ def norn_server(tmp_path_factory):
     settings = {**SETTINGS, "connection.failed.authentication.delay.ms": 0}
     with SecuredBroker(tmp_path_factory.mktemp("broker"), "SASL_PLAINTEXT", **settings) as broker, Server(broker.port) as server:
         yield prepared(server)
-        assert "panicked" not in broker.log(), broker.log()
 
 
 @pytest.fixture(scope="module")

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 import subprocess
 import time
 
@@ -11,11 +10,11 @@ import pytest
 from acl_rows import OF_BROKER, fetch, topic
 from acl_server import (ALL, ALTER, ALTER_CONFIGS, CLUSTER_DENIED, DESCRIBE, GROUP, PASSWORD, PREFIXED, READ, SETTINGS, TOPIC, TOPIC_DENIED,
                         TRANSACTIONAL_ID, WRITE, Acl, Connection, Server, acl_filter, batch, codes)
-from broker import Broker, free_port, get
-from cluster import wait_for
+from broker import Broker, Cluster, free_port
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from logins import Login
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 TIMEOUT_S = 60
 UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION, SECURITY_DISABLED = 35, 42, 44, 54
@@ -26,22 +25,17 @@ def running(directory, **settings):
     with SecuredBroker(directory, "SASL_PLAINTEXT", **{**SETTINGS, **settings}) as broker, Server(broker.port) as server:
         server.broker = broker
         yield server
-        assert "panicked" not in broker.log(), broker.log()
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("broker")) as started:
+@pytest.fixture
+def server(tmp_path):
+    with running(tmp_path / "broker") as started:
         yield started
 
 
 def login(server, *acls):
     with server.new_user(*acls) as connection:
         return Login(user=connection.user, password=PASSWORD, mechanism="PLAIN")
-
-
-def metric(broker, name):
-    return float(re.search(rf"^{name} (\S+)$", get(f"127.0.0.1:{broker.http}", "/metrics")[1], re.MULTILINE)[1])
 
 
 def append(connection, name, value=b"v", client_id="test"):
@@ -170,12 +164,12 @@ def test_a_check_names_the_deciding_acl(server):
 
 def test_the_audit_log_has_logins_denials_and_changes_and_no_forged_line(server):
     broker, forged = server.broker, "\nINFO forged"
-    denials = metric(broker, "norn_authorization_denials_total")
+    denials = broker.metric("norn_authorization_denials_total")
     with server.new_user(Acl(READ, GROUP, f"logged{forged}")) as user:
         for _ in range(50):
             assert append(user, f"logged{forged}", client_id=f"client{forged}") == {TOPIC_DENIED}
         server.revoke(user.user)
-    assert metric(broker, "norn_authorization_denials_total") >= denials + 50
+    wait_for(lambda: broker.metric("norn_authorization_denials_total") >= denials + 50)
     principal = f"User:{user.user}"
     audit_line(broker, "login", f'"{principal}"', "PLAIN")
     audit_line(broker, "denied", f'"{principal}"', "WRITE", "TOPIC", r"logged\nINFO forged", "Produce", r"client\nINFO forged")
@@ -186,12 +180,11 @@ def test_the_audit_log_has_logins_denials_and_changes_and_no_forged_line(server)
 
 def test_a_request_changes_ten_thousand_acls_and_no_more(tmp_path):
     creations = [topic(READ, f"many-{number}").creation("many") for number in range(10_001)]
-    # A broker of its own: so many changes use up the lines that the audit log has for the next seconds.
     with running(tmp_path) as server:
         assert codes(server.admin.ask("CreateAcls", 3, creations=creations)) == {POLICY_VIOLATION}
         assert not codes(server.admin.ask("CreateAcls", 3, creations=creations[1:]))
         assert server.count_acls("many") == 10_000
-        wait_for(lambda: metric(server.broker, "norn_acls") == 10_000)
+        wait_for(lambda: server.broker.metric("norn_acls") == 10_000)
         assert codes(server.admin.ask("DeleteAcls", 3, filters=[acl_filter(principal_filter="User:many")] * 2)) == {INVALID_REQUEST}
         server.revoke("many")
 
@@ -202,7 +195,7 @@ def test_audit_mode_only_logs_denials_but_guards_users_acls_and_itself(tmp_path)
         server.topic("t")
         assert not append(nobody, "t") and not codes(nobody.ask("Fetch", 12, **fetch(12, None)))
         audit_line(broker, "would be denied", f'"User:{nobody.user}"', "WRITE", "TOPIC")
-        assert metric(broker, "norn_authorization_audited_denials_total") == 2 and metric(broker, "norn_authorizer_auditing") == 1
+        wait_for(lambda: broker.metric("norn_authorization_audited_denials_total") == 2 and broker.metric("norn_authorizer_auditing") == 1)
         assert codes(nobody.ask("CreateAcls", 3, creations=[Acl(ALL).creation(nobody.user)])) == {CLUSTER_DENIED}
         assert codes(nobody.ask("DeleteAcls", 3, filters=[acl_filter()])) == {CLUSTER_DENIED}
         assert codes(nobody.ask("AlterUserScramCredentials", 0, deletions=[{"name": "admin", "mechanism": 1}])) == {CLUSTER_DENIED}
@@ -212,7 +205,8 @@ def test_audit_mode_only_logs_denials_but_guards_users_acls_and_itself(tmp_path)
         audit_line(broker, "security change", "set authorizer.mode=enforce")
         replacement = [{"resource_type": OF_BROKER, "resource_name": ""}]
         assert not codes(server.user(Acl(ALTER_CONFIGS)).ask("AlterConfigs", 2, resources=replacement))
-        assert append(nobody, "t") == {TOPIC_DENIED} and metric(broker, "norn_authorizer_enforcing") == 1
+        assert append(nobody, "t") == {TOPIC_DENIED}
+        wait_for(lambda: broker.metric("norn_authorizer_enforcing") == 1)
 
 
 def test_acls_hold_from_the_first_request_after_a_restart(tmp_path):
@@ -223,7 +217,8 @@ def test_acls_hold_from_the_first_request_after_a_restart(tmp_path):
         for number in range(6):
             server.grant(owner, Acl(READ, GROUP, str(number)))
         server.broker.kill()
-        server.broker.start()
+        server.broker.launch()
+        wait_for(server.broker.answers)
         with Connection(server.port, owner) as allowed, Connection(server.port, other) as denied:
             assert append(denied, "guarded") == {TOPIC_DENIED}
             wait_for(lambda: not append(denied, "open") and not append(allowed, "guarded"))
@@ -241,15 +236,14 @@ def test_acls_and_the_mode_wait_for_the_feature_level(tmp_path):
 
 
 def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
-    voters = ",".join(f"{node_id}@127.0.0.1:{free_port()}" for node_id in (1, 2, 3))
-    nodes = [Broker(tmp_path / str(node_id), node__id=node_id, controller__quorum__voters=voters, **SETTINGS) for node_id in (1, 2, 3)]
+    nodes = Cluster(3, tmp_path, **SETTINGS).nodes
     del nodes[2].settings["authorizer.class.name"]
     with contextlib.ExitStack() as stack:
         for node in nodes:
             node.settings |= {"listeners": f"SASL_PLAINTEXT://{node.bootstrap}", "super.users": "User:admin"}
             stack.push(node).launch()
         for node in nodes:
-            node.wait_until_answered(TIMEOUT_S)
+            node.wait_until_ready()
         admins, users = ([stack.enter_context(Connection(node.port, user)) for node in nodes] for user in ("admin", "u0"))
 
         def describes(node, name):
@@ -265,7 +259,7 @@ def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
             # A broker waits only a second for the quorum, and not at all during an election. A loaded machine may cause both.
             late += not describes((number + 1) % 3, f"t{number}") and time.monotonic() - asked < 1
         assert late <= 2
-        nodes[2].stop(TIMEOUT_S)
+        nodes[2].stop()
         assert nodes[2].launch().wait(TIMEOUT_S) != 0 and "needs authorizer.class.name" in nodes[2].log(), nodes[2].log()
 
 

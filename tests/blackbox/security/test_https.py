@@ -8,8 +8,8 @@ import urllib.request
 import pytest
 from broker import get, norn
 from certificates import Authority, write_private
-from cluster import wait_for
 from secured_broker import SecuredBroker
+from waiting import wait_for
 
 
 @pytest.fixture

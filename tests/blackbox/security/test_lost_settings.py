@@ -52,7 +52,7 @@ def test_other_variables_are_named_without_their_values(tmp_path):
              "KAFKA_OPTS": f"-Djavax.net.ssl.trustStorePassword={SECRET}"}
     of_services = {"KAFKA_PORT": "tcp://127.0.0.1:9092", "KAFKA_SERVICE_HOST": "127.0.0.1", "KAFKA_SSL_SERVICE_PORT": "9093"}
     with Broker(tmp_path, named | of_services) as node:
-        node.wait_for_log("takes no settings from", 10)
+        node.wait_for_log("takes no settings from")
         assert [name for name in named | of_services if name in node.log()] == list(named)
         assert SECRET not in node.log()
 

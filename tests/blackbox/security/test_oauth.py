@@ -6,15 +6,16 @@ import subprocess
 import time
 
 import pytest
-from broker import JAVA_JAR, get, norn
+from broker import JAVA_JAR, norn
 from certificates import Authority, write_private
-from cluster import wait_for
 from confluent_kafka import Producer
 from kafka import KafkaProducer
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from logins import Login, jaas
 from oauth_node import MODULE, PACKAGE, node_of
 from oauth_provider import AUDIENCE, Key, Provider, jwks
+from profiles import AUTO_CREATE
+from waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -46,11 +47,11 @@ def accepts(node, token):
 
 
 def health(node):
-    return get(f"127.0.0.1:{node.http}", "/healthz")[1]
+    return node.get("/healthz")[1]
 
 
 def test_each_client_logs_in_with_a_token(tmp_path, provider, keys):
-    with node_of(tmp_path, provider.url, "SASL_SSL", env={"SSL_CERT_FILE": str(provider.ca)}) as node:
+    with node_of(tmp_path, provider.url, "SASL_SSL", env={"SSL_CERT_FILE": str(provider.ca)}, **AUTO_CREATE) as node:
         node.wait_for_log("has 3 keys for OAUTHBEARER")
         ca, tokens = str(node.security.ca.certificate), {algorithm: key.token() for algorithm, key in keys.items()}
 
@@ -97,7 +98,7 @@ def test_a_node_starts_during_an_outage_follows_a_rotation_and_keeps_its_keys(tm
         provider.is_down = True
         assert not accepts(node, old.token())
         wait_for(lambda: "the last keys stay in use" in health(node))
-        assert 'norn_jwks_failing{listener="SASL_PLAINTEXT"} 1' in get(f"127.0.0.1:{node.http}", "/metrics")[1]
+        wait_for(lambda: 'norn_jwks_failing{listener="SASL_PLAINTEXT"} 1' in node.metrics_page())
         assert accepts(node, new.token())
 
 

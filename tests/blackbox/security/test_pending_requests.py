@@ -8,11 +8,12 @@ import pytest
 from acl_rows import fetch
 from acl_server import ALTER, GROUP, GROUP_DENIED, PASSWORD, READ, SETTINGS, TOPIC, WRITE, Acl, Connection, Server, batch, codes
 from certificates import EC_KEY, openssl, write_private
-from cluster import free_port, wait_for
+from cluster import free_port
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
 from sasl_clients import delete_user, set_password, total
 from secured_broker import SecuredBroker
 from share_session import Session
+from waiting import wait_for
 
 POLLS = 5
 HOUR_MS = 3_600_000
@@ -72,12 +73,11 @@ def running(directory):
     with broker, Server(broker.port) as server:
         server.broker = broker
         yield server
-        assert "panicked" not in broker.log(), broker.log()
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("pending")) as started:
+@pytest.fixture
+def server(tmp_path):
+    with running(tmp_path / "pending") as started:
         yield started
 
 

@@ -11,14 +11,15 @@ from dataclasses import replace
 
 import pytest
 from broker import JAVA_JAR, norn
-from cluster import free_port, wait_for
+from cluster import free_port
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaConsumer, KafkaProducer
 from kafka import TopicPartition as PythonPartition
 from sasl_clients import HANDSHAKE, METADATA, SCRAM, TIMEOUT, Bare, delete_user, login_error, set_password, string, total
-from secured import MECHANISMS, SecuredCluster, Security
-from secured_broker import SecuredBroker
+from secured import MECHANISMS, Security
+from secured_broker import SecuredBroker, SecuredCluster
+from waiting import wait_for
 
 PASSWORD = 'al1ce s3cret, "é"='
 JAAS_PASSWORD = "j44s-s3cret"
@@ -28,10 +29,10 @@ FAILED = 58
 RENEWED_MS = 2000
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
+@pytest.fixture
+def node(tmp_path):
     """Its listeners are SASL_SSL, BARE without TLS, RENEWED with short sessions, and MUTUAL with certificates instead of SASL."""
-    broker = SecuredBroker(tmp_path_factory.mktemp("sasl"), authorizer=False)
+    broker = SecuredBroker(tmp_path / "sasl", authorizer=False)
     broker.ports = {"SASL_SSL": broker.port, "BARE": free_port(), "RENEWED": free_port(), "MUTUAL": free_port()}
     broker.settings |= {
         "listeners": ",".join(f"{name}://127.0.0.1:{port}" for name, port in broker.ports.items()),
@@ -179,14 +180,14 @@ def test_deleting_a_user_closes_its_connections_and_a_new_password_does_not(node
         delete_user(admin, "bob")
         assert bob.receive() is None
         assert bystander.is_served() and deleted.log_in("bob", "second") == FAILED
-    assert total(node, "norn_login_disconnects_total", "user_deleted") == 1
+    wait_for(lambda: total(node, "norn_login_disconnects_total", "user_deleted") == 1)
 
 
 def test_keys_are_in_no_dump_and_in_no_file_that_others_can_read(node):
     described = node.administrator.describe_user_scram_credentials().result(TIMEOUT)
     infos = described["alice"].scram_credential_infos
     assert [(info.mechanism, info.iterations) for info in infos] == [(code, 4096) for code in SCRAM.values()]
-    data = node.directory / "data"
+    data = node.data
     dump = norn("metadata", "image", data).stdout
     assert '{"iterations":4096,"mechanism":"SCRAM-SHA-512","name":"alice","serial":4}' in dump
     assert {stat.S_IMODE(path.stat().st_mode) for path in (data / "__cluster_metadata").iterdir()} == {0o600}
@@ -200,7 +201,7 @@ def test_the_first_user_works_on_each_of_three_nodes_and_stays_deleted(tmp_path)
             with Bare(member.port) as client:
                 yield client.log_in(user, password)
 
-    with SecuredCluster(3, tmp_path, security, http=False) as cluster:
+    with SecuredCluster(3, tmp_path, security) as cluster:
         assert list(codes("admin", security.password)) == [0] * 3
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0, **security.admin.librdkafka()})
         set_password(admin, "successor", "next")
@@ -228,11 +229,11 @@ def test_the_first_user_waits_for_its_feature_level(tmp_path):
 
 def test_users_survive_a_recovery_and_are_not_in_its_reports(tmp_path):
     security = Security(tmp_path / "keys", "SASL_PLAINTEXT", authorizer=False)
-    with SecuredCluster(3, tmp_path, security, http=False) as cluster:
+    with SecuredCluster(3, tmp_path, security) as cluster:
         survivor = cluster.nodes[0]
-    del survivor.properties["sasl.bootstrap.user"], survivor.properties["sasl.bootstrap.password"]
-    recover = ["metadata", "recover", *survivor.arguments, "--node-id", "1", "--cluster", cluster.voters]
-    recover += ["--set", f"log.dirs={survivor.log_dirs[0]}"]
+        assert survivor.stop() == 0
+    del survivor.settings["sasl.bootstrap.user"], survivor.settings["sasl.bootstrap.password"]
+    recover = ["metadata", "recover", *survivor.flags()]
     report = norn(*recover, "--report").stdout
     chunks = json.loads(report)["metadata"]["state"]
     assert chunks and not any(b"admin" in base64.b64decode(chunk) for chunk in chunks)

@@ -1,6 +1,5 @@
 """A running cluster is secured as the manual says, and then changes its authority, while clients write and read."""
 
-import functools
 import re
 import socket
 import ssl
@@ -9,14 +8,14 @@ import threading
 
 import confluent_kafka
 import pytest
-from broker import get, norn
+from broker import norn
 from certificates import Authority, write_private
-from cluster import free_port, wait_for
+from cluster import free_port
 from load import PARTITIONS, QUICK, Load, create_topics
 from logins import Login
 from secured import AUTHORIZER
-from secured_broker import SecuredBroker
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 SASL_HANDSHAKE, SASL_AUTHENTICATE, INCREMENTAL_ALTER_CONFIGS, BROKER = 17, 36, 44, 4
 ADMIN_PASSWORD, APP_PASSWORD = "first-password", "second-password"
@@ -52,7 +51,7 @@ class Application:
 
     def stop(self):
         """Checks that each record was acknowledged, and read once and in order."""
-        self.load.await_ack(60)
+        self.load.await_ack()
         self.load.stop()
         wait_for(lambda: self.errors or sum(map(len, self.read.values())) >= len(self.load.acked))
         self.stopping.set()
@@ -64,8 +63,7 @@ class Application:
 
 def samples(node, name):
     """The values of a metric by their labels."""
-    wait_for(lambda: get(f"127.0.0.1:{node.http}", "/metrics")[0] == 200)
-    page = get(f"127.0.0.1:{node.http}", "/metrics")[1]
+    page = node.metrics_page()
     return {labels: float(value) for labels, value in re.findall(rf"^{name}(\S*) (\S+)$", page, re.M)}
 
 
@@ -109,13 +107,12 @@ class Operator:
 
     def roll(self, change=lambda *_: None):
         for number, node in enumerate(self.nodes):
-            assert node.stop(60) == 0, node.log()
+            assert node.stop() == 0, node.log()
             change(number, node)
-            node.start(60)
+            node.start()
             wait_for(lambda: norn("cluster", "health", *self.asks).returncode == 0)
 
     def add_security(self, number, node):
-        node.answers = functools.partial(SecuredBroker.answers, node)
         node.settings |= {
             "listeners": f"PLAINTEXT://{node.bootstrap},SASL_SSL://127.0.0.1:{self.ports[number]}",
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:SSL",
@@ -161,13 +158,13 @@ def test_a_running_cluster_is_secured_and_changes_its_authority_without_an_error
         operator = Operator(tmp_path / "keys", nodes)
         create_topics(bootstrap(nodes), "before", "after")
         anonymous = Application(bootstrap(nodes), "before", pause, {})
-        anonymous.load.await_ack(60)
+        anonymous.load.await_ack()
         operator.roll(operator.add_security)
 
         operator.run("user", "set", "app", "--password-stdin", input=APP_PASSWORD)
         operator.run("acl", "add", "--allow", "User:app", "--producer", "--consumer", "--topic", "after", "--group", "after")
         moved = Application(operator.servers, "after", pause, Login(operator.both, None, "app", APP_PASSWORD).librdkafka())
-        moved.load.await_ack(60)
+        moved.load.await_ack()
         anonymous.stop()
         anonymous.load.producer.close()
         operator.asks = operator.admin
@@ -175,7 +172,7 @@ def test_a_running_cluster_is_secured_and_changes_its_authority_without_an_error
         wait_for(lambda: all(samples(node, "norn_authorizer_enforcing")[""] == 1 for node in nodes))
         wait_for(lambda: operator.connections("plaintext") == 0)
         operator.roll(operator.remove_plaintext)
-        moved.load.await_ack(60)
+        moved.load.await_ack()
 
         operator.rotate_authority()
         # Each new connection needs the new certificates on both ends, also those of the nodes that keep running.

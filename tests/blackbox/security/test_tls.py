@@ -1,35 +1,30 @@
 """TLS on the listeners for clients and on the port for other nodes: real clients, errors, and reloads."""
 
 import os
-import re
 import socket
 import ssl
 
 import confluent_kafka
 import kafka
 import pytest
-from broker import Broker, get, norn
+from broker import Broker, norn
 from certificates import RSA_KEY, Authority, openssl, write_private
-from cluster import free_port, wait_for
+from cluster import free_port
 from logins import PLAIN_MODULE, Login, jaas
+from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
 from tls_clients import API_VERSIONS, QUICK_RELOAD, RPC_PREFACE, answer, connect, failed_start, is_served
-
-
-def metric(node, name):
-    """The value of the sample with this name and these labels."""
-    wait_for(lambda: get(f"127.0.0.1:{node.http}", "/metrics")[0] == 200)
-    return float(re.search(rf"^{re.escape(name)} (\S+)", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M).group(1))
+from waiting import wait_for
 
 
 def health(node):
-    return get(f"127.0.0.1:{node.http}", "/healthz")[1].strip()
+    return node.get("/healthz")[1].strip()
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
+@pytest.fixture
+def node(tmp_path):
     """A voter with the listeners SSL (with client certificates), OPEN (without, TLS 1.2 only), PLAINTEXT, and CONTROLLER."""
-    node = SecuredBroker(tmp_path_factory.mktemp("tls"), "SSL", authorizer=False)
+    node = SecuredBroker(tmp_path / "tls", "SSL", authorizer=False, **AUTO_CREATE)
     node.ca = node.security.ca
     node.ports = {"SSL": node.port, **{name: free_port() for name in ("OPEN", "PLAINTEXT", "CONTROLLER")}}
     rsa = node.ca.issue("rsa", algorithm=RSA_KEY)
@@ -86,7 +81,7 @@ def test_a_client_without_a_valid_certificate_is_refused_and_the_log_says_why(no
     ]:
         assert not is_served(node.port, node.ca, identity)
         node.wait_for_log(cause)
-    assert metric(node, 'norn_tls_handshake_failures_total{listener="SSL"}') >= 4
+    wait_for(lambda: node.metric('norn_tls_handshake_failures_total{listener="SSL"}') >= 4)
 
 
 def test_only_the_enabled_protocols_are_spoken(node):
@@ -104,8 +99,8 @@ def test_the_log_names_a_client_with_the_wrong_transport(node):
 def test_gauges_count_the_connections_of_each_transport(node):
     plain = 'norn_open_connections{listener="PLAINTEXT",transport="plaintext"}'
     with socket.create_connection(("127.0.0.1", node.ports["PLAINTEXT"]), 30), connect(node.ports["OPEN"], node.ca):
-        wait_for(lambda: metric(node, plain) == 1 and metric(node, 'norn_open_connections{listener="OPEN",transport="tls"}') >= 1)
-    wait_for(lambda: metric(node, plain) == 0)
+        wait_for(lambda: node.metric(plain) == 1 and node.metric('norn_open_connections{listener="OPEN",transport="tls"}') >= 1)
+    wait_for(lambda: node.metric(plain) == 0)
 
 
 def test_the_port_for_nodes_admits_only_nodes(node, tmp_path):
@@ -152,14 +147,14 @@ def test_changed_files_serve_new_connections_and_invalid_ones_are_reported(tmp_p
     node.settings["ssl.keystore.location"] = str(link)
     expiry = 'norn_tls_certificate_expiry_timestamp_seconds{listener="SSL"}'
     with node, connect(node.port, ca, client) as earlier:
-        first_expiry = metric(node, expiry)
+        first_expiry = node.metric(expiry)
         assert first_expiry == ssl.cert_time_to_seconds(earlier.getpeercert()["notAfter"])
         swap(ca.issue("expired", days=-1).keystore)
         wait_for(lambda: f"{link}: the certificate" in health(node) and "expired on" in health(node))
-        assert served_name() == "first" and metric(node, 'norn_tls_reload_failing{listener="SSL"}') == 1
+        wait_for(lambda: served_name() == "first" and node.metric('norn_tls_reload_failing{listener="SSL"}') == 1)
         swap(ca.issue("second", days=1000).keystore)
         wait_for(lambda: served_name() == "second" and health(node) == "ok")
-        assert metric(node, expiry) > first_expiry
+        wait_for(lambda: node.metric(expiry) > first_expiry)
         assert len(answer(earlier, API_VERSIONS)) == 4
 
 
@@ -212,13 +207,13 @@ def test_a_join_and_a_recovery_dial_with_tls(tmp_path):
     with new_node(1, "/CN=node", server):
         second, stranger = new_node(2, "/CN=node", "127.0.0.1:0"), new_node(3, "/CN=client", "127.0.0.1:0")
         with second:
-            assert second.stop(60) == 0
+            assert second.stop() == 0
         settings = [word for name, value in second.settings.items() for word in ("--set", f"{name}={value}")]
         assert "node 1 of this cluster runs" in norn("metadata", "recover", *settings, timeout=60).stderr
         stranger.launch()
         try:
             stranger.wait_for_log('subject "CN=node" is not that of a node')
-            assert not stranger.answers()
+            assert not stranger.answers(2)
         finally:
             stranger.kill()
 
@@ -268,7 +263,6 @@ def test_a_single_node_starts_from_a_secured_file_of_kafka_and_leaves_no_open_po
         super.users=User:admin;User:ANONYMOUS
     """
     node.settings |= dict(line.strip().split("=", 1) for line in file.strip().splitlines())
-    node.answers = lambda: SecuredBroker.answers(node)
     with node:
         login = Login(ca.certificate, None, "admin", "secret", "PLAIN")
         assert confluent_kafka.Producer({"bootstrap.servers": node.bootstrap, **login.librdkafka()}).list_topics(timeout=60).brokers

@@ -95,7 +95,7 @@ def test_the_provider_of_tokens_is_trusted_by_the_same_rules(tmp_path, cause):
         options, identity = {"ssl.truststore.location": str(identity.certificate)}, issue_with(identity, "forged", tmp_path / "forged")
     with Provider(identity, [Key(tmp_path, "ES256")]) as provider, node_of(tmp_path, provider.url, options=options) as node:
         node.wait_for_log("keys for OAUTHBEARER")
-        assert cause in node.log()
+        node.wait_for_log(cause)
 
 
 def test_a_subject_with_a_blank_is_another_user(tmp_path):

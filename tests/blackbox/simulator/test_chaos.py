@@ -7,11 +7,12 @@ import sys
 import pytest
 from broker import ROOT, Broker
 from chaos import DRIVE, SIM
+from profiles import TIMEOUTS
 
 
 @pytest.fixture
 def broker(tmp_path):
-    with Broker(tmp_path, group__min__session__timeout__ms=1000) as running:
+    with Broker(tmp_path, group__min__session__timeout__ms=1000, profile=TIMEOUTS) as running:
         yield running
 
 

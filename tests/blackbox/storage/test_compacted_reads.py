@@ -6,25 +6,25 @@ from contextlib import ExitStack, contextmanager
 
 import confluent_kafka
 import pytest
-from batches import FETCH, GZIP, append
+from batches import append
 from broker import Broker, admin_of
-from cluster import wait_for
-from compaction import CLEANER, alter, create, metric, produce, read
+from compaction import QUICK_CLEANER, alter, create, metric, produce, read
 from confluent_kafka.admin import NewTopic
 from kafka.record.memory_records import MemoryRecords
 from load import QUICK
 from stored_data import call, text
+from waiting import wait_for
 
+FETCH, GZIP = 1, 1
 RESPONSE_BYTES = 'norn_budget_used_bytes{class="responses",log_directory=""}'
 NEVER = str(2**63 - 1)
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
+@pytest.fixture
+def node(tmp_path):
     settings = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1, "queued.max.request.bytes": 16 << 20}
-    with Broker(tmp_path_factory.mktemp("reads"), **settings, **CLEANER) as running:
+    with Broker(tmp_path / "reads", **settings, **QUICK_CLEANER) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 def fetch_body(topic, offset, partitions=1, max_bytes=1 << 20):

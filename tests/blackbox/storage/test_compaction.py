@@ -9,12 +9,13 @@ import confluent_kafka
 import kafka
 import pytest
 from acl_server import Connection
-from broker import JAVA_JAR, Broker, admin_of, norn, wait_until_healthy
-from cluster import wait_for
-from compaction import CLEANER, alter, create, metric, produce, read, rounds, text
+from broker import JAVA_JAR, Broker, admin_of, norn, partitions_of, wait_until_healthy
+from compaction import QUICK_CLEANER, alter, create, metric, produce, read, rounds, text
 from confluent_kafka import TopicPartition
 from load import QUICK, commit, create_topics
+from profiles import TIMEOUTS
 from voters import bootstrap, three_voters
+from waiting import wait_for
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -39,9 +40,8 @@ def read_with_kafka_python(servers, topic, end=None, **config):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("compaction"), offsets__topic__num__partitions=1, **CLEANER) as running:
+    with Broker(tmp_path_factory.mktemp("compaction"), offsets__topic__num__partitions=1, **QUICK_CLEANER) as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 @pytest.fixture(scope="module")
@@ -72,7 +72,7 @@ def test_librdkafka_and_kafka_python_read_compacted_topics_to_their_ends(node, c
     for topic, records in compacted.items():
         assert read(node.bootstrap, topic, **{"max.partition.fetch.bytes": 1}) == records
         assert read_with_kafka_python(node.bootstrap, topic) == records
-    assert metric(node, "norn_cleaner_passes_total") >= 3 and metric(node, "norn_cleaner_removed_records_total") > 0
+    wait_for(lambda: metric(node, "norn_cleaner_passes_total") >= 3 and metric(node, "norn_cleaner_removed_records_total") > 0)
 
 
 def test_java_reads_compacted_topics_to_their_ends(node, compacted):
@@ -111,7 +111,7 @@ def test_a_running_topic_is_compacted_once_its_policy_and_its_lag_allow_it(node)
 
 
 def test_committed_offsets_are_compacted_with_default_settings(tmp_path):
-    with Broker(tmp_path, offsets__topic__num__partitions=1) as node:
+    with Broker(tmp_path, offsets__topic__num__partitions=1, profile=TIMEOUTS) as node:
         create_topics(node.bootstrap, "read", partitions=25)
         group = confluent_kafka.Consumer({"bootstrap.servers": node.bootstrap, "group.id": "busy", **QUICK})
         # 10 MB, in a topic whose segments have 100 MB.
@@ -119,36 +119,36 @@ def test_committed_offsets_are_compacted_with_default_settings(tmp_path):
             commit(group, *(TopicPartition("read", partition, offset, "m" * 4000) for partition in range(25)))
         wait_for(lambda: metric(node, "norn_cleaner_removed_records_total") > 2000)
         node.kill()
-        node.start(60)
+        node.start()
         assert group.committed([TopicPartition("read", 0)], 60)[0].offset == 99
         group.close()
 
 
 def test_compaction_begins_when_the_feature_level_rises(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=2, **CLEANER) as node:
+    with Broker(tmp_path, internal__feature__level__max=2, **QUICK_CLEANER) as node:
         create(node.bootstrap, "old")
         written = produce(node.bootstrap, "old", rounds(40))
-        node.wait_for_log("Compaction needs feature level 3", 60)
+        node.wait_for_log("Compaction needs feature level 3")
         assert node.stop() == 0
         del node.settings["internal.feature.level.max"]
-        node.start(60)
+        node.start()
         assert read(node.bootstrap, "old") == written
         assert norn("cluster", "upgrade", "-b", node.bootstrap).returncode == 0
         wait_for(lambda: read(node.bootstrap, "old") == survivors(written))
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
+@pytest.fixture
+def nodes(tmp_path):
     def prepare(node_id, node):
-        node.settings |= {**CLEANER, "broker.rack": f"r{node_id}", "auto.leader.rebalance.enable": "false"}
+        node.settings |= {**QUICK_CLEANER, "broker.rack": f"r{node_id}", "auto.leader.rebalance.enable": "false"}
         node.settings["replica.selector.class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
-    with three_voters(tmp_path_factory.mktemp("replicas"), prepare) as running:
+    with three_voters(tmp_path / "replicas", prepare) as running:
         yield running
 
 
 def state(servers, topic):
-    return admin_of(servers).list_topics(topic, 30).topics[topic].partitions[0]
+    return partitions_of(admin_of(servers), topic)[0]
 
 
 def move(servers, topic, replicas):
@@ -177,7 +177,7 @@ def test_a_deleted_key_does_not_return_with_a_replica_that_was_away(nodes):
     for topic in ("waits", "moved"):
         create(servers, topic, (1, 2, 3))
         written[topic] = produce(servers, topic, [("secret", "value"), ("other", "kept")])
-    assert away.stop(60) == 0
+    assert away.stop() == 0
     move(others, "moved", [1, 2])
     for topic, records in written.items():
         records += produce(others, topic, [("secret", None), *rounds(40)])
@@ -186,7 +186,7 @@ def test_a_deleted_key_does_not_return_with_a_replica_that_was_away(nodes):
     wait_for(lambda: read(others, "waits") == sorted([*survivors(written["waits"]), (2, "secret", None)]))
     wait_for(lambda: sum(metric(node, "norn_cleaner_awaited_replicas") for node in nodes[:2]) >= 1)
     move(others, "moved", [1, 2, 3])
-    away.start(60)
+    away.start()
     wait_for(lambda: read(servers, "waits", **{"client.rack": "r3"}) == survivors(written["waits"]))
     for topic, records in written.items():
         assert [record for record in read_on(servers, topic, 3) if record[2] is not None] == survivors(records)
@@ -213,13 +213,13 @@ def test_a_replica_gets_a_damaged_compacted_segment_back_from_the_others(nodes, 
     written = produce(servers, harm, [("secret", "value"), *rounds(20), *kept, ("secret", None), ("last", "kept")])
     # The tombstone goes only after all replicas have compacted their logs.
     wait_for(lambda: read(servers, harm) == survivors(written))
-    assert damaged.stop(60) == 0
+    assert damaged.stop() == 0
     segment = max((damaged.directory / "data" / f"{harm}-0").glob("*.log"), key=lambda file: file.stat().st_size)
     if harm == "removed":
         shutil.move(segment, damaged.directory / "removed")
     else:
         segment.write_bytes(segment.read_bytes().replace(b"valuevalue", b"VALUEvalue", 1))
-    damaged.start(60)
+    damaged.start()
     wait_for(lambda: 3 in state(servers, harm).isrs)
     move(servers, harm, [3, 1, 2])
     wait_for(lambda: state(servers, harm).leader == 3 or elect(servers, harm))

@@ -3,10 +3,11 @@
 import confluent_kafka
 import pytest
 from broker import Broker, admin_of
-from cluster import wait_for
 from compaction import alter, create, metric, produce, read, rounds
 from load import QUICK
 from mover import configure
+from profiles import CLEANER
+from waiting import wait_for
 
 NEVER = str(2**63 - 1)
 
@@ -14,7 +15,7 @@ NEVER = str(2**63 - 1)
 @pytest.fixture
 def node(tmp_path):
     """It checks a log only when that changes."""
-    with Broker(tmp_path, log__cleaner__backoff__ms=NEVER) as running:
+    with Broker(tmp_path, log__cleaner__backoff__ms=NEVER, **CLEANER) as running:
         yield running
 
 

@@ -3,8 +3,8 @@
 import contextlib
 
 from broker import norn
-from cluster import wait_for
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
+from waiting import wait_for
 
 SEGMENTS = 20
 

@@ -15,6 +15,7 @@ from broker import Broker
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from load import commit
+from waiting import wait_for
 
 
 def create(broker, name, partitions=1):
@@ -190,16 +191,15 @@ def flip_a_bit(file):
 
 
 def count_warnings(broker, *words):
-    """The number of warnings and errors with all these words. Waits briefly, since the broker writes its log asynchronously."""
-    deadline = time.monotonic() + 5
-    while True:
+    """The number of warnings and errors with all these words. Waits for one, since the broker writes its log asynchronously."""
+
+    def count():
         lines = [line for line in broker.log().splitlines() if "WARN" in line or "ERROR" in line]
         # On a busy machine the watchdog may warn at any time.
         lines = [line for line in lines if "a task has not yielded" not in line]
-        found = sum(all(str(word) in line for word in words) for line in lines)
-        if found or not words or time.monotonic() > deadline:
-            return found
-        time.sleep(0.05)
+        return sum(all(str(word) in line for word in words) for line in lines)
+
+    return wait_for(count) if words else count()
 
 
 def logs(directory, topic):
@@ -321,10 +321,7 @@ def test_a_deleted_topics_files_are_removed_and_a_recreated_one_is_empty(tmp_pat
     left.mkdir(exist_ok=True)
     (left / "00000000000000000000.log").write_bytes(b"x" * 100)
     broker.start()
-    deadline = time.monotonic() + 10
-    while any("orders" in name for name in names(data)) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert not [name for name in names(data) if "orders" in name]
+    wait_until_gone(data, "orders")
     stop(broker)
 
 
@@ -353,7 +350,8 @@ def test_partitions_are_ready_after_creation_and_start(tmp_path):
         assert first_answers(broker, f"t{n}", 30) == [0] * 30
     for ending in (stop, Broker.kill):
         ending(broker)
-        broker.start()
+        broker.launch()
+        wait_for(broker.answers)
         for n in reversed(range(20)):
             assert first_answers(broker, f"t{n}", 30) == [0] * 30
     stop(broker)
@@ -394,10 +392,7 @@ def small_disk(tmp_path):
     disk.mkdir()
     mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=32m,nr_inodes=64", "norn-test", str(disk)])
     if mounted.returncode != 0:
-        # Some machines do not allow mounts. The simulator tests full disks everywhere.
-        print("NOT TESTED: a small disk cannot be mounted here")
-        yield None
-        return
+        pytest.skip("a small disk cannot be mounted here")
     yield disk
     subprocess.run(["umount", "-l", str(disk)], check=True)
 
@@ -413,10 +408,9 @@ def fill_with_names(disk):
             (disk / f"filler{n}").touch()
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("fill", [fill_with_bytes, fill_with_names])
 def test_a_new_partition_is_created_in_a_directory_with_free_space(tmp_path, small_disk, fill):
-    if small_disk is None:
-        return
     roomy = tmp_path / "roomy"
     broker = with_dirs(tmp_path, roomy, small_disk)
     broker.settings |= {"internal.journal.file.bytes": str(1 << 20), "offsets.topic.num.partitions": "1"}
@@ -439,10 +433,7 @@ def test_a_new_partition_is_created_in_a_directory_with_free_space(tmp_path, sma
 
 
 def wait_until_gone(directory, topic):
-    deadline = time.monotonic() + 20
-    while any(topic in name for name in names(directory)):
-        assert time.monotonic() < deadline, names(directory)
-        time.sleep(0.05)
+    wait_for(lambda: not any(topic in name for name in names(directory)))
 
 
 def test_a_deleted_topics_files_are_removed_although_its_log_is_offline(tmp_path):
@@ -461,7 +452,7 @@ def test_a_deleted_topics_files_are_removed_although_its_log_is_offline(tmp_path
     admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
     created = admin.create_topics([NewTopic("payments", 1)])
     broker.wait_for_log("payments-0")
-    assert broker.log().count("the log cannot be opened") == 2, broker.log()
+    wait_for(lambda: broker.log().count("the log cannot be opened") == 2)
     delete(broker, "orders")
     delete(broker, "payments")
     assert created["payments"].exception(20) is None
@@ -485,10 +476,7 @@ def test_a_topic_that_is_deleted_while_its_log_opens_is_gone_after_a_stop(tmp_pa
     os.mkfifo(slow)
     admin = AdminClient({"bootstrap.servers": broker.bootstrap, "log_level": 0})
     created = admin.create_topics([NewTopic("orders", 1)], operation_timeout=0.5)
-    deadline = time.monotonic() + 20
-    while not (slow.parent / "partition.metadata").exists():
-        assert time.monotonic() < deadline, broker.log()
-        time.sleep(0.05)
+    wait_for(lambda: (slow.parent / "partition.metadata").exists())
     created["orders"].exception(20)
     delete(broker, "orders")
     broker.process.send_signal(signal.SIGTERM)

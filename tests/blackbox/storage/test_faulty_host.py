@@ -8,13 +8,15 @@ import compaction
 from broker import Broker
 from confluent_kafka import Consumer, TopicPartition
 from descriptors import SEGMENT, idle_client, limit
-from peer_links import create, in_sync, linked_cluster, produce, start_all, wait_until
+from peer_links import create, in_sync, linked_cluster, produce, start_all
+from profiles import CLEANER
+from waiting import wait_for
 
 
 def assert_replicates(brokers):
     create(brokers[0], "t", [1, 2, 3], **{"min.insync.replicas": "3"})
     produce(brokers[0], "t", [10])
-    wait_until(lambda: in_sync(brokers[0], "t") == {1, 2, 3}, brokers[0])
+    wait_for(lambda: in_sync(brokers[0], "t") == {1, 2, 3})
 
 
 def test_a_cluster_forms_though_lookups_take_longer_than_a_connection_may(tmp_path, preload):
@@ -56,18 +58,18 @@ def test_removed_segments_are_closed_by_threads_of_the_disk(tmp_path, preload):
     with Broker(tmp_path, env={**preload, "NORN_TEST_CLOSES": str(closes)}, **prompt) as broker:
         create(broker, "t", [1], **{"segment.bytes": str(SEGMENT), "retention.bytes": "1"})
         produce(broker, "t", [600_000] * 4)
-        wait_until(lambda: len(closes.read_text().splitlines()) >= 3, broker)
+        wait_for(lambda: len(closes.read_text().splitlines()) >= 3)
         assert all(thread.startswith("norn-disk-") for thread in closes.read_text().splitlines()), closes.read_text()
 
 
 def test_a_pass_of_compaction_lists_its_directory_once(tmp_path, preload):
     listings, segments = tmp_path / "listings", 20
-    with Broker(tmp_path, env={**preload, "NORN_TEST_LISTINGS": str(listings)}) as broker:
+    with Broker(tmp_path, env={**preload, "NORN_TEST_LISTINGS": str(listings)}, **CLEANER) as broker:
         create(broker, "many", [1], **{"internal.segment.bytes": "256"})
         compaction.produce(broker.bootstrap, "many", [(f"k{n}", "x" * 150) for n in range(segments + 1)], **{"batch.num.messages": 1})
         listings.write_text("")
         compaction.alter(broker.bootstrap, "many", "cleanup.policy", "compact")
-        wait_until(lambda: len(list((tmp_path / "data" / "many-0").glob("*-*.log"))) == segments, broker)
+        wait_for(lambda: len(list((tmp_path / "data" / "many-0").glob("*-*.log"))) == segments)
         assert listings.read_text().count("many-0") == 1
 
 
@@ -83,7 +85,7 @@ def test_a_node_rejoins_though_clients_have_taken_all_descriptors_they_can(tmp_p
                 idle.enter_context(idle_client(broker.port))
             broker.wait_for_log("could not accept connections")
         returning.start()
-        wait_until(lambda: in_sync(returning, "t") == {1, 2, 3}, returning)
+        wait_for(lambda: in_sync(returning, "t") == {1, 2, 3})
 
 
 def test_a_log_takes_one_descriptor_however_long_its_index_is(tmp_path):
@@ -96,4 +98,4 @@ def test_a_log_takes_one_descriptor_however_long_its_index_is(tmp_path):
             with suppress(FileNotFoundError):
                 return [fd for fd in pathlib.Path(f"/proc/{broker.process.pid}/fd").iterdir() if fd.readlink().suffix == ".index"]
 
-        wait_until(lambda: open_indexes() == [], broker)
+        wait_for(lambda: open_indexes() == [])

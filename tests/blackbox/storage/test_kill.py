@@ -1,20 +1,24 @@
 """Tests of kill -9: all acknowledged records survive, and the next start is quick."""
 
 import os
+import time
 
 import confluent_kafka
 import pytest
 from broker import FULL, IS_OPTIMISED, Broker
+from load import create_topics
 
-START_MAX_S = 2 if IS_OPTIMISED else float("inf")
+START_MAX_S = 2 if IS_OPTIMISED else 5
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 @pytest.mark.parametrize("flush_mode", ["sync", "async"])
 def test_the_start_after_a_kill_takes_less_than_two_seconds(tmp_path, flush_mode):
     size = (1 << 30) if FULL else (256 << 20)
     record = os.urandom(16 << 10)
-    broker = Broker(tmp_path, flush__mode=flush_mode, num__partitions=4).start()
+    broker = Broker(tmp_path, flush__mode=flush_mode).start()
+    create_topics(broker.bootstrap, "large", partitions=4)
     producer = confluent_kafka.Producer(
         {"bootstrap.servers": broker.bootstrap, "linger.ms": 5, "batch.size": 1 << 20, "log_level": 0,
          "queue.buffering.max.kbytes": 65536}
@@ -31,9 +35,11 @@ def test_the_start_after_a_kill_takes_less_than_two_seconds(tmp_path, flush_mode
     del producer
     for _ in range(2):
         broker.kill()
+        began = time.monotonic()
         broker.start()
-        print(f"flush.mode={flush_mode}: started in {broker.started_in:.2f} s with {size >> 20} MiB of log")
-        assert broker.started_in < START_MAX_S, broker.log()
+        took = time.monotonic() - began
+        print(f"flush.mode={flush_mode}: started in {took:.2f} s with {size >> 20} MiB of log")
+        assert took < START_MAX_S, broker.log()
     consumer = confluent_kafka.Consumer({"bootstrap.servers": broker.bootstrap, "group.id": "g", "log_level": 0})
     ends = [consumer.get_watermark_offsets(confluent_kafka.TopicPartition("large", p), 30)[1] for p in range(4)]
     consumer.close()

@@ -7,15 +7,15 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-from broker import get, wait_until_healthy
-from cluster import wait_for
+from broker import wait_until_healthy
 from commands import numbers
 from tiered import EARLIEST_LOCAL, Directory, TieredCluster
+from waiting import wait_for
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("tier")
+@pytest.fixture
+def cluster(tmp_path):
+    directory = tmp_path / "tier"
     store = Directory(directory / "store")
     with TieredCluster(3, directory, store) as running:
         running.store = store
@@ -71,7 +71,7 @@ def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothin
         cluster.cli.write("outage", numbers(10, 20))
         assert cluster.cli.consumed("outage", "--from", 10) == numbers(10, 20)
         place = str(cluster.store.path)
-        wait_for(lambda: place in get(cluster.leader("outage").http, "/healthz")[1] and place in cluster.cli.run("cluster", "health").stderr)
+        wait_for(lambda: place in cluster.leader("outage").get("/healthz")[1] and place in cluster.cli.run("cluster", "health").stderr)
         assert offsets(cluster, "outage") == [(0, 10, 10, 20, 10)]
         wait_for(lambda: place in str(cluster.cli.json("tier", "status", "outage")[0]["error"]))
         assert place in cluster.cli.failed("tier", "list")
@@ -122,7 +122,7 @@ def test_a_wrong_bucket_credential_or_address_is_named_before_a_topic_depends_on
         assert_named("refused")
         assert cli.json("tier", "status") == []
 
-        pages = [get(cluster.nodes[0].http, path)[1] for path in ("/", "/healthz", "/metrics")]
+        pages = [cluster.nodes[0].get(path)[1] for path in ("/", "/healthz", "/metrics")]
         described = cli.done("cluster", "config", "--broker", 1, "--all")
         assert "s3://archive" in described
         assert not [line for text in (*pages, described, cluster.logs()) for line in text.splitlines() if "hunter" in line]

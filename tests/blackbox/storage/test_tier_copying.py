@@ -5,45 +5,27 @@ import time
 
 import pytest
 from acl_server import Connection, codes
-from broker import Broker, get, norn, wait_until_healthy
-from cluster import wait_for
+from broker import Broker, norn
 from commands import Commands, numbers
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, QUICK, TIERED, Directory, TieredCluster, list_offset
+from waiting import wait_for
 
 HASTY = {"remote.log.manager.task.interval.ms": 300, "internal.remote.log.sweep.interval.ms": 500, "internal.remote.log.deletion.grace.ms": 300}
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory):
-    return Directory(tmp_path_factory.mktemp("store") / "objects")
-
-
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory, store):
-    settings = {**HASTY, "follower.fetch.last.tiered.offset.enable": "true", "min.insync.replicas": 1}
-    with TieredCluster(3, tmp_path_factory.mktemp("nodes"), store, **settings) as started:
-        yield started
-
-
 @pytest.fixture
-def cluster(nodes):
-    """All nodes, also after a test that has killed one."""
-    stopped = [node for node in nodes.nodes if node not in nodes.running()]
-    for node in stopped:
-        node.start()
-    for node in stopped:
-        node.wait_until_served()
-    wait_until_healthy(nodes.bootstrap)
-    nodes.cli = Commands(nodes.bootstrap)
-    return nodes
+def cluster(tmp_path, store):
+    settings = {**HASTY, "follower.fetch.last.tiered.offset.enable": "true", "min.insync.replicas": 1}
+    with TieredCluster(3, tmp_path, store, **settings) as started:
+        yield started
 
 
 def folder_of(cluster, topic):
     """The folder of the topic's first partition, within the store."""
-    metadata = cluster.leader(topic).log_dirs[0] / f"{topic}-0" / "partition.metadata"
+    metadata = cluster.leader(topic).data / f"{topic}-0" / "partition.metadata"
     return f"{cluster.id}/{metadata.read_text().split('topic_id:')[1].split()[0]}/0"
 
 
@@ -71,8 +53,8 @@ def write_tiered(cluster, topic, values, **fields):
         ("__share_group_state", {}, "the topic is internal"),
     ],
 )
-def test_settings_that_contradict_tiering_are_refused(cluster, topic, config, named):
-    with pytest.raises(KafkaException, match=f"INVALID_CONFIG.*{named}"):
+def test_settings_that_contradict_tiering_are_refused(tmp_path, store, topic, config, named):
+    with TieredCluster(1, tmp_path, store) as cluster, pytest.raises(KafkaException, match=f"INVALID_CONFIG.*{named}"):
         cluster.create(topic, **config)
 
 
@@ -81,7 +63,7 @@ def test_retention_and_trims_raise_the_start_and_remove_objects(cluster, store):
     folder, values = folder_of(cluster, "aging"), [str(number) * 10_000 for number in range(6)]
     for value, hours in zip(values, (3, 2, 0, 0, 0, 0)):
         write_tiered(cluster, "aging", [value], since_ms=int(time.time() - 3600 * hours) * 1000)
-    wait_for(lambda: [int(path.stem) for node in cluster.nodes for path in node.log_dirs[0].glob("aging-0/*.log")] == [6, 6, 6])
+    wait_for(lambda: [int(path.stem) for node in cluster.nodes for path in node.data.glob("aging-0/*.log")] == [6, 6, 6])
     assert cluster.cli.values("aging") == values
 
     for words, start in ((("config", "retention.ms=3600000"), 2), (("config", "retention.bytes=25000"), 3), (("trim", "--before=5"), 5)):
@@ -150,11 +132,9 @@ def test_a_moved_replica_copies_no_tiered_record_and_still_knows_a_duplicate_aft
         wait_for(lambda: not codes(connection.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=moves)))
     wait_for(lambda: cluster.offset("moved", EARLIEST_LOCAL) == 3)
     target.start()
-    target.wait_until_served()
     wait_for(lambda: cluster.leader("moved") is target)
     target.kill()
     target.start()
-    target.wait_until_served()
     assert cluster.offset("moved", EARLIEST_LOCAL) == 3
     assert produce_once(cluster, "moved", numbers(3)) == 0
     assert cluster.cli.values("moved") == numbers(3)
@@ -165,25 +145,23 @@ def test_an_uncleanly_elected_replica_continues_at_the_tiered_end(cluster):
     first, second, third = cluster.nodes
     cluster.cli.write("unclean", numbers(3))
     second.kill()
-    Commands(third.address).write("unclean", numbers(3, 8))
+    Commands(third.bootstrap).write("unclean", numbers(3, 8))
     cluster.wait_until_copied("unclean")
     first.kill()
     second.start()
-    second.wait_until_served()
     assert cluster.offset("unclean", LATEST) == 8
-    cli = Commands(third.address)
+    cli = Commands(third.bootstrap)
     cli.write("unclean", numbers(8, 10))
     assert cli.values("unclean") == numbers(10)
 
 
 def test_brokers_with_unshared_directories_are_named_at_each_attempt(tmp_path):
     pair = TieredCluster(2, tmp_path, Directory(tmp_path / "one"))
-    pair.nodes[1].settings = [setting.replace("/one", "/other") for setting in pair.nodes[1].settings]
-    Directory(tmp_path / "other")
+    pair.nodes[1].settings |= Directory(tmp_path / "other").settings
     with pair:
         pair.cli.create("plain")
         for node in pair.nodes:
-            assert "must be shared" in Commands(node.address).failed("topic", "config", "plain", "remote.storage.enable=true")
+            assert "must be shared" in Commands(node.bootstrap).failed("topic", "config", "plain", "remote.storage.enable=true")
         with pytest.raises(KafkaException, match="INVALID_CONFIG.*must be shared"):
             pair.create("tiered")
 
@@ -214,7 +192,7 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
             Commands(original.bootstrap).create(topic, **TIERED)
             write(original, topic, 0, 3)
         original.stop()
-        shutil.copytree(original.directory / "data", copy.directory / "data")
+        shutil.copytree(original.data, copy.data)
         if is_recovered:
             recover(copy)
         original.start()
@@ -228,7 +206,7 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
             drill.done("topic", "delete", "deleted")
             drill.write("kept", numbers(6, 8))
             assert drill.values("kept") == numbers(8)
-            wait_for(lambda: "started from a backup" in get(f"127.0.0.1:{copy.http}", "/healthz")[1])
+            wait_for(lambda: "started from a backup" in copy.get("/healthz")[1])
         assert records == [path for path in store.objects() if path.suffix == ".records"]
         Commands(original.bootstrap).write("kept", ["only in the original"])
         wait_for(lambda: list_offset(original.port, "kept", EARLIEST_LOCAL) == 7)
@@ -292,7 +270,7 @@ def test_the_rate_holds_copies_back_until_it_is_lifted(tmp_path):
         wait_for(lambda: list_offset(broker.port, "slow", EARLIEST_LOCAL) == 1)
         cli.write("slow", ["x" * 900_000])
         time.sleep(1)
-        wait_for(lambda: "\nnorn_tier_copy_lag_offsets 1\n" in get(f"127.0.0.1:{broker.http}", "/metrics")[1])
+        wait_for(lambda: "\nnorn_tier_copy_lag_offsets 1\n" in broker.metrics_page())
         cli.done("cluster", "config", f"{rate}={1 << 30}")
         wait_for(lambda: list_offset(broker.port, "slow", EARLIEST_LOCAL) == 2)
 
@@ -302,7 +280,7 @@ def tier_corrupt_log(cluster, topic):
     cluster.create(topic, **{"remote.storage.enable": "false"})
     for value in ("first", "second", "third"):
         cluster.cli.write(topic, [value])
-    with open(cluster.leader(topic).log_dirs[0] / f"{topic}-0" / f"{0:020}.log", "r+b") as segment:
+    with open(cluster.leader(topic).data / f"{topic}-0" / f"{0:020}.log", "r+b") as segment:
         segment.seek(segment.read().index(b"second"))
         segment.write(b"S")
     cluster.cli.done("topic", "config", topic, "remote.storage.enable=true")
@@ -318,7 +296,7 @@ def test_corrupt_records_are_repaired_before_they_are_copied(cluster):
 def test_copying_goes_on_after_records_that_no_replica_has(tmp_path):
     with TieredCluster(1, tmp_path, Directory(tmp_path / "store")) as single:
         tier_corrupt_log(single, "lost")
-        assert single.nodes[0].metric("norn_tier_lost_offsets_total") == 1
+        wait_for(lambda: single.nodes[0].metric("norn_tier_lost_offsets_total") == 1)
         # As the oldest object, that of the lost record must not expire before its time.
         single.cli.done("topic", "trim", "lost", "--before=1")
         wait_for(lambda: sum(path.suffix == ".records" for path in Directory(tmp_path / "store").objects()) < 3)

@@ -8,10 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from acl_server import Connection
 from batches import append
-from broker import Broker, get
-from cluster import wait_for
+from broker import Broker
 from commands import numbers
-from compaction import CLEANER, alter
+from compaction import QUICK_CLEANER, alter
 from confluent_kafka import Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from kafka.record.memory_records import MemoryRecords
@@ -19,6 +18,7 @@ from share_members import configure
 from share_session import Session, acquired
 from share_wire import ACCEPT
 from tiered import EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, TIERED, Directory, TieredCluster
+from waiting import wait_for
 
 OUT_OF_RANGE, CORRUPT_MESSAGE, STORAGE_ERROR = 1, 2, 56
 MAX_TIMESTAMP = -3
@@ -34,18 +34,13 @@ SMALL = {
 HOUR_AGO = int(time.time() - 3600) * 1000
 
 
-@pytest.fixture(scope="module")
-def store(tmp_path_factory):
-    return Directory(tmp_path_factory.mktemp("store"))
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory, store):
-    with TieredCluster(1, tmp_path_factory.mktemp("reading"), store, **{**CLEANER, **SMALL}) as running:
+@pytest.fixture
+def cluster(tmp_path, store):
+    with TieredCluster(1, tmp_path / "reading", store, **{**QUICK_CLEANER, **SMALL}) as running:
         yield running
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def node(cluster):
     """Its topic `cold` has 1,000 records that only the store has."""
     fill(cluster, "cold", 100)
@@ -125,7 +120,7 @@ def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node, stor
         for reader in readers:
             assert node.metric("norn_tier_cache_used_bytes") <= limit
             reader.result()
-    assert node.metric("norn_tier_read_bytes_total") > 2 * CACHE_BYTES
+    wait_for(lambda: node.metric("norn_tier_read_bytes_total") > 2 * CACHE_BYTES)
 
 
 def test_a_consumer_passes_a_batch_beyond_the_cache_and_goes_on_in_the_local_log(cluster):
@@ -289,7 +284,7 @@ def test_a_formerly_compacted_topic_has_gaps(cluster, node):
 
 def objects_with(store, value):
     for path in store.objects():
-        # The broker may still be deleting those of another test.
+        # The broker deletes objects while they are listed.
         with contextlib.suppress(FileNotFoundError):
             if path.suffix == ".records" and value in path.read_bytes():
                 yield path
@@ -302,19 +297,19 @@ def test_a_corrupt_or_missing_object_is_reported_and_keeps_no_other_records_back
     [path] = objects_with(store, b"broken")
     intact = path.read_bytes()
     path.write_bytes(intact.replace(b"broken", b"Broken"))
-    wait_for(lambda: fetch(node, {"broken": 0}) == [(CORRUPT_MESSAGE, [])] and path.name in get(node.http, "/healthz")[1])
+    wait_for(lambda: fetch(node, {"broken": 0}) == [(CORRUPT_MESSAGE, [])] and path.name in node.get("/healthz")[1])
     path.unlink()
     wait_for(lambda: fetch(node, {"broken": 0, "plain": 0}) == [(STORAGE_ERROR, []), (0, [(0, b"0")])])
     path.write_bytes(intact)
     assert_reads(node, "broken", 0, 10)
-    wait_for(lambda: path.name not in get(node.http, "/healthz")[1])
+    wait_for(lambda: path.name not in node.get("/healthz")[1])
 
 
 def test_the_store_serves_records_that_became_corrupt_on_the_only_replica(cluster, node):
     cluster.create("flipped", **{"local.retention.ms": -2})
     append(node, "flipped", [(None, b"intact")])
     cluster.wait_until_copied("flipped")
-    with open(node.log_dirs[0] / "flipped-0" / f"{0:020}.log", "r+b") as segment:
+    with open(node.data / "flipped-0" / f"{0:020}.log", "r+b") as segment:
         segment.seek(segment.read().index(b"intact"))
         segment.write(b"I")
     wait_for(lambda: fetch(node, {"flipped": 0}) == [(0, [(0, b"intact")])])
@@ -341,7 +336,6 @@ def test_followers_serve_tiered_records_and_leaders_know_their_epochs(tmp_path):
         fill(cluster, "t", 2)
         first = cluster.leader("t")
         first.stop()
-        first.process.wait(60)
         leader = cluster.leader("t")
         append(leader, "t", [(None, value("t", 20))])
         cluster.wait_until_only_tiered("t")

@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from acl_server import Connection
 from broker import norn, wait_until_healthy
-from cluster import wait_for
 from commands import numbers
 from confluent_kafka import Producer
 from tiered import EARLIEST, LATEST, TieredCluster
+from waiting import wait_for
 
 NOT_LEADER = 6
 # A take-over watches the store for five times this time.
@@ -227,7 +227,7 @@ def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, st
     with TieredCluster(1, tmp_path / "new", store) as new:
         new.cli.done("tier", "restore", "--from", old.id)
     # The broker that restores cannot know the settings with which a later leader was started.
-    new.nodes[0].settings.append("log.retention.bytes=1")
+    new.nodes[0].settings["log.retention.bytes"] = "1"
     with new:
         append(new, "t", ["later"])
         assert new.cli.values("t") == [*numbers(10), "later"]

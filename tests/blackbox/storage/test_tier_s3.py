@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from broker import JAVA_JAR, wait_until_healthy
-from cluster import wait_for
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from s3_server import KEY_ID, SECRET, S3Server
 from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, TieredCluster
+from waiting import wait_for
 
 pytestmark = pytest.mark.s3
 
@@ -42,8 +42,6 @@ def with_outages(cluster, store, items):
         time.sleep(OUTAGE_S)
         for victim in victims:
             victim.start()
-            if victim is not store:
-                victim.wait_until_served()
 
     def await_return():
         outage.result()
@@ -113,7 +111,7 @@ def test_each_record_is_read_once_through_outages_and_after_the_loss_of_all_disk
         for read in (read_with_librdkafka, read_with_java):
             assert_each_once(with_outages(old, store, read(old)), RECORDS)
         for node in old.nodes:
-            assert 0 < sum(path.stat().st_size for path in node.log_dirs[0].glob("t-0/*.log")) <= TOPIC_BYTES // 7
+            assert 0 < sum(path.stat().st_size for path in node.data.glob("t-0/*.log")) <= TOPIC_BYTES // 7
     assert SECRET not in old.logs() and KEY_ID not in old.logs()
     shutil.rmtree(tmp_path / "old")
 
@@ -174,7 +172,7 @@ def policy(store):
 
 def test_the_error_names_the_permission_that_one_broker_lacks(tmp_path, store, policy):
     pair = TieredCluster(2, tmp_path, store)
-    pair.nodes[1].settings = [setting.replace(f"http://{store.address}", f"http://127.0.0.1:{policy.server_port}") for setting in pair.nodes[1].settings]
+    pair.nodes[1].settings["rsm.config.endpoint"] = f"http://127.0.0.1:{policy.server_port}"
     with pair:
         for operation in ("delete", "list", "write", "read"):
             policy.denied = operation

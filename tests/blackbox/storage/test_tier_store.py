@@ -4,9 +4,9 @@ import re
 import shutil
 
 import pytest
-from cluster import wait_for
 from commands import numbers
 from tiered import EARLIEST_LOCAL, Directory, TieredCluster, exchange
+from waiting import wait_for
 
 INTERVAL = "remote.log.manager.task.interval.ms"
 HASTY = {INTERVAL: 100, "internal.remote.log.deletion.grace.ms": 100}
@@ -16,7 +16,7 @@ CREATE = ("topic", "create", "new", "--config", "remote.storage.enable=true")
 def test_a_cluster_whose_first_broker_has_lost_the_store_cannot_be_taken_over(tmp_path, store):
     live, mount = TieredCluster(2, tmp_path / "live", store, **HASTY), tmp_path / "mount"
     mount.symlink_to(store.path)
-    live.nodes[0].settings = [setting.replace(store.path.as_uri(), mount.as_uri()) for setting in live.nodes[0].settings]
+    live.nodes[0].settings["remote.log.storage.url"] = mount.as_uri()
     with live, TieredCluster(1, tmp_path / "new", store, **{INTERVAL: 5000}) as new:
         live.create("t")
         live.cli.write("t", numbers(3))
@@ -172,7 +172,7 @@ def test_a_segment_that_was_emptied_before_its_topic_was_tiered_leaves_the_disk(
         cluster.cli.create("t")
         cluster.cli.write("t", numbers(3))
         cluster.cli.done("topic", "trim", "t", "--before", 3)
-        (segment,) = (path for directory in cluster.nodes[0].log_dirs for path in directory.glob(f"t-0/{0:020}.log"))
+        (segment,) = cluster.nodes[0].data.glob(f"t-0/{0:020}.log")
         cluster.cli.done("topic", "config", "t", "remote.storage.enable=true")
         wait_for(lambda: not segment.exists())
         cluster.cli.write("t", ["next"])

@@ -4,11 +4,11 @@ In each test a second transaction stays open, so that an object ends between the
 """
 
 from acl_server import Connection
-from cluster import wait_for
 from commands import Commands
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 from tiered import EARLIEST_LOCAL, LATEST, LATEST_TIERED, TIERED, TieredCluster
+from waiting import wait_for
 
 SETTINGS = {"transaction.state.log.num.partitions": 1, "transaction.state.log.min.isr": 1}
 
@@ -73,7 +73,7 @@ def test_a_copied_commit_stays_although_an_unclean_election_loses_its_marker(tmp
     with TieredCluster(3, tmp_path, store, **SETTINGS) as cluster:
         leader, follower, other = cluster.nodes
         create(cluster, [1, 2])
-        cluster.cli = Commands(other.address)
+        cluster.cli = Commands(other.bootstrap)
         # After an earlier abort, the coordinator cannot tell the new leader which outcome the record had.
         first = begin(cluster, "first", "aborted")
         first.abort_transaction(60)
@@ -81,7 +81,6 @@ def test_a_copied_commit_stays_although_an_unclean_election_loses_its_marker(tmp
         first.begin_transaction()
         send(first, "committed")
         follower.stop()
-        follower.process.wait(60)
         _second = begin(cluster, "second", "open")
         first.commit_transaction(60)
         wait_for(lambda: cluster.offset("ledger", LATEST_TIERED) == 2)

@@ -3,9 +3,9 @@
 import shutil
 
 import pytest
-from cluster import wait_for
 from commands import numbers
 from tiered import LATEST_TIERED, Directory, TieredCluster, exchange
+from waiting import wait_for
 
 
 @pytest.fixture

@@ -13,11 +13,12 @@ import group_wire
 import refused_wire
 import share_group_wire
 import share_wire
-from cluster import wait_for
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from logins import PLAIN_MODULE, jaas
+from profiles import AUTO_CREATE
 from secured import AUTHORIZER
+from waiting import wait_for
 
 TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 2, 3, 4, 5
 ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = range(2, 13)
@@ -31,6 +32,7 @@ PRIVATE_KEY = 30_000
 USERS = ["admin", *(f"u{number}" for number in range(250))]
 PASSWORD = "of-a-test"
 SETTINGS = {
+    **AUTO_CREATE,
     "sasl.enabled.mechanisms": "PLAIN",
     "listener.name.sasl_plaintext.plain.sasl.jaas.config": jaas(PLAIN_MODULE, {f"user_{user}": PASSWORD for user in USERS}),
     "authorizer.class.name": AUTHORIZER,
@@ -213,9 +215,7 @@ class Server:
 
     def until_done(self, api, version, **fields):
         """Repeats a request of the super user while its coordinator is missing or busy."""
-        responses = []
-        wait_for(lambda: responses.append(self.admin.ask(api, version, **fields)) or not codes(responses[-1]))
-        return responses[-1]
+        return wait_for(lambda: self.admin.ask(api, version, **fields), lambda response: not codes(response))
 
     def commit(self, group, *topics):
         self.until_done("FindCoordinator", 1, key=group, key_type=0)

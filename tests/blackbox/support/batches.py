@@ -3,11 +3,11 @@
 import struct
 import time
 
-from cluster import wait_for
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from stored_data import call, text
+from waiting import wait_for
 
-PRODUCE, FETCH, GZIP = 0, 1, 1
+PRODUCE = 0
 
 
 def append(node, topic, pairs, *, partition=0, timestamp=None, codec=0):

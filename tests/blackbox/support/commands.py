@@ -6,9 +6,9 @@ import time
 from contextlib import contextmanager
 
 from broker import NORN, norn
-from cluster import wait_for
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from waiting import wait_for
 
 
 class Commands:

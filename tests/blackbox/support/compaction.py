@@ -3,12 +3,13 @@
 import re
 
 import confluent_kafka
-from broker import admin_of, get
+from broker import admin_of
 from confluent_kafka import KafkaError, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from load import QUICK
+from profiles import CLEANER
 
-CLEANER = {"log.cleaner.backoff.ms": 50, "log.retention.check.interval.ms": 100}
+QUICK_CLEANER = {**CLEANER, "log.cleaner.backoff.ms": 50, "log.retention.check.interval.ms": 100}
 # Each record is compacted soon, also in the active segment.
 PROMPT = {"cleanup.policy": "compact", "internal.segment.bytes": "4000", "max.compaction.lag.ms": "200", "delete.retention.ms": "100"}
 
@@ -52,7 +53,7 @@ def read(servers, topic, **config):
 
 def metric(node, name):
     """The sum over all labels."""
-    return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", get(f"127.0.0.1:{node.http}", "/metrics")[1], re.M)))
+    return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", node.metrics_page(), re.M)))
 
 
 def alter(servers, topic, name, value):

@@ -4,7 +4,6 @@ import contextlib
 import resource
 import socket
 
-
 SEGMENT = 1 << 20
 
 

@@ -7,6 +7,7 @@ import time
 
 from broker import JAVA_JAR
 from confluent_kafka import Consumer
+from waiting import wait_for
 
 TIMEOUT_S = 240
 
@@ -103,11 +104,11 @@ class Group:
         return [member for member in self.members if not member.leaving.is_set()]
 
     def wait_until(self, condition):
-        deadline = time.monotonic() + TIMEOUT_S
-        while not condition():
+        def progress():
             assert not any(member.error for member in self.members), [member.error for member in self.members]
-            assert time.monotonic() < deadline, [(member.partitions, len(member.values)) for member in self.present]
-            time.sleep(0.01)
+            return [(member.partitions, len(member.values)) for member in self.present]
+
+        wait_for(progress, lambda _: condition(), timeout=TIMEOUT_S)
 
     def wait_for_shares(self, *counts):
         self.wait_until(lambda: sorted(len(member.partitions) for member in self.present) == sorted(counts))

@@ -1,19 +1,16 @@
 """Reads numbered records with two members of a group, and checks them."""
 
-import time
-
 from confluent_kafka.admin import AdminClient
+from waiting import wait_for
 
 PARTITIONS = 4
 
 
-def await_that(what, holds, members, seconds=60):
-    deadline = time.monotonic() + seconds
-    while not holds():
-        for member in members:
-            assert member.error is None, member.error
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}; read {[len(m.records) for m in members]}"
-        time.sleep(0.01)
+def counts(members):
+    """The number of records that each member has read. No member may have failed."""
+    for member in members:
+        assert member.error is None, member.error
+    return [len(member.records) for member in members]
 
 
 def numbers(members):
@@ -31,13 +28,13 @@ def read_by_two(client, topic, group, first, count, produce_the_rest):
     """Reads the numbers from `first` on: the first half with one member, those of `produce_the_rest` with two."""
     half, all_of_it = set(range(first, first + count // 2)), set(range(first, first + count))
     members = [client.join(topic, group)]
-    await_that("the first half is read", lambda: half <= numbers(members), members)
+    wait_for(lambda: counts(members), lambda _: half <= numbers(members))
     members.append(client.join(topic, group))
     even = [PARTITIONS // 2] * 2
-    await_that("both members have their share", lambda: shares(client.bootstrap, group) == even, members)
+    wait_for(lambda: counts(members), lambda _: shares(client.bootstrap, group) == even)
     before = [len(member.records) for member in members]
     produce_the_rest()
-    await_that("all is read", lambda: all_of_it <= numbers(members), members)
+    wait_for(lambda: counts(members), lambda _: all_of_it <= numbers(members))
     assert all(len(member.records) > then for member, then in zip(members, before)), "one member had nothing to read"
     for member in members:
         member.leave()

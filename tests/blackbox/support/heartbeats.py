@@ -2,8 +2,8 @@
 
 import struct
 
-from cluster import wait_for
 from group_wire import NO_TAGS, NULL, heartbeat, heartbeat_answer, text, texts
+from waiting import wait_for
 
 QUICK = {"group.consumer.heartbeat.interval.ms": 100, "group.consumer.min.heartbeat.interval.ms": 100, "offsets.topic.num.partitions": 2,
          "transaction.state.log.num.partitions": 1, "share.coordinator.state.topic.num.partitions": 1}

@@ -7,6 +7,7 @@ import threading
 import time
 
 import confluent_kafka
+from waiting import wait_for
 
 PARTITIONS = 3
 QUICK = {"reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100, "log_level": 0}
@@ -63,12 +64,11 @@ class Load:
         while (left := until - time.monotonic()) > 0:
             self.producer.poll(left)
 
-    def await_ack(self, timeout=20):
+    def await_ack(self):
         """Waits until another record is acknowledged."""
-        was, deadline = len(self.acked), time.monotonic() + timeout
-        while len(self.acked) == was:
-            assert time.monotonic() < deadline, f"nothing acknowledged for {timeout} s; {self.fatal}"
-            time.sleep(0.005)
+        was = len(self.acked)
+        wait_for(lambda: len(self.acked) > was or self.fatal)
+        assert self.fatal is None, self.fatal
 
     def stop(self):
         self.stopping.set()
@@ -125,14 +125,8 @@ class Reader:
 
     def watermarks(self, consumer, partition, timeout=30):
         """The log start offset and the high watermark. A new leader does not know at once what is committed."""
-        deadline = time.monotonic() + timeout
-        while True:
-            try:
-                return consumer.get_watermark_offsets(confluent_kafka.TopicPartition(self.topic, partition), timeout)
-            except confluent_kafka.KafkaException as error:
-                if error.args[0].code() != confluent_kafka.KafkaError.OFFSET_NOT_AVAILABLE or time.monotonic() > deadline:
-                    raise
-            time.sleep(0.02)
+        asked = confluent_kafka.TopicPartition(self.topic, partition)
+        return repeat_after(confluent_kafka.KafkaError.OFFSET_NOT_AVAILABLE, lambda: consumer.get_watermark_offsets(asked, timeout))
 
     def values(self, partition):
         return [self.seen[partition, offset] for offset in range(self.next[partition])]
@@ -168,12 +162,21 @@ def create_topics(bootstrap, *names, partitions=PARTITIONS):
         created.result(30)
 
 
-def commit(consumer, *offsets, timeout=30):
+def commit(consumer, *offsets):
     """Commits for a group without members. librdkafka gives up soon while a new coordinator loads its log."""
-    deadline = time.monotonic() + timeout
-    while True:
+    loading = confluent_kafka.KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+    return repeat_after(loading, lambda: consumer.commit(offsets=list(offsets), asynchronous=False))
+
+
+def repeat_after(code, request):
+    """The result of a request, which is repeated while it fails with this error code."""
+
+    def attempt():
         try:
-            return consumer.commit(offsets=list(offsets), asynchronous=False)
+            return request()
         except confluent_kafka.KafkaException as error:
-            if error.args[0].code() != confluent_kafka.KafkaError.COORDINATOR_LOAD_IN_PROGRESS or time.monotonic() > deadline:
+            if error.args[0].code() != code:
                 raise
+            return error
+
+    return wait_for(attempt, lambda result: not isinstance(result, confluent_kafka.KafkaException))

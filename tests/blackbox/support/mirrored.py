@@ -1,23 +1,14 @@
 """A mirror between two clusters that a test has started."""
 
-import time
 from contextlib import contextmanager
 
 from broker import Broker, norn
 from commands import Commands
+from waiting import wait_for
 
 # For both clusters. A planned promotion then takes two seconds.
 QUICK = {"mirror.sync.interval.ms": 200, "offsets.topic.num.partitions": 2, "transaction.state.log.num.partitions": 1,
          "group.initial.rebalance.delay.ms": 0}
-
-
-def eventually(read, holds=bool, seconds=90):
-    """The first result of `read` for which the condition holds."""
-    deadline = time.monotonic() + seconds
-    while not holds(value := read()):
-        assert time.monotonic() < deadline, value
-        time.sleep(0.1)
-    return value
 
 
 def records(cluster: Commands, topic, **options):
@@ -32,7 +23,7 @@ def idle_mirror(directory, target, read_metrics):
     with Broker(directory / "source") as source:
         created = norn("mirror", "create", "idle", "--from", source.bootstrap, "--topics", ".*", *flags)
         assert created.returncode == 0, created.stderr
-        eventually(read_metrics, lambda page: "norn_mirror_topics{" in page and "norn_mirror_failing_partitions{" in page)
+        wait_for(read_metrics, lambda page: "norn_mirror_topics{" in page and "norn_mirror_failing_partitions{" in page)
         yield
 
 
@@ -58,13 +49,13 @@ class Mirror:
         def matching(status):
             return [it for it in status["topics"] if it.items() >= {"name": topic, **fields}.items()]
 
-        return matching(eventually(self.status, matching))[0]
+        return matching(wait_for(self.status, matching))[0]
 
     def wait_until_equal(self, topic):
         """The records of the source, once the mirror has the same."""
         self.wait_for(topic, state="copying", lag=0)
         expected = records(self.source, topic)
-        eventually(lambda: records(self.target, topic) == expected)
+        wait_for(lambda: records(self.target, topic) == expected)
         return expected
 
     def promote(self, *words):

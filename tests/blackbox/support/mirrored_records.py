@@ -1,8 +1,8 @@
 """Writes the kinds of records that a mirror has to copy, and compares two clusters."""
 
-from cluster import wait_for
 from confluent_kafka import Producer
 from tiered import LATEST, list_offset
+from waiting import wait_for
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": 100, "min.cleanable.dirty.ratio": 0}

@@ -1,14 +1,13 @@
 """Creates partitions on chosen nodes, and moves them."""
 
-import re
 import time
 
 import kafka
-from broker import admin_of, get
-from cluster import wait_for
+from broker import admin_of
 from confluent_kafka import Producer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 from voters import bootstrap
+from waiting import wait_for
 
 OFFSETS = "__consumer_offsets"
 RECORD_BYTES = 10_000
@@ -74,8 +73,7 @@ class Mover:
         wait_for(lambda: found() == expected)
 
     def metric(self, node, name):
-        _, text = get(f"127.0.0.1:{self.nodes[node].http}", "/metrics")
-        return float(re.search(rf"^{name} (\S+)$", text, re.MULTILINE).group(1))
+        return self.nodes[node].metric(name)
 
     def set_rates(self, settings):
         for node in self.nodes:

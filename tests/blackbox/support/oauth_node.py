@@ -8,9 +8,9 @@ PACKAGE = "org.apache.kafka.common.security.oauthbearer"
 MODULE = f"{PACKAGE}.OAuthBearerLoginModule"
 
 
-def node_of(directory, url, protocol="SASL_PLAINTEXT", options=None, env=None):
+def node_of(directory, url, protocol="SASL_PLAINTEXT", options=None, env=None, **settings):
     """A node with the settings that Kafka's manual gives. Only alice may do anything."""
-    node = SecuredBroker(directory, protocol, env=env, super__users="User:alice", sasl__enabled__mechanisms="OAUTHBEARER")
+    node = SecuredBroker(directory, protocol, env=env, super__users="User:alice", sasl__enabled__mechanisms="OAUTHBEARER", **settings)
     prefix = f"listener.name.{protocol.lower()}.oauthbearer"
     node.settings = {name: value for name, value in node.settings.items() if not name.startswith("sasl.bootstrap")} | {
         f"{prefix}.sasl.jaas.config": jaas(MODULE, options or {}),

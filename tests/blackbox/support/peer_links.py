@@ -5,7 +5,7 @@ import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 
-from broker import Broker, free_port, wait_until_healthy
+from broker import Broker, free_port, start, wait_until_healthy
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -83,10 +83,7 @@ def linked_cluster(directory, host="127.0.0.1", **settings):
 
 
 def start_all(brokers):
-    for broker in brokers:
-        broker.launch()
-    for broker in brokers:
-        broker.wait_until_answered(60)
+    start(*brokers)
     wait_until_healthy(brokers[0].bootstrap)
 
 
@@ -105,14 +102,6 @@ def produce(broker, topic, sizes, partitions=1):
         for partition in range(partitions):
             producer.produce(topic, b"x" * size, partition=partition, on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(100) == 0 and not any(errors), errors
-
-
-def wait_until(condition, broker, seconds=60):
-    """Shows the broker's log if the condition does not come true."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, broker.log()[-3000:]
-        time.sleep(0.1)
 
 
 def in_sync(broker, topic):

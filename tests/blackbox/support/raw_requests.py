@@ -3,9 +3,6 @@
 import socket
 import struct
 
-from broker import get
-
-
 API_VERSIONS, PRODUCE, FETCH, METADATA = 18, 0, 1, 3
 
 
@@ -49,10 +46,6 @@ def replies(got):
 def fetch_all(topic, correlation):
     body = struct.pack(">iiiibi", -1, 100, 1, 50 << 20, 0, 1) + text(topic) + struct.pack(">iiqi", 1, 0, 0, 50 << 20)
     return sized(head(FETCH, 4, correlation) + body)
-
-
-def page(broker, path):
-    return get(f"127.0.0.1:{broker.http}", path)[1]
 
 
 def ask(port, request, version, response_type):

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from broker import ROOT, Broker, get, norn, wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import ROOT, Broker, Cluster, get, norn, wait_until_healthy
 from kafka.protocol.api_key import ApiKey
 from mirrored import idle_mirror
 from secured_broker import SecuredBroker, with_tokens
+from waiting import wait_for
 
 PAGES = ROOT / "docs/reference"
 GENERATED = "`make reference` generates this page from the broker, and a test compares the two. Do not edit it."
@@ -114,7 +114,7 @@ def metrics(data: Path) -> dict[str, Metric]:
         created = norn("topic", "create", TOPIC, "--partitions", "3", "--replication-factor", "3", "-b", cluster.bootstrap)
         assert created.returncode == 0, created.stderr
         wait_until_healthy(cluster.bootstrap)
-        text = "".join(scrape(node.http) for node in cluster.nodes)
+        text = "".join(scrape(node.http_address) for node in cluster.nodes)
     with SecuredBroker(data / "secured", **with_tokens(data)) as secured:
         address = f"127.0.0.1:{secured.http}"
         wait_for(lambda: "norn_jwks_failing{" in get(address, "/metrics")[1])

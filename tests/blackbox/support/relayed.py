@@ -9,7 +9,8 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from cluster import Cluster, free_port
+from broker import Cluster
+from cluster import free_port
 
 REPLICATION = b"REPL"
 
@@ -21,30 +22,29 @@ def in_background(work: Callable[..., None], *arguments: object) -> None:
 class RelayedCluster(Cluster):
     """Three voters. `is_silent` and `delay` get the two nodes of a connection, and its first bytes, which name its purpose."""
 
-    def __init__(self, data: pathlib.Path, *settings: str) -> None:
-        super().__init__(3, data)
+    def __init__(self, data: pathlib.Path, **settings: object) -> None:
+        super().__init__(3, data, **settings)
         self.is_silent: Callable[[set[int], bytes], bool] = lambda nodes, purpose: False
         self.delay: Callable[[set[int], bytes], float] = lambda nodes, purpose: 0
         self.relays: list[socket.socket] = []
-        for node, voter in zip(self.nodes, self.voters.split(",")):
-            relay_address, port = voter.partition("@")[2], free_port()
-            node.settings = [
-                f"listeners=PLAINTEXT://{node.address},CONTROLLER://127.0.0.1:{port}",
-                f"advertised.listeners=PLAINTEXT://{node.address},CONTROLLER://{relay_address}",
-                "controller.listener.names=CONTROLLER",
-                *settings,
-            ]
+        for node, relay_address in zip(self.nodes, self.peers):
+            port = free_port()
+            node.settings |= {
+                "listeners": f"PLAINTEXT://{node.bootstrap},CONTROLLER://127.0.0.1:{port}",
+                "advertised.listeners": f"PLAINTEXT://{node.bootstrap},CONTROLLER://{relay_address}",
+                "controller.listener.names": "CONTROLLER",
+            }
             self.relays.append(socket.create_server(("127.0.0.1", int(relay_address.partition(":")[2]))))
             in_background(self.accept_all, self.relays[-1], node.id, port)
 
     def __exit__(self, *_: object) -> None:
-        for node in self.nodes:
-            node.kill()
+        self.kill()
         # The threads of silent connections would poll for ever.
         self.is_silent = lambda nodes, purpose: False
         for relay in self.relays:
             relay.shutdown(socket.SHUT_RDWR)
             relay.close()
+        super().__exit__()
 
     def accept_all(self, relay: socket.socket, node: int, port: int) -> None:
         with suppress(OSError):

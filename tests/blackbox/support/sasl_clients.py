@@ -3,7 +3,6 @@
 import socket
 import struct
 
-from broker import get
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import (
     AdminClient,
@@ -44,7 +43,7 @@ def login_error(address, login):
 
 def total(broker, name, *labels):
     """The sum of a metric's series that have all these labels."""
-    samples = [line.rsplit(" ", 1) for line in get(f"127.0.0.1:{broker.http}", "/metrics")[1].splitlines() if line.startswith(name + "{")]
+    samples = [line.rsplit(" ", 1) for line in broker.metrics_page().splitlines() if line.startswith(name + "{")]
     assert samples, name
     return sum(float(value) for series, value in samples if all(label in series for label in labels))
 

@@ -12,9 +12,9 @@ import time
 from typing import NamedTuple
 
 from broker import JAVA_JAR
-from cluster import wait_for
 from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from waiting import wait_for
 
 # Broker settings with which members get their partitions soon, and tests may use short locks.
 PROMPT = {

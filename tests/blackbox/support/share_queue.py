@@ -5,7 +5,6 @@ import time
 import uuid
 
 from acl_server import Connection, codes
-from broker import get
 from commands import Commands
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from share_members import configure
@@ -45,5 +44,5 @@ class Queue(contextlib.ExitStack):
 
 
 def metric(node, name):
-    lines = get(f"127.0.0.1:{node.http}", "/metrics")[1].splitlines()
+    lines = node.metrics_page().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(f"norn_share_{name} "))

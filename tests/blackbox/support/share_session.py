@@ -5,7 +5,7 @@ import uuid
 import share_group_wire
 import share_wire
 from acl_server import Connection
-from cluster import wait_for
+from waiting import wait_for
 
 
 class Session(Connection):

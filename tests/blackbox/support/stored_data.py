@@ -12,13 +12,14 @@ import socket
 import struct
 import tarfile
 import tempfile
-import time
 
-from broker import ROOT, Broker, admin_of, wait_until_healthy
+from broker import ROOT, Broker, admin_of, running, wait_until_healthy
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection
 from confluent_kafka.admin import ConfigResource
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
+from profiles import TIMEOUTS
+from waiting import wait_for
 
 FIXTURES = ROOT / "tests/fixtures"
 PRODUCE, FETCH, LIST_OFFSETS, INIT_PRODUCER_ID = 0, 1, 2, 22
@@ -44,16 +45,9 @@ def call(address, key, version, body):
         return responses.read(size)[4:]
 
 
-def eventually(action, timeout=60):
+def once_accepted(action):
     """Repeats an action while it is refused, as it is until leaders and coordinators are ready."""
-    deadline = time.monotonic() + timeout
-    while True:
-        try:
-            return action()
-        except (Refused, KafkaException):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.02)
+    return wait_for(action, lambda _: True, ignoring=(Refused, KafkaException))
 
 
 class Client:
@@ -86,7 +80,7 @@ class Client:
                 raise Refused(error)
             return producer
 
-        return eventually(ask)
+        return once_accepted(ask)
 
     def produce(self, topic, partition, values, producer=-1, sequence=-1):
         """Appends one batch. Returns its offset; None if its sequence is rejected."""
@@ -103,7 +97,7 @@ class Client:
                 raise Refused(error)
             return None if error else struct.unpack_from(">q", rest)[0]
 
-        return eventually(send)
+        return once_accepted(send)
 
     def offset(self, topic, partition, timestamp):
         error, rest = self.of_partition(topic, partition, LIST_OFFSETS, 1, struct.pack(">i", -1), struct.pack(">q", timestamp))
@@ -153,8 +147,8 @@ class Client:
 
     def everything(self):
         """All that clients can see of the stored data."""
-        topics, groups = eventually(self.topics), eventually(self.groups)
-        settings = eventually(lambda: self.settings("broker", str(min(self.refresh().brokers))))
+        topics, groups = once_accepted(self.topics), once_accepted(self.groups)
+        settings = once_accepted(lambda: self.settings("broker", str(min(self.refresh().brokers))))
         return {"cluster_id": self.metadata.cluster_id, "settings": settings, "topics": topics, "groups": groups}
 
 
@@ -171,9 +165,9 @@ class Share:
         return 0.5
 
 
-def node_of(directory, node):
+def node_of(directory, node, profile=TIMEOUTS):
     """A broker with the settings of a fixture's node, and its data directories below `directory`/data."""
-    broker = Broker(directory, **node["settings"])
+    broker = Broker(directory, profile=profile, **node["settings"])
     broker.settings["log.dirs"] = ",".join(str(broker.directory / "data" / name) for name in node["dirs"])
     broker.port = int(broker.settings["listeners"].partition(",")[0].rpartition(":")[2])
     return broker
@@ -197,16 +191,9 @@ class Fixture:
         # The nodes have stored their ports, which another run of the tests would use too.
         with open(pathlib.Path(tempfile.gettempdir()) / "norn-fixture-ports.lock", "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            try:
-                for broker in self.brokers:
-                    broker.launch()
-                for broker in self.brokers:
-                    broker.wait_until_answered(60)
+            with running(*self.brokers):
                 wait_until_healthy(self.broker.bootstrap)
                 yield self.brokers
-            finally:
-                for broker in filter(Broker.alive, self.brokers):
-                    broker.kill()
 
     def check(self):
         """The running brokers have all that was stored, and recognise a repeated batch of each producer."""

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from cluster import wait_for
+from broker import partitions_of
 from commands import Commands
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
@@ -10,6 +10,7 @@ from secured import AUTHORIZER
 from share_members import configure
 from share_session import Session
 from share_wire import ACCEPT, REJECT
+from waiting import wait_for
 
 # The user exists only on the loopback ports of these tests.
 PASSWORD = "of-a-test"
@@ -80,7 +81,7 @@ class Features:
             coordinator = any_node.ask("FindCoordinator", 1, key="workers", key_type=0)["node_id"]
         with Session(self.nodes[coordinator - 1].port, "workers", "jobs") as member:
             member.join()
-        leader = self.commands.admin.list_topics("jobs", 60).topics["jobs"].partitions[0].leader
+        leader = partitions_of(self.commands.admin, "jobs")[0].leader
         return Session(self.nodes[leader - 1].port, "workers", "jobs")
 
     def topics_of_alice(self):

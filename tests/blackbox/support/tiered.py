@@ -5,9 +5,9 @@ import ctypes
 import struct
 
 from acl_server import Connection
-from broker import wait_until_healthy
-from cluster import Cluster, wait_for
+from broker import Cluster, wait_until_healthy
 from commands import Commands
+from waiting import wait_for
 
 # The timestamps of ListOffsets.
 LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -4, -5, -6
@@ -54,34 +54,13 @@ class TieredCluster(Cluster):
     """Nodes that share a store. Within its context, `cli` leads `norn` and librdkafka to them."""
 
     def __init__(self, count, data, store, **settings):
-        super().__init__(count, data)
-        settings = {**QUICK, **store.settings, **{name.replace("__", "."): value for name, value in settings.items()}}
-        for node in self.nodes:
-            node.settings += [f"{name}={value}" for name, value in settings.items()]
+        super().__init__(count, data, **{**QUICK, **store.settings, **settings})
 
-    def __enter__(self):
-        with contextlib.ExitStack() as on_failure:
-            on_failure.callback(self.kill)
-            self.start()
-            wait_until_healthy(self.bootstrap)
-            self.cli = Commands(self.bootstrap)
-            self.id = self.cli.admin.list_topics(timeout=60).cluster_id
-            on_failure.pop_all()
-        return self
-
-    def __exit__(self, *_):
-        self.kill()
-        assert "panicked" not in self.logs(), self.logs()
-
-    def running(self):
-        return [node for node in self.nodes if node.process and node.process.poll() is None]
-
-    def kill(self):
-        for node in self.running():
-            node.kill()
-
-    def logs(self):
-        return "".join((node.data / "log").read_text(errors="replace") for node in self.nodes)
+    def start(self):
+        super().start()
+        wait_until_healthy(self.bootstrap)
+        self.cli = Commands(self.bootstrap)
+        self.id = self.cli.admin.list_topics(timeout=60).cluster_id
 
     def create(self, topic, partitions=1, **config):
         """Creates a tiered topic with a replica on each node."""
@@ -95,15 +74,11 @@ class TieredCluster(Cluster):
         return self._ask_leader(topic, LATEST, partition)[0]
 
     def _ask_leader(self, topic, timestamp, partition):
-        answers = []
-
-        def is_answered():
+        def answers():
             asked = ((node, list_offset(node.port, topic, timestamp, partition)) for node in self.running())
-            answers.extend((node, offset) for node, offset in asked if offset is not None)
-            return answers
+            return [(node, offset) for node, offset in asked if offset is not None]
 
-        wait_for(is_answered)
-        return answers[0]
+        return wait_for(answers)[0]
 
     def wait_until_copied(self, topic, partition=0):
         """Waits until the store has all records."""

@@ -1,7 +1,6 @@
 """Transactional producers, and readers of their records and states."""
 
 import contextlib
-import time
 
 from broker import admin_of, norn
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
@@ -46,14 +45,6 @@ def read(node, topic, partition=0, isolation="read_committed"):
             values.append(record.value().decode())
         assert record.error().code() == KafkaError._PARTITION_EOF, record.error()
     return values
-
-
-def becomes(observe, expected):
-    """Markers are written after the end of a transaction is acknowledged."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while (observed := observe()) != expected:
-        assert time.monotonic() < deadline, observed
-        time.sleep(0.05)
 
 
 def command(node, *args):

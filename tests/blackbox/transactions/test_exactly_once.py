@@ -11,13 +11,14 @@ import pytest
 from broker import JAVA_JAR, ROOT, admin_of, norn
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
+from profiles import CLEANER
 from voters import bootstrap, three_voters
 
 PARTITIONS = 2
 STALLED_S = 180
 # Records that are sent and not yet in the output. The limit keeps the backlog short on a slow machine.
 BACKLOG_MAX = 500
-SETTINGS = {"min.insync.replicas": 2, "transaction.state.log.num.partitions": 2, "log.cleaner.backoff.ms": 500}
+SETTINGS = {"min.insync.replicas": 2, "transaction.state.log.num.partitions": 2, **CLEANER, "log.cleaner.backoff.ms": 500}
 CLIENT = {"log_level": 0, "reconnect.backoff.max.ms": 200, "retry.backoff.max.ms": 200, "topic.metadata.refresh.interval.ms": 5000}
 
 

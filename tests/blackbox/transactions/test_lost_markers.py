@@ -9,9 +9,10 @@ from broker import Broker
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from mover import OFFSETS, Mover
-from peer_links import in_sync, wait_until
-from transactional import TIMEOUT_S, becomes, begin, consumer_of, create, producer_of, read, states
+from peer_links import in_sync
+from transactional import TIMEOUT_S, begin, consumer_of, create, producer_of, read, states
 from voters import three_voters
+from waiting import wait_for
 
 LOSSY = {"min.insync.replicas": "1", "unclean.leader.election.enable": "true"}
 
@@ -40,7 +41,7 @@ def wait_until_ended(cluster, topic):
         producers = answer["topics"][0]["partitions"][0]["active_producers"]
         return not codes(answer) and all(producer["current_txn_start_offset"] == -1 for producer in producers)
 
-    becomes(lambda: has_none_open(cluster.nodes[2]), True)
+    wait_for(lambda: has_none_open(cluster.nodes[2]))
 
 
 class Story:
@@ -53,11 +54,11 @@ class Story:
                 self.producer = producer_of(self.cluster, self.topic)
             elif step in ("commit", "abort"):
                 getattr(self.producer, f"{step}_transaction")(TIMEOUT_S)
-                becomes(lambda: states(self.cluster)[self.topic], f"Complete{step.title()}")
+                wait_for(lambda: states(self.cluster)[self.topic] == f"Complete{step.title()}")
             elif step == "wait":
                 wait_until_ended(self.cluster, self.topic)
             elif step == "fenced":
-                becomes(lambda: states(self.cluster)[self.topic], "CompleteAbort")
+                wait_for(lambda: states(self.cluster)[self.topic] == "CompleteAbort")
                 with pytest.raises(KafkaException):
                     self.producer.commit_transaction(TIMEOUT_S)
             elif step == "aside":
@@ -76,10 +77,10 @@ def losing_markers(cluster, topics):
     second.stop()
     yield
     first.kill()
-    second.start(60)
+    second.start()
     for topic in topics:
-        wait_until(lambda topic=topic: in_sync(third, topic) == {2}, second)
-    first.start(60)
+        wait_for(lambda topic=topic: in_sync(third, topic) == {2})
+    first.start()
 
 
 @pytest.fixture(scope="module")
@@ -117,7 +118,7 @@ def test_each_transaction_keeps_its_own_outcome(cluster, stories, topic):
     last = producer_of(cluster, "last")
     begin(last, topic, "last")
     last.commit_transaction(TIMEOUT_S)
-    becomes(lambda: read(cluster, topic)[-1:], ["last"])
+    wait_for(lambda: read(cluster, topic)[-1:] == ["last"])
     assert read(cluster, topic) == [*expected, "last"]
 
 
@@ -138,7 +139,7 @@ def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
                     return True
             return False
 
-        becomes(is_answered, True)
+        wait_for(is_answered)
         return answers[-1]
 
     answer = coordinator_answers("InitProducerId", transaction_timeout_ms=600_000)
@@ -158,7 +159,7 @@ def test_aborted_offsets_are_not_committed_by_the_next_transaction(cluster):
     send_offset(0)
     with losing_markers(cluster, [OFFSETS]):
         coordinator_answers("EndTxn", (1, 3), committed=False, **producer)
-        becomes(lambda: states(cluster)["input"], "CompleteAbort")
+        wait_for(lambda: states(cluster)["input"] == "CompleteAbort")
     wait_until_ended(cluster, OFFSETS)
     send_offset(1)
     coordinator_answers("EndTxn", committed=True, **producer)

@@ -4,9 +4,10 @@ import pathlib
 from contextlib import closing
 
 from confluent_kafka import Consumer, TopicPartition
-from peer_links import create, in_sync, wait_until
-from transactional import TIMEOUT_S, becomes, begin, producer_of, read
+from peer_links import create, in_sync
+from transactional import TIMEOUT_S, begin, producer_of, read
 from voters import three_voters
+from waiting import wait_for
 
 
 def one_coordinator(_, node):
@@ -28,10 +29,10 @@ def test_a_repaired_replica_hides_aborted_records_and_shows_committed_ones(tmp_p
         for value, end in [("a", commit), ("b", abort), ("c", commit), ("d", abort), ("e", commit)]:
             begin(producer, "t", value)
             end(TIMEOUT_S)
-        becomes(lambda: read(source, "t"), ["a", "c", "e"])
+        wait_for(lambda: read(source, "t") == ["a", "c", "e"])
         log = pathlib.Path(corrupt.settings["log.dirs"], "t-0")
         segment = log / f"{0:020}.log"
-        wait_until(lambda: len(batch_ends(segment.read_bytes())) >= 10, corrupt)
+        wait_for(lambda: len(batch_ends(segment.read_bytes())) >= 10)
         corrupt.stop()
 
         whole = segment.read_bytes()
@@ -42,10 +43,10 @@ def test_a_repaired_replica_hides_aborted_records_and_shows_committed_ones(tmp_p
         segment.write_bytes(flipped)
         for snapshot in log.glob("*.snapshot"):
             snapshot.unlink()
-        corrupt.start(60)
-        wait_until(lambda: segment.read_bytes().startswith(whole) and in_sync(source, "t") == {1, 2}, corrupt)
+        corrupt.start()
+        wait_for(lambda: segment.read_bytes().startswith(whole) and in_sync(source, "t") == {1, 2})
         source.stop()
-        becomes(lambda: read(corrupt, "t"), ["a", "c", "e"])
+        wait_for(lambda: read(corrupt, "t") == ["a", "c", "e"])
 
 
 def test_librdkafka_waits_for_a_repair_instead_of_reporting_the_end(tmp_path):
@@ -55,21 +56,21 @@ def test_librdkafka_waits_for_a_repair_instead_of_reporting_the_end(tmp_path):
         for value in values:
             begin(producer, "t", value)
             producer.commit_transaction(TIMEOUT_S)
-        becomes(lambda: read(corrupt, "t"), values)
-        wait_until(lambda: in_sync(corrupt, "t") == {1, 2}, corrupt)
-        source.stop(60)
-        corrupt.stop(60)
+        wait_for(lambda: read(corrupt, "t") == values)
+        wait_for(lambda: in_sync(corrupt, "t") == {1, 2})
+        source.stop()
+        corrupt.stop()
         log = pathlib.Path(corrupt.settings["log.dirs"], "t-0")
         segment = log / f"{0:020}.log"
         segment.write_bytes(segment.read_bytes().replace(b"damaged", b"DAMAGED"))
         for snapshot in log.glob("*.snapshot"):
             snapshot.unlink()
-        corrupt.start(60)
+        corrupt.start()
 
         settings = {"group.id": "g", "enable.auto.commit": False, "enable.partition.eof": True, "log_level": 0}
         with closing(Consumer({"bootstrap.servers": corrupt.bootstrap, **settings})) as consumer:
             consumer.assign([TopicPartition("t", 0, 0)])
             messages = consumer.consume(1, 60) + consumer.consume(1, 2)
-            source.start(60)
+            source.start()
             messages += consumer.consume(2, 60)
             assert [message.error() or message.value().decode() for message in messages] == values

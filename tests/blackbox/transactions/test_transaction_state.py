@@ -1,9 +1,8 @@
 """The topic `__transaction_state`, when a record of it is lost."""
 
-import time
-
-from broker import Broker, admin_of, get
+from broker import Broker, admin_of
 from confluent_kafka import Producer
+from waiting import wait_for
 
 TIMEOUT_S = 60
 TOPIC = "__transaction_state"
@@ -15,10 +14,7 @@ def initialise(node, transactional_id):
 
 
 def wait_for_health(node, is_blocked):
-    deadline = time.monotonic() + TIMEOUT_S
-    while (BLOCKED in (health := get(f"127.0.0.1:{node.http}", "/healthz")[1])) != is_blocked:
-        assert time.monotonic() < deadline, health
-        time.sleep(0.05)
+    wait_for(lambda: (BLOCKED in node.get("/healthz")[1]) == is_blocked)
 
 
 def test_a_corrupt_record_blocks_its_coordinator_until_the_topic_is_deleted(tmp_path):

@@ -3,24 +3,22 @@
 import pytest
 from confluent_kafka import TopicPartition
 from mover import OFFSETS, Mover
-from transactional import TIMEOUT_S, becomes, begin, consumer_of, producer_of, read, states
+from transactional import TIMEOUT_S, begin, consumer_of, producer_of, read, states
 from voters import three_voters
+from waiting import wait_for
 
 STATE = "__transaction_state"
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+@pytest.fixture
+def cluster(tmp_path):
     def prepare(_, node):
         node.settings.update({"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"})
-        # A live producer would create its deleted topic again before the test does.
-        node.settings["auto.create.topics.enable"] = "false"
 
-    with three_voters(tmp_path_factory.mktemp("cluster"), prepare) as nodes:
+    with three_voters(tmp_path / "cluster", prepare) as nodes:
         running = Mover(nodes)
         running.bootstrap = running.servers
         yield running
-        assert not any("panicked" in node.log() for node in nodes)
 
 
 def test_a_transaction_ends_after_its_partition_and_both_coordinators_have_moved(cluster):
@@ -34,7 +32,7 @@ def test_a_transaction_ends_after_its_partition_and_both_coordinators_have_moved
                 cluster.move(topic, [target])
             assert read(cluster, "moved") == []
             end(TIMEOUT_S)
-        becomes(lambda: read(cluster, "moved"), ["1"])
+        wait_for(lambda: read(cluster, "moved") == ["1"])
         assert consumer.committed([TopicPartition("moved", 0)], TIMEOUT_S)[0].offset == 1
 
 
@@ -52,7 +50,7 @@ def test_a_new_replica_hides_the_rest_of_a_transaction_whose_start_is_deleted(cl
     producer.abort_transaction(TIMEOUT_S)
     begin(producer, "cut", "committed")
     producer.commit_transaction(TIMEOUT_S)
-    becomes(lambda: read(cluster, "cut"), ["committed"])
+    wait_for(lambda: read(cluster, "cut") == ["committed"])
     assert read(cluster, "cut", isolation="read_uncommitted") == ["aborted", "committed"]
 
 
@@ -66,5 +64,5 @@ def test_a_transaction_commits_after_its_topic_was_created_again_with_fewer_part
     cluster.admin.delete_topics(["again"])["again"].result(TIMEOUT_S)
     cluster.create("again", [[2]])
     producer.commit_transaction(TIMEOUT_S)
-    becomes(lambda: states(cluster)["again"], "CompleteCommit")
+    wait_for(lambda: states(cluster)["again"] == "CompleteCommit")
     assert (read(cluster, "kept"), read(cluster, "again")) == (["kept"], [])

@@ -1,4 +1,4 @@
-"""Transactions of real clients on a single node without settings, and the commands that show them."""
+"""Transactions of real clients on a single node, and the commands that show them."""
 
 import contextlib
 import os
@@ -10,14 +10,14 @@ import kafka
 import pytest
 from broker import Broker, norn
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException, Producer, TopicPartition
-from transactional import TIMEOUT_S, becomes, begin, command, consumer_of, create, producer_of, read, states
+from transactional import TIMEOUT_S, begin, command, consumer_of, create, producer_of, read, states
+from waiting import wait_for
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    with Broker(tmp_path_factory.mktemp("node")) as running:
+@pytest.fixture
+def node(tmp_path):
+    with Broker(tmp_path / "node") as running:
         yield running
-        assert "panicked" not in running.log(), running.log()
 
 
 def test_read_committed_gets_committed_records_and_stops_at_an_open_transaction(node):
@@ -31,7 +31,7 @@ def test_read_committed_gets_committed_records_and_stops_at_an_open_transaction(
         assert read(node, "ends", partition) == ["a", "c"]
         assert read(node, "ends", partition, "read_uncommitted") == ["a", "b", "c", "d"]
     producer.commit_transaction(TIMEOUT_S)
-    becomes(lambda: [read(node, "ends", partition) for partition in (0, 1)], [["a", "c", "d"]] * 2)
+    wait_for(lambda: [read(node, "ends", partition) for partition in (0, 1)] == [["a", "c", "d"]] * 2)
 
 
 def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_fences_it(node):
@@ -44,7 +44,7 @@ def test_a_new_producer_aborts_the_transaction_of_the_old_one_and_fences_it(node
     assert raised.value.args[0].code() == KafkaError._FENCED
     begin(new, "fenced", "new")
     new.commit_transaction(TIMEOUT_S)
-    becomes(lambda: read(node, "fenced"), ["new"])
+    wait_for(lambda: read(node, "fenced") == ["new"])
 
 
 def test_a_transaction_that_times_out_is_aborted_and_blocks_no_reader(node):
@@ -58,8 +58,8 @@ def test_a_transaction_that_times_out_is_aborted_and_blocks_no_reader(node):
             begin(late, "late", "never")
     other.produce("late", "plain")
     assert other.flush(TIMEOUT_S) == 0
-    becomes(lambda: read(node, "late"), ["plain"])
-    becomes(lambda: "late" in states(node, "--open"), False)
+    wait_for(lambda: read(node, "late") == ["plain"])
+    wait_for(lambda: "late" not in states(node, "--open"))
     with pytest.raises(KafkaException):
         late.commit_transaction(TIMEOUT_S)
     assert read(node, "late") == ["plain"]
@@ -88,8 +88,8 @@ def test_offsets_count_once_their_transaction_commits_also_across_a_kill(broker)
     send(9)
     broker.kill()
     broker.start()
-    becomes(lambda: states(broker), {"source": "Ongoing"})
-    becomes(lambda: committed("read_uncommitted"), 5)
+    wait_for(lambda: states(broker) == {"source": "Ongoing"})
+    wait_for(lambda: committed("read_uncommitted") == 5)
     # librdkafka asks again while the answer is UNSTABLE_OFFSET_COMMIT.
     assert committed(timeout=1) is None
     producer.commit_transaction(TIMEOUT_S)
@@ -120,7 +120,7 @@ def test_the_commands_show_open_and_ended_transactions(node):
     assert re.fullmatch(r"transactional id shown: Ongoing, producer \d+, epoch 0, coordinator \d+, timeout 600000 ms, open for \d+ ms", head)
     assert [row.split() for row in table] == [["TOPIC", "PARTITIONS"], ["shown", "0,2"]]
     producer.commit_transaction(TIMEOUT_S)
-    becomes(lambda: states(node)["shown"], "CompleteCommit")
+    wait_for(lambda: states(node)["shown"] == "CompleteCommit")
     partly = norn("transaction", "describe", "unknown", "shown", "-b", node.bootstrap)
     assert partly.returncode == 1 and "shown: CompleteCommit" in partly.stdout
     assert "transactional id unknown: it does not exist" in partly.stderr

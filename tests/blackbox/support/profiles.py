@@ -1,0 +1,41 @@
+"""The settings under which tests run their nodes. A node's own settings override its profile."""
+
+# No pause of a busy machine counts as a failure. A killed node is still noticed at once, by its closed port.
+# The election timeout keeps its default: it applies only while there is no leader, so a longer one would only delay each start.
+TIMEOUTS = {
+    "controller.quorum.fetch.timeout.ms": "15000",
+    "controller.quorum.request.timeout.ms": "15000",
+    # This is also the default of broker.silence.timeout.ms.
+    "broker.session.timeout.ms": "60000",
+    "log.dir.stall.timeout.ms": "60000",
+    "metadata.log.stall.timeout.ms": "60000",
+    "offsets.commit.timeout.ms": "30000",
+    "share.coordinator.write.timeout.ms": "30000",
+    "internal.login.timeout.ms": "60000",
+}
+# The same for nodes that a test starts from the files in deploy/.
+TIMEOUT_VARIABLES = {f"NORN_{name.upper().replace('.', '_')}": value for name, value in TIMEOUTS.items()}
+
+TESTS = {
+    **TIMEOUTS,
+    # Even an idle client would create a deleted topic again.
+    "auto.create.topics.enable": "false",
+    # The cleaner replaces files while a test reads them, and takes memory while a test measures it.
+    "log.cleaner.enable": "false",
+    # With the default of 50 partitions, the first request of a group waits for hundreds of syncs.
+    "offsets.topic.num.partitions": "2",
+    "transaction.state.log.num.partitions": "2",
+    "share.coordinator.state.topic.num.partitions": "2",
+}
+# For tests of the defaults themselves, and for earlier releases, which do not know all settings above.
+PRODUCTION: dict[str, str] = {}
+
+# Settings that a test adds if it needs them.
+AUTO_CREATE = {"auto.create.topics.enable": "true"}
+CLEANER = {"log.cleaner.enable": "true"}
+# For a test that waits until the cluster notices a node that is frozen or unreachable.
+QUICK_DETECTION = {
+    "controller.quorum.fetch.timeout.ms": "2000",
+    "controller.quorum.request.timeout.ms": "3000",
+    "broker.session.timeout.ms": "4000",
+}

@@ -1,0 +1,101 @@
+"""The support code itself: the report of a failed wait, the selection of tests, and the rules for imports."""
+
+import ast
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from broker import ROOT, Broker
+from waiting import wait_for
+
+TESTS = ROOT / "tests"
+MARKED = """
+import pytest
+
+def test_plain(): pass
+
+@pytest.mark.timed
+def test_timed(): pass
+
+@pytest.mark.full
+def test_full(): pass
+
+@pytest.mark.full
+@pytest.mark.timed
+def test_full_and_timed(): pass
+"""
+SKIPS = {
+    "test": "import pytest\ndef test_skips(): pytest.skip('no tool')",
+    "module": "import pytest\npytest.skip('no tool', allow_module_level=True)",
+}
+
+
+def test_a_failed_wait_reports_its_condition_what_it_last_saw_and_the_end_of_each_log(tmp_path):
+    with Broker(tmp_path / "stopped") as stopped, Broker(tmp_path / "running") as node:
+        stopped.stop()
+        expected = 418
+        with pytest.raises(AssertionError) as failed:
+            wait_for(lambda: node.get("/readyz")[0] == expected, timeout=0.1)
+
+    report = str(failed.value)
+    assert 'lambda: node.get("/readyz")[0] == expected' in report
+    assert "where expected = 418" in report
+    assert "last value: False\n  get() returned (200, 'ready\\n')" in report
+    assert f"{stopped.log_path} (ended)" in report
+    assert f"{stopped.log().splitlines()[-1]}\n--- end of {node.log_path} (running)" in report
+
+
+def test_a_wait_returns_the_first_value_that_holds_and_ignores_only_the_named_errors():
+    texts = iter(["none", "1", "0", "2"])
+    assert wait_for(lambda: int(next(texts)), lambda number: number % 2 == 0, ignoring=(ValueError,)) == 0
+    with pytest.raises(ValueError):
+        wait_for(lambda: int("none"), ignoring=(OSError,))
+    with pytest.raises(AssertionError, match="last value: ValueError"):
+        wait_for(lambda: int("none"), ignoring=(ValueError,), timeout=0)
+
+
+def run_pytest(directory, source, *flags, **variables):
+    """Runs one test file with this suite's settings and hooks."""
+    for name in ("conftest.py", "pytest.ini", "blackbox/support/waiting.py"):
+        shutil.copy(TESTS / name, directory)
+    (directory / "test_sample.py").write_text(source)
+    command = [sys.executable, "-m", "pytest", "-q", *flags]
+    environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=120)
+
+
+@pytest.mark.parametrize(("skipped", "ci", "status", "summary"), [
+    ("test", "", 0, "1 skipped"),
+    ("test", "1", 1, "skipped in CI"),
+    ("test", "true", 1, "skipped in CI"),
+    ("module", "1", 2, "skipped in CI"),
+])
+def test_a_skip_fails_with_any_value_of_ci(tmp_path, skipped, ci, status, summary):
+    ran = run_pytest(tmp_path, SKIPS[skipped], CI=ci)
+    assert ran.returncode == status and summary in ran.stdout, ran.stdout + ran.stderr
+
+
+@pytest.mark.parametrize(("marks", "full", "selected"), [
+    ("not timed", "", ["test_plain"]),
+    ("timed", "", ["test_timed"]),
+    ("timed", "1", ["test_timed", "test_full_and_timed"]),
+])
+def test_a_selection_by_marks_adds_no_optional_test(tmp_path, marks, full, selected):
+    ran = run_pytest(tmp_path, MARKED, "--collect-only", "-m", marks, NORN_TEST_FULL=full)
+    assert [line.partition("::")[2] for line in ran.stdout.splitlines() if "::" in line] == selected
+
+
+def imported_names(path):
+    for statement in ast.walk(ast.parse(path.read_text())):
+        if isinstance(statement, ast.Import):
+            yield from (alias.name for alias in statement.names)
+        elif isinstance(statement, ast.ImportFrom):
+            yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
+
+
+def test_no_module_imports_a_test_file_or_the_harness_of_the_demonstrations():
+    forbidden = ("test_", "conftest", "cluster.Cluster", "cluster.Node", "cluster.wait_for", "secured.Secured")
+    found = [f"{path.name}: {name}" for path in TESTS.rglob("*.py") for name in imported_names(path) if name.startswith(forbidden)]
+    assert found == [], "tests share code only through tests/blackbox/support"
