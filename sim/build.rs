@@ -36,7 +36,7 @@ fn main() -> io::Result<()> {
             let name = path.strip_prefix(&root).expect("it was found there").to_string_lossy();
             let modules =
                 name.trim_end_matches(".rs").split('/').filter(|it| !["lib", "main", "mod"].contains(it));
-            let modules = Vec::from_iter([krate].into_iter().chain(modules));
+            let modules: Vec<_> = [krate].into_iter().chain(modules).collect();
             let text = fs::read_to_string(&path)?;
             // `env` defines the macro, and uses it only in tests.
             if dir.starts_with("crates/") && krate != "norn_env" && !modules.contains(&"tests") {

@@ -224,7 +224,7 @@ pub fn print_findings(report: &Report) {
         !matches!(report.verdict, Verdict::Correctness | Verdict::NotJudged)
             || !crate::run::waits::is_idle(wait)
     };
-    let waits = Vec::from_iter(report.waits.iter().filter(matters));
+    let waits: Vec<_> = report.waits.iter().filter(matters).collect();
     for wait in waits.iter().take(WAITS_SHOWN_MAX) {
         println!("  {wait}");
     }

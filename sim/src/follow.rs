@@ -45,7 +45,7 @@ impl FromStr for Thing {
         let (kind, name) = text.split_once(':').ok_or_else(wrong)?;
         match kind {
             "record" => {
-                let [topic, partition, offset] = Vec::from_iter(name.split('/'))[..] else {
+                let [topic, partition, offset] = name.split('/').collect::<Vec<_>>()[..] else {
                     return Err(wrong());
                 };
                 let (partition, offset) =

@@ -23,8 +23,9 @@ mod tests {
         assert!(function_at(&here).unwrap().starts_with("norn_sim::functions::tests::locations_map"));
         assert_eq!(function_at("sim/src/functions.rs:1:1"), None);
         assert_eq!(function_at("sim/src/nothing.rs:1:1"), None);
-        let names =
-            |file: &str| Vec::from_iter((1..500).filter_map(|line| function_at(&format!("{file}:{line}:1"))));
+        let names = |file: &str| {
+            (1..500).filter_map(|line| function_at(&format!("{file}:{line}:1"))).collect::<Vec<_>>()
+        };
         assert!(names("sim/src/report.rs").contains(&"norn_sim::report::Report::line"));
         assert!(names("sim/src/run/waits.rs").contains(&"norn_sim::run::waits::culprits"));
     }

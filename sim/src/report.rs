@@ -230,7 +230,7 @@ impl Report {
     /// The first finding with its original details.
     pub fn first_finding(&self) -> String {
         let shown = self.findings.first().map(Finding::to_string).unwrap_or_default();
-        Vec::from_iter(shown.lines().take(FINDING_LINES_MAX)).join("\n    ")
+        shown.lines().take(FINDING_LINES_MAX).collect::<Vec<_>>().join("\n    ")
     }
 
     /// The last line of a run's output.

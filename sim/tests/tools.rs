@@ -257,7 +257,7 @@ fn each_kind_of_thing_is_followed_through_the_brokers_log() {
     );
     // The request that has carried this record. The line begins with `0.855463s client 2`.
     let sent = record.lines().find(|line| line.contains(" is sent")).expect("the record was sent");
-    let words = Vec::from_iter(sent.split_whitespace());
+    let words: Vec<_> = sent.split_whitespace().collect();
     let at = words[0].trim_end_matches('s').parse::<f64>().expect("a time");
     let client = words[2];
     follow(

@@ -162,7 +162,7 @@ impl EffectiveConfig {
         definition: impl Fn(&str) -> Option<&'static ConfigDef>,
     ) -> Option<String> {
         let warnings = set.filter_map(|(name, value)| definition(name)?.warning_for(value));
-        let text = Vec::from_iter(warnings).join("; ");
+        let text = warnings.into_iter().collect::<Vec<_>>().join("; ");
         (!text.is_empty() && self.is_new_problem(topic, Problem::WithoutEffect, text.clone())).then_some(text)
     }
 

@@ -209,7 +209,7 @@ async fn drain_leaders(
 ) -> BTreeMap<PartitionId, Failure> {
     let mut rejected = BTreeMap::new();
     let mut by_leader: BTreeMap<NodeId, Vec<Led>> = BTreeMap::new();
-    for id in BTreeSet::from_iter(partitions.iter().copied()) {
+    for id in partitions.iter().copied().collect::<BTreeSet<_>>() {
         match leader_to_drain(image, id) {
             Ok(Some((leader, epoch))) => by_leader.entry(leader).or_default().push((id, epoch)),
             Ok(None) => {}

@@ -239,7 +239,7 @@ mod tests {
             let rates = Rates::between(&Image::default(), &file, NodeId(1), NodeId(2));
             let throttle =
                 Throttle { is_leader_listed: is_listed, is_follower_listed: is_listed, is_move: true };
-            Vec::from_iter(rates.limits(throttle).iter())
+            rates.limits(throttle).iter().collect::<Vec<_>>()
         };
         assert!(limits(&[], true).is_empty() && limits(&[LEADER_RATE], false).is_empty());
         assert_eq!(limits(&[FOLLOWER_RATE, MOVE_RATE], true), [Limit::Follower]);

@@ -86,7 +86,7 @@ mod tests {
         #[test]
         fn each_way_to_save_a_text_decodes_to_it(text in "[a=é😀\n ]{0,20}") {
             let saved = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(saved.encode_utf16().flat_map(bytes));
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
             for content in [text.as_bytes(), saved.as_bytes(), &utf16(u16::to_le_bytes), &utf16(u16::to_be_bytes)] {
                 prop_assert_eq!(decode(content), Ok(text.clone()));
             }

@@ -51,7 +51,8 @@ impl DirFormat {
         if version < FORMAT_VERSION_MAX {
             let text = disk.read_file(META_FILE).await?.ok_or(io::ErrorKind::NotFound)?;
             let text = String::from_utf8_lossy(&text);
-            let mut lines = Vec::from_iter(text.lines().filter(|line| !line.trim().starts_with(VERSION_KEY)));
+            let mut lines: Vec<_> =
+                text.lines().filter(|line| !line.trim().starts_with(VERSION_KEY)).collect();
             let raised = format!("{VERSION_KEY}={FORMAT_VERSION_MAX}\n");
             lines.push(&raised);
             disk.replace_file(META_FILE, vec![lines.join("\n").into()]).await?;

@@ -262,7 +262,10 @@ async fn health_report(client: &mut Client, format: Format) -> Result<(String, V
         let brokers = count(brokers, "broker");
         let partitions = count(partitions, "partition");
         let silent = silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
-        format!("healthy: {brokers}, {partitions}, all replicas in sync\n{}", String::from_iter(silent))
+        format!(
+            "healthy: {brokers}, {partitions}, all replicas in sync\n{}",
+            silent.into_iter().collect::<String>()
+        )
     };
     let report = format.either(json, || if is_healthy { text() } else { String::new() });
     Ok((report, problems))

@@ -72,8 +72,8 @@ impl ConfigArgs {
                 .with_config_operation(operation)
                 .with_value(value)
         };
-        let mut edits =
-            Vec::from_iter(self.set.iter().map(|(name, value)| edit(name, SET, Some(str_bytes(value)))));
+        let mut edits: Vec<_> =
+            self.set.iter().map(|(name, value)| edit(name, SET, Some(str_bytes(value)))).collect();
         edits.extend(self.unset.iter().map(|name| edit(name, DELETE, None)));
         let (kind, name) = resource.in_request();
         let altered = AlterConfigsResource::default()
@@ -92,8 +92,8 @@ impl ConfigArgs {
             )?;
         }
         resource.warn_without_effect(&self.set);
-        let names =
-            Vec::from_iter(self.set.iter().map(|(name, _)| name).chain(&self.unset).map(String::as_str));
+        let names: Vec<_> =
+            self.set.iter().map(|(name, _)| name).chain(&self.unset).map(String::as_str).collect();
         let verb = if self.dry_run { "would change" } else { "changed" };
         Ok(format!("{verb} {} of {resource}\n", names.join(", ")))
     }

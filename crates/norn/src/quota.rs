@@ -117,7 +117,7 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
                 .iter()
                 .map(|(name, rate)| OpData::default().with_key(str_bytes(name)).with_value(*rate));
             alter(&mut at.connect().await?, &entity, ops.collect()).await?;
-            let set = Vec::from_iter(rates.iter().map(|(name, rate)| format!("{name}={rate}")));
+            let set: Vec<_> = rates.iter().map(|(name, rate)| format!("{name}={rate}")).collect();
             Ok(format!("set {} for {}\n", set.join(", "), described(&entity)))
         }
         QuotaCommand::List { whose, format, at } => {
@@ -131,8 +131,8 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
             if let Some(missing) = names.iter().find(|name| !if_exists && !found.contains_key(*name)) {
                 return Err(Failed::because(format!("{} has no quota {missing}", described(&entity))));
             }
-            let deleted =
-                Vec::from_iter(found.into_keys().filter(|name| names.is_empty() || names.contains(name)));
+            let deleted: Vec<_> =
+                found.into_keys().filter(|name| names.is_empty() || names.contains(name)).collect();
             if deleted.is_empty() {
                 let text = format!("{} has no such quota", described(&entity));
                 return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
@@ -215,7 +215,7 @@ fn described(entity: &Entity) -> String {
         .iter()
         .rev()
         .map(|(kind, name)| format!("{kind} {}", printable(name.as_deref().unwrap_or(DEFAULT))));
-    Vec::from_iter(parts).join(" with ")
+    parts.into_iter().collect::<Vec<_>>().join(" with ")
 }
 
 fn rate(text: &str) -> Result<(String, f64), String> {

@@ -73,7 +73,7 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
     let reports = asked.survivor.iter().map(|path| read_report(path)).collect::<Result<Vec<_>, _>>()?;
     let dirs = &config.storage.log_dirs;
     if !dirs.iter().any(|dir| dir.is_dir()) {
-        let dirs = Vec::from_iter(dirs.iter().map(|dir| dir.display().to_string())).join(",");
+        let dirs = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(",");
         return Err(RecoveryError::NoData { dirs }.into());
     }
     let mut survivor = Survivor::open(&config).await?;
@@ -127,7 +127,7 @@ fn describe(plan: &Plan) -> String {
         lines.push(format!("Node {node} gives up its metadata log, and joins as a learner."));
     }
     for (node, strays) in plan.strays.iter().filter(|(_, strays)| !strays.is_empty()) {
-        let names = Vec::from_iter(strays.iter().map(|log| format!("{}-{}", log.topic, log.partition)));
+        let names: Vec<_> = strays.iter().map(|log| format!("{}-{}", log.topic, log.partition)).collect();
         lines.push(format!(
             "Node {node} renames logs that the metadata lack to *-stray: {}.",
             names.join(", ")
@@ -193,5 +193,5 @@ fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
 }
 
 fn list(nodes: &BTreeSet<NodeId>) -> String {
-    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(",")
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
 }

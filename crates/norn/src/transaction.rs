@@ -91,7 +91,10 @@ async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result
         described.iter().map(|(coordinator, state)| as_json(state, *coordinator, now_ms)).collect::<Value>()
     };
     let text = || {
-        Vec::from_iter(described.iter().map(|(coordinator, state)| description(state, *coordinator, now_ms)))
+        described
+            .iter()
+            .map(|(coordinator, state)| description(state, *coordinator, now_ms))
+            .collect::<Vec<_>>()
             .join("\n")
     };
     ClientError::partial(format.either(json, text), errors)

@@ -117,7 +117,7 @@ async fn set(asked: &SetArgs) -> Result<String, Failed> {
             .with_salted_password(scram::salted_password(*mechanism, &password, &salt, rounds).into())
             .with_salt(salt.into())
     };
-    let upsertions = Vec::from_iter(mechanisms.iter().map(upsertion));
+    let upsertions: Vec<_> = mechanisms.iter().map(upsertion).collect();
     alter(&mut client, name, &upsertions, AlterUserScramCredentialsRequest::with_upsertions).await?;
     for (_, other, _) in before.iter().filter(|(_, mechanism, _)| !mechanisms.contains(mechanism)) {
         warn(&format!("the former password of {name} still works with {}", other.name()));
@@ -136,7 +136,8 @@ async fn delete(
         .await?
         .into_iter()
         .map(|(_, mechanism, _)| mechanism);
-    let mechanisms = Vec::from_iter(found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)));
+    let mechanisms: Vec<_> =
+        found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)).into_iter().collect();
     if mechanisms.is_empty() {
         let lack =
             only.map_or("does not exist".to_owned(), |only| format!("has no credential for {}", only.name()));
@@ -144,8 +145,8 @@ async fn delete(
         return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
     }
     let deletion = ScramCredentialDeletion::default().with_name(str_bytes(name));
-    let deletions =
-        Vec::from_iter(mechanisms.iter().map(|mechanism| deletion.clone().with_mechanism(mechanism.code())));
+    let deletions: Vec<_> =
+        mechanisms.iter().map(|mechanism| deletion.clone().with_mechanism(mechanism.code())).collect();
     alter(client, name, &deletions, AlterUserScramCredentialsRequest::with_deletions).await?;
     Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
 }
@@ -243,7 +244,7 @@ fn ask(prompt: &str) -> Result<Vec<u8>, Failed> {
 }
 
 fn listed(mechanisms: &[ScramMechanism]) -> String {
-    Vec::from_iter(mechanisms.iter().map(|mechanism| mechanism.name())).join(", ")
+    mechanisms.iter().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ")
 }
 
 fn mechanism(text: &str) -> Result<ScramMechanism, String> {

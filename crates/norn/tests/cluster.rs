@@ -124,7 +124,7 @@ impl Cluster {
         stdin.write_all(input.as_bytes()).unwrap();
         stdin.rewind().unwrap();
 
-        let bootstrap = Vec::from_iter(self.nodes.iter().map(|node| node.address.as_str())).join(",");
+        let bootstrap = self.nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",");
         let mut client = norn();
         client.args(command.split(' ')).args(["--bootstrap-server", &bootstrap]);
         client.stdin(stdin).stdout(stdout.try_clone().unwrap()).stderr(stderr.try_clone().unwrap());

@@ -106,7 +106,8 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
 
     let at = |unix_ms: i64| Duration::from_millis((unix_ms - began_ms).max(0) as u64);
     let span = |fault: &Fault| at(fault.from)..=at(fault.to);
-    let isolated = |fault: &Fault| Vec::from_iter(fault.isolated.iter().map(|broker| (*broker, span(fault))));
+    let isolated =
+        |fault: &Fault| fault.isolated.iter().map(|broker| (*broker, span(fault))).collect::<Vec<_>>();
     let mut isolations: Vec<_> = faults.iter().flat_map(isolated).collect();
     isolations.sort_by_key(|(_, span)| *span.start());
     let context = CheckContext {

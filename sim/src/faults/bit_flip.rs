@@ -202,7 +202,7 @@ impl FaultInjector {
         let topics = if of_offsets { &["__consumer_offsets"][..] } else { &["t0", COMPACTED_TOPIC] };
         let mut candidates = candidates(host.key);
         candidates.retain(|file| file.is_all_durable);
-        let others = Vec::from_iter(candidates.iter().filter(|file| topics.contains(&file.topic.as_str())));
+        let others: Vec<_> = candidates.iter().filter(|file| topics.contains(&file.topic.as_str())).collect();
         if let Some(file) = choose(&candidates, log, file).or(pick(&others, file).copied()) {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
@@ -279,7 +279,7 @@ impl FaultInjector {
             };
             let mut segments = candidates(host.key);
             segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
-            let batches = Vec::from_iter(segments.iter().flat_map(|segment| segment.batches(host.key)));
+            let batches: Vec<_> = segments.iter().flat_map(|segment| segment.batches(host.key)).collect();
             let valid = batches.iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
             for (_, header) in valid {
                 missing.remove(&(header.base_offset, header.crc));
@@ -309,7 +309,7 @@ fn candidates(key: u64) -> Vec<Candidate> {
 /// One of the segments of this log.
 fn choose<'a>(candidates: &'a [Candidate], log: &Option<String>, choice: u64) -> Option<&'a Candidate> {
     let own = candidates.iter().filter(|file| *log == Some(format!("{}-{}", file.topic, file.partition)));
-    pick(&Vec::from_iter(own), choice).copied()
+    pick(&own.into_iter().collect::<Vec<_>>(), choice).copied()
 }
 
 pub(super) fn pick<T>(items: &[T], choice: u64) -> Option<&T> {

@@ -25,7 +25,7 @@ impl FaultInjector {
     pub(super) async fn copies(&self, fault: &Fault) {
         let Fault::Copies { broker, count, is_stopped, for_ms } = *fault else { return };
         let all = self.brokers.iter().cycle().skip(broker).take(self.brokers.len());
-        let originals = Vec::from_iter(all.filter(|host| host.is_broker()).take(count));
+        let originals: Vec<_> = all.filter(|host| host.is_broker()).take(count).into_iter().collect();
         if !self.comes_true(self.after_ms(for_ms), || self.is_calm()).await {
             return;
         }
@@ -36,11 +36,12 @@ impl FaultInjector {
             self.comes_true(self.end, || !is_stopped || originals.iter().all(|host| !host.is_running()))
                 .await;
             let of = |host: &&BrokerHost| {
-                Vec::from_iter(
-                    host.data_dirs().into_iter().map(|dir| (DiskCtl::current().copy(host.key, &dir), dir)),
-                )
+                host.data_dirs()
+                    .into_iter()
+                    .map(|dir| (DiskCtl::current().copy(host.key, &dir), dir))
+                    .collect::<Vec<_>>()
             };
-            Vec::from_iter(originals.iter().map(of))
+            originals.iter().map(of).collect::<Vec<_>>()
         };
         let (disks, _) = futures::join!(copy, join_all(self.brokers.iter().filter(|_| is_stopped).map(stop)));
         // A copy that starts while its original is down is that node, at a new address.
@@ -53,7 +54,7 @@ impl FaultInjector {
         let voters = (first..)
             .zip(&originals)
             .map(|(index, host)| format!("{}@broker-{}:5001", host.node(), index + 1));
-        let voters = Vec::from_iter(voters).join(",");
+        let voters = voters.into_iter().collect::<Vec<_>>().join(",");
         let mut hosts = vec![];
         for ((index, original), dirs) in (first..).zip(&originals).zip(disks) {
             let mut config = original.settings();
@@ -83,8 +84,13 @@ impl FaultInjector {
         let newest = self.log(|log| log.newest.clone());
         let produce = async move {
             loop {
-                for topic in
-                    Vec::from_iter(newest.image().topics().filter(|topic| !topic.is_internal()).cloned())
+                for topic in newest
+                    .image()
+                    .topics()
+                    .filter(|topic| !topic.is_internal())
+                    .cloned()
+                    .into_iter()
+                    .collect::<Vec<_>>()
                 {
                     tools.produce_anywhere(&topic.name, topic.partition_count()).await;
                 }
@@ -102,7 +108,7 @@ impl FaultInjector {
             }
             std::future::pending::<()>().await
         });
-        futures::future::select(Box::pin(drill), join_all(Vec::from_iter(guards))).await;
+        futures::future::select(Box::pin(drill), join_all(guards.into_iter().collect::<Vec<_>>())).await;
         hosts.iter().for_each(BrokerHost::kill);
     }
 }

@@ -90,6 +90,6 @@ pub fn subjects(fault: &Fault, image: &Image) -> Vec<Subject> {
             .chain([Subject::Metadata])
             .collect(),
         // Kafka's rates limit only replicas that are not in sync.
-        _ => Vec::from_iter(fault.broker().map(Subject::Node)),
+        _ => fault.broker().map(Subject::Node).into_iter().collect::<Vec<_>>(),
     }
 }

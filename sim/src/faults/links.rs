@@ -22,10 +22,12 @@ impl FaultInjector {
     pub(super) async fn link_fault(&self, fault: &Fault) {
         let broker = self.brokers[fault.broker().expect("a link ends at a broker")].key;
         let peers = match (fault.number("other"), fault.client()) {
-            (Some(other), _) => Vec::from_iter(self.brokers.get(other as usize).map(|host| host.key)),
+            (Some(other), _) => {
+                self.brokers.get(other as usize).map(|host| host.key).into_iter().collect::<Vec<_>>()
+            }
             (None, None) if !self.mirroring.is_empty() => self.mirroring.clone(),
             (None, Some(at)) if !self.mirroring.is_empty() => vec![self.mirroring[at % self.mirroring.len()]],
-            (None, Some(client)) => Vec::from_iter(self.clients.key(client)),
+            (None, Some(client)) => self.clients.key(client).into_iter().collect::<Vec<_>>(),
             (None, None) => self.clients.keys(),
         };
         let ways = |target: fn(u64, u64) -> Target, direction: Direction| {

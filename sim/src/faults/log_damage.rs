@@ -182,9 +182,9 @@ fn damage(
         let mut later = later.take_while(|(other, _)| dir_of(other) == dir_of(path));
         path.ends_with(".log") && later.any(has_records)
     };
-    let sealed = Vec::from_iter(files.keys().filter(is_sealed));
+    let sealed: Vec<_> = files.keys().filter(is_sealed).collect();
     let is_aimed = scope == Scope::FirstSegments && !sealed.is_empty();
-    let paths = if is_aimed { sealed } else { Vec::from_iter(files.keys()) };
+    let paths = if is_aimed { sealed } else { files.keys().collect::<Vec<_>>() };
     let drawn = *pick(&paths, choice)?;
     let dir = dir_of(drawn);
     let is_included = |path: &&String| dir_of(path) == dir && scope.includes(drawn, path);

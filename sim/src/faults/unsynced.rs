@@ -36,7 +36,7 @@ impl FaultInjector {
     pub(super) async fn aim_at_unsynced(&self, fault: &Fault) -> Option<Fault> {
         let Fault::AtUnsynced { choice, within_ms, after_us, down_ms } = *fault else { return None };
         let disks = DiskCtl::current();
-        let mut changes = disks.watch_names(&Vec::from_iter(self.brokers.iter().map(|host| host.key)));
+        let mut changes = disks.watch_names(&self.brokers.iter().map(|host| host.key).collect::<Vec<_>>());
         let unsynced = async {
             while let Some(change) = changes.recv().await {
                 if !selects(choice, change.operation(), change.name()) {
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn a_choice_selects_whole_kinds_and_each_kind_is_selected() {
         let chosen =
-            |operation, name| Vec::from_iter((0..60).filter(|choice| selects(*choice, operation, name)));
+            |operation, name| (0..60).filter(|choice| selects(*choice, operation, name)).collect::<Vec<_>>();
         assert_eq!(chosen("creation", "00000000.log"), chosen("creation", "00000417.log"));
         assert_eq!(chosen("removal", "t-0.afec-delete"), chosen("removal", "own-1.c38b-delete"));
         assert_ne!(chosen("creation", "0.log"), chosen("removal", "0.log"));

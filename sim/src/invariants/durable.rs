@@ -264,7 +264,7 @@ mod tests {
                 for log in &mut logs {
                     append(log).await;
                 }
-                let tickets = Vec::from_iter(logs.iter_mut().map(PartitionLog::sync));
+                let tickets: Vec<_> = logs.iter_mut().map(PartitionLog::sync).collect();
                 futures::future::try_join_all(tickets).await.unwrap();
             }
             append(&mut logs[0]).await;

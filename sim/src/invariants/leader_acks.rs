@@ -101,7 +101,7 @@ impl LeaderAckCheck {
             inherited.insert(state.last);
             let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
             // The oldest shows how long its leader has waited.
-            if let Some(oldest) = Vec::from_iter(lost).first() {
+            if let Some(oldest) = lost.into_iter().collect::<Vec<_>>().first() {
                 checked = self.check_loss(oldest, epoch, moment);
             }
         }

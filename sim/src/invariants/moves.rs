@@ -13,8 +13,8 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
     let stray =
         next.isr.iter().chain(&next.elr).chain(&next.leader).find(|node| !next.replicas.contains(node));
     ensure(stray.is_none(), CHECKER, || format!("{stray:?} may be elected, and is no replica of {next:?}"))?;
-    let removed =
-        Vec::from_iter(former.replicas.iter().copied().filter(|node| !next.replicas.contains(node)));
+    let removed: Vec<_> =
+        former.replicas.iter().copied().filter(|node| !next.replicas.contains(node)).collect();
     ensure(removed.is_empty() || next.leader_epoch > former.leader_epoch, CHECKER, || {
         format!("the replicas {removed:?} are removed within leader epoch {}", next.leader_epoch)
     })?;

@@ -128,7 +128,7 @@ impl QuorumCheck {
         })?;
         let Some(terms) = self.proposed.get(&hash) else { return Ok(()) };
         ensure(terms.contains(&None) || terms.contains(&Some(term)), "raft-safety", || {
-            let terms = Vec::from_iter(terms.iter().flatten());
+            let terms: Vec<_> = terms.iter().flatten().collect();
             format!(
                 "entry {index} takes effect in term {term}, and a controller has decided on it in {terms:?}"
             )

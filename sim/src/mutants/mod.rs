@@ -251,7 +251,7 @@ fn begin_next<'a>(
     args: &MutantsArgs,
     searches: &mut [Search<'a>],
 ) -> Option<(usize, &'a Mutant, (RunId, bool))> {
-    let mut ranks = Vec::from_iter(searches.iter().map(Search::rank).enumerate());
+    let mut ranks: Vec<_> = searches.iter().map(Search::rank).enumerate().collect();
     ranks.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
     ranks.into_iter().find_map(|(at, _)| {
         let search = &mut searches[at];
@@ -351,7 +351,9 @@ mod tests {
     #[test]
     fn a_search_goes_on_after_the_controls() {
         let controls = [7, 2].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
-        let seeds = |controls, first| Vec::from_iter(runs(controls, first).take(4).map(|run| run.seed));
+        let seeds = |controls, first| {
+            runs(controls, first).take(4).map(|run| run.seed).into_iter().collect::<Vec<_>>()
+        };
         assert_eq!(seeds(&controls, 0), [7, 2, 8, 9]);
         assert_eq!(seeds(&[], 0), [1, 2, 3, 4]);
         assert_eq!(seeds(&controls, 5), [7, 8, 9, 10]);
@@ -361,8 +363,8 @@ mod tests {
     #[test]
     fn ten_turns_test_every_mutant_once_and_the_quick_ones_each_time() {
         let mutant = |at: usize| Mutant { id: at.to_string(), quick: at == 3, ..search::tests::mutant("") };
-        let all = Vec::from_iter((0..25).map(mutant));
-        let tested = Vec::from_iter((0..10).flat_map(|turn| quick(&all, &format!("abcdef{turn}0"))));
+        let all: Vec<_> = (0..25).map(mutant).collect();
+        let tested: Vec<_> = (0..10).flat_map(|turn| quick(&all, &format!("abcdef{turn}0"))).collect();
         for mutant in &all {
             let turns = tested.iter().filter(|tested| tested.id == mutant.id).count();
             assert_eq!(turns, if mutant.quick { 10 } else { 1 }, "{}", mutant.id);

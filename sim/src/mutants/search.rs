@@ -66,7 +66,8 @@ impl<'a> Search<'a> {
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs = Vec::from_iter(runs.filter(|run| mutant.suits(run.seed)).take(budget as usize));
+        let runs: Vec<_> =
+            runs.filter(|run| mutant.suits(run.seed)).take(budget as usize).into_iter().collect();
         let stored = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
         Self { mutant, trials, runs, stored, detections, begun, spent_s: 0.0 }
@@ -132,7 +133,7 @@ impl<'a> Search<'a> {
     /// A seed and its forks count once, as on the board.
     fn counted_detections(&self) -> usize {
         let detections = self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some());
-        BTreeSet::from_iter(detections.map(|trial| trial.run.seed)).len()
+        detections.map(|trial| trial.run.seed).into_iter().collect::<BTreeSet<_>>().len()
     }
 
     /// The trial that has detected the mutant with the lowest seed.

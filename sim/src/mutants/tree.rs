@@ -75,7 +75,7 @@ impl Tree {
         let diffs = mutants.iter().map(|mutant| edit(&mutant.path)).collect::<Result<String, _>>()?;
         let is_changed = |krate: &&str| diffs.contains(&format!("\n+++ b/crates/{krate}/"));
         let tree = Self { dir: root.join("target/mutants/lean"), root, options: &LEAN_PROFILE };
-        tree.copy(&Vec::from_iter(CRATES.into_iter().filter(is_changed)))?;
+        tree.copy(&CRATES.into_iter().filter(is_changed).collect::<Vec<_>>())?;
         Ok(tree)
     }
 
@@ -117,7 +117,7 @@ impl Tree {
         let mut cargo = Command::new("bash");
         cargo.current_dir(&tree).args(["sim/cargo.sh", "build", "--offline", "--quiet"]);
         cargo.args(["--profile", profile, "--target-dir"]).arg(&target).args(self.options);
-        let ids = Vec::from_iter(mutants.iter().map(|mutant| mutant.id.as_str())).join(", ");
+        let ids = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
         run(&mut cargo, &format!("the tree with {ids} does not compile"))?;
         let built = built.join("norn-sim");
         let kept = self.dir.join("bin").join(name);

@@ -59,7 +59,7 @@ pub fn graph(lines: &[String]) -> Vec<Arrow<'_>> {
     let mut arrows: Vec<Arrow> = vec![];
     for (index, line) in lines.iter().enumerate() {
         let Some((kind @ ("chain" | "cycle"), nodes)) = line.split_once("   ") else { continue };
-        let nodes = Vec::from_iter(nodes.split(" -> "));
+        let nodes: Vec<_> = nodes.split(" -> ").collect();
         let cycle_begins = nodes.iter().position(|node| kind == "cycle" && Some(node) == nodes.last());
         let steps = lines[index + 1..].iter().map_while(|step| step.strip_prefix("    "));
         for (at, (from, wait)) in nodes.iter().zip(steps).enumerate() {
@@ -205,7 +205,7 @@ mod tests {
             ("broker-4", None, false),
         ];
         assert_eq!(
-            Vec::from_iter(arrows.iter().map(|arrow| (arrow.from, arrow.to, arrow.is_in_cycle))),
+            arrows.iter().map(|arrow| (arrow.from, arrow.to, arrow.is_in_cycle)).collect::<Vec<_>>(),
             expected
         );
         assert!(arrows.iter().all(|arrow| arrow.wait.contains(&format!("{}: task waits for", arrow.from))));

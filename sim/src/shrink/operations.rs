@@ -83,7 +83,7 @@ mod tests {
             Event::Produced { at, .. } => Some(at.as_secs() / 2),
             _ => None,
         };
-        let mut slices = Vec::from_iter(report.exported.unwrap().events.iter().filter_map(slice));
+        let mut slices: Vec<_> = report.exported.unwrap().events.iter().filter_map(slice).collect();
         slices.dedup();
         assert_eq!(slices, [3, 6]);
     }

@@ -78,13 +78,18 @@ impl Part {
 }
 
 fn kinds(tape: &Tape) -> Vec<&'static str> {
-    Vec::from_iter(BTreeSet::from_iter(tape.faults.iter().map(|timed| timed.fault.kind())))
+    tape.faults
+        .iter()
+        .map(|timed| timed.fault.kind())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect::<Vec<_>>()
 }
 
 /// Removes faults whose targets have been removed.
 fn strike_aimless(tape: &mut Tape) {
     let clients: BTreeSet<usize> = tape.clients.clients.iter().map(|client| client.number).collect();
-    let others = Vec::from_iter(tape.mirrored_topics().cloned().chain(tape.clients.txn_topics()));
+    let others: Vec<_> = tape.mirrored_topics().cloned().chain(tape.clients.txn_topics()).collect();
     let topics: BTreeSet<&str> =
         tape.clients.topics.iter().chain(&others).map(|topic| topic.name.as_str()).collect();
     let whole = tape.clone();

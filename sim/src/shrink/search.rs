@@ -125,7 +125,7 @@ impl Search {
         let mut failed = Ok(());
         ddmin::minimise(part.count(&tape), |candidates| {
             let keep = |kept: &Vec<_>| Tape { reseeds: best.reseeds.clone(), ..part.keep(&tape, kept) };
-            let tapes = Vec::from_iter(candidates.iter().map(keep));
+            let tapes: Vec<_> = candidates.iter().map(keep).collect();
             let what = format!("{} {} of {}", part.name(), part.count(&best), part.count(&tape));
             // The removal of one item, or of all, gets no second chance.
             let size = part.count(&best).saturating_sub(candidates[0].len());

@@ -97,14 +97,14 @@ impl Guide {
     }
 
     fn focused(&self, world: &World) -> More {
-        let foci = Vec::from_iter(focus::ALL.iter().filter(|focus| focus.suits(world)));
+        let foci: Vec<_> = focus::ALL.iter().filter(|focus| focus.suits(world)).collect();
         More { focus: (!foci.is_empty()).then(|| self.rng.pick(&foci).name), ..More::default() }
     }
 
     fn dense(&self, world: &World) -> More {
-        let permitted = Vec::from_iter(Fault::KINDS.iter().copied().filter(|kind| world.permits(kind)));
-        let kinds = BTreeSet::from_iter((0..KINDS_DRAWN).map(|_| *self.rng.pick(&permitted)));
-        More { kinds: Vec::from_iter(kinds), ..More::default() }
+        let permitted: Vec<_> = Fault::KINDS.iter().copied().filter(|kind| world.permits(kind)).collect();
+        let kinds: BTreeSet<_> = (0..KINDS_DRAWN).map(|_| *self.rng.pick(&permitted)).collect();
+        More { kinds: kinds.into_iter().collect::<Vec<_>>(), ..More::default() }
     }
 
     /// A fork before a probe that is drawn by its rarity, of the cheaper of two seeds that met it during chaos.
@@ -113,9 +113,10 @@ impl Guide {
         for probe in self.parents.iter().flat_map(|parent| parent.moments.keys()) {
             *seeds.entry(probe).or_default() += 1.0;
         }
-        let weights = Vec::from_iter(seeds.into_iter().map(|(probe, seeds)| (probe, 1.0 / seeds)));
+        let weights: Vec<_> = seeds.into_iter().map(|(probe, seeds)| (probe, 1.0 / seeds)).collect();
         let probe = self.draw(&weights)?;
-        let parents = Vec::from_iter(self.parents.iter().filter(|parent| parent.moments.contains_key(probe)));
+        let parents: Vec<_> =
+            self.parents.iter().filter(|parent| parent.moments.contains_key(probe)).collect();
         let parent = (0..2).map(|_| *self.rng.pick(&parents)).min_by_key(|parent| parent.events)?;
         let reseed = Reseed { at_ms: parent.moments[probe], salt: self.rng.below(1 << 20) };
         let aim = is_aimed.then(|| Aim::Probe(probe.clone()));
@@ -187,7 +188,7 @@ mod tests {
     fn most_forks_of_passed_seeds_begin_at_the_rare_probe() {
         let runs = runs_after(|seed| seed == 7, Verdict::Pass);
         let of_passed = runs.iter().filter(|run| run.seed < 1_000);
-        let forks = Vec::from_iter(of_passed.filter_map(|run| Some((run.seed, run.fork.as_ref()?))));
+        let forks: Vec<_> = of_passed.filter_map(|run| Some((run.seed, run.fork.as_ref()?))).collect();
         assert_eq!(forks.len(), 100);
         assert!(forks.iter().all(|(_, fork)| fork.reseed.at_ms == 9_000));
         let aim = Some(Aim::Probe(RARE.to_owned()));
@@ -199,7 +200,7 @@ mod tests {
     fn a_guide_begins_with_a_plain_seed_and_ends_with_the_last_seed() {
         let mut guide = Guide::new(1);
         let mut seeds = 5..25;
-        let runs = Vec::from_iter(std::iter::from_fn(|| guide.next(&mut seeds)));
+        let runs: Vec<_> = std::iter::from_fn(|| guide.next(&mut seeds)).into_iter().collect();
         assert_eq!(runs[0], 5.into());
         assert!(runs.iter().map(|run| run.seed).eq(5..25));
     }

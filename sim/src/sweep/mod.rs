@@ -143,7 +143,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     let total = (args.minutes.is_none() && !args.guided).then(|| args.count_in(&seeds));
     let mut progress = Progress::new();
     let runs = Runs::new(args, seeds, &earlier);
-    let mut done = Vec::from_iter(earlier.into_iter().filter(|report| report.verdict == Verdict::Pass));
+    let mut done: Vec<_> = earlier.into_iter().filter(|report| report.verdict == Verdict::Pass).collect();
     each_run(args, &job, runs, until, |mut report, was_twice| {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
@@ -195,10 +195,10 @@ impl<'a> Runs<'a> {
         let ids = |has_passed| {
             let reports =
                 earlier.iter().filter(move |report| (report.verdict == Verdict::Pass) == has_passed);
-            BTreeSet::from_iter(reports.map(Report::id))
+            reports.map(Report::id).into_iter().collect::<BTreeSet<_>>()
         };
         let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
-        let skip = BTreeSet::from_iter(begun.map(|report| report.seed));
+        let skip: BTreeSet<_> = begun.map(|report| report.seed).into_iter().collect();
         let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
         for guide in guide.iter_mut() {
             for report in earlier.iter() {
@@ -326,9 +326,9 @@ mod tests {
     #[test]
     fn a_sweep_of_clusters_leaves_out_exactly_the_single_brokers() {
         let clusters = SweepArgs { clusters: true, ..args(0) };
-        let expected =
-            Vec::from_iter((1..21).filter(|seed| crate::tape::Tape::draw(*seed).world.brokers.len() > 1));
-        assert_eq!(Vec::from_iter((1..21).filter(|seed| clusters.selects(*seed))), expected);
+        let expected: Vec<_> =
+            (1..21).filter(|seed| crate::tape::Tape::draw(*seed).world.brokers.len() > 1).collect();
+        assert_eq!((1..21).filter(|seed| clusters.selects(*seed)).collect::<Vec<_>>(), expected);
         assert_eq!([clusters, args(0)].map(|args| args.count_in(&(1..21))), [expected.len() as u64, 20]);
     }
 
@@ -337,14 +337,21 @@ mod tests {
         let earlier =
             [(2, "", Verdict::Pass), (3, "0/0/kill", Verdict::Pass), (4, "0/0/kill", Verdict::Hang)];
         let earlier = earlier.into_iter().chain([(5, "", Verdict::Hang), (5, "", Verdict::Pass)]);
-        let earlier = Vec::from_iter(earlier.map(|(seed, fork, verdict)| Report {
-            fork: fork.parse().ok(),
-            ..Report::bare(seed, verdict, Finding::new("", ""))
-        }));
+        let earlier: Vec<_> = earlier
+            .map(|(seed, fork, verdict)| Report {
+                fork: fork.parse().ok(),
+                ..Report::bare(seed, verdict, Finding::new("", ""))
+            })
+            .into_iter()
+            .collect();
         let left = |guided| {
             let args = SweepArgs { guided, ..args(0) };
             let mut runs = Runs::new(&args, 1..7, &earlier);
-            Vec::from_iter(std::iter::from_fn(|| runs.next()).map(|run| run.to_string())).join(", ")
+            std::iter::from_fn(|| runs.next())
+                .map(|run| run.to_string())
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(", ")
         };
         assert_eq!(left(false), "seed=4 fork=0/0/kill, seed=1, seed=3, seed=4, seed=6");
         let guided = left(true);

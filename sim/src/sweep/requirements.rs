@@ -68,7 +68,8 @@ pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize)
 
 /// The probes that no seed has met, unless chance explains them.
 pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Vec<&str> {
-    let unmet = Vec::from_iter(probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()));
+    let unmet: Vec<_> =
+        probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()).collect();
     let has_common = unmet.len() > probes.len() / RARE_PROBES_ONE_IN;
     if is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) {
         unmet
@@ -124,7 +125,7 @@ mod tests {
     /// Tapes cost little, so this notices a kind that is hardly ever drawn long before a sweep could.
     #[test]
     fn tapes_draw_each_kind_more_often_than_sweeps_must_apply_it() {
-        let tapes = Vec::from_iter((0..1_000).map(Tape::draw));
+        let tapes: Vec<_> = (0..1_000).map(Tape::draw).collect();
         for &kind in Fault::KINDS {
             let has_kind = |tape: &&Tape| tape.faults.iter().any(|timed| timed.fault.kind() == kind);
             let drawn = tapes.iter().filter(has_kind).count();

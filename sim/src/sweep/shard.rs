@@ -96,7 +96,7 @@ pub fn merge(args: &MergeArgs) -> Result<Verdict> {
 
 /// A share of the same sweeps that is not among these. Its machine may have been lost with a failed seed.
 fn missing(shards: &[Shard]) -> Option<Shard> {
-    let counts = BTreeSet::from_iter(shards.iter().map(|shard| shard.count));
+    let counts: BTreeSet<_> = shards.iter().map(|shard| shard.count).collect();
     let mut all = counts.into_iter().flat_map(|count| (1..=count).map(move |index| Shard { index, count }));
     all.find(|shard| !shards.contains(shard))
 }
@@ -118,7 +118,7 @@ fn summary_of(files: &[PathBuf]) -> Result<Summary> {
     if let Some(End { commit: other, .. }) = ends.iter().find(|end| end.commit != *commit) {
         bail!("the sweeps were of two commits, {commit} and {other}: run the seeds again with one of them");
     }
-    if let Some(Shard { index, count }) = missing(&Vec::from_iter(ends.iter().map(|end| end.shard))) {
+    if let Some(Shard { index, count }) = missing(&ends.iter().map(|end| end.shard).collect::<Vec<_>>()) {
         bail!(
             "no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again"
         );

@@ -70,7 +70,7 @@ impl TermsSpent {
 
     fn print(&self) {
         let Self { first_leader, median, most } = self;
-        let firsts = Vec::from_iter(first_leader.iter().map(|(term, seeds)| format!("{term} in {seeds}")));
+        let firsts: Vec<_> = first_leader.iter().map(|(term, seeds)| format!("{term} in {seeds}")).collect();
         if !firsts.is_empty() {
             println!(
                 "Raft terms: {median} in the median cluster, {most} at most; term of the first leader: {}",
@@ -165,7 +165,7 @@ impl Summary {
             ..Self::default()
         };
         if default_seeds {
-            summary.harness = summary.too_little(&Vec::from_iter(whole()));
+            summary.harness = summary.too_little(&whole().into_iter().collect::<Vec<_>>());
         }
         summary
     }
@@ -191,16 +191,16 @@ impl Summary {
     fn too_little(&self, unforked: &[&Report]) -> Vec<String> {
         let Self { acked_median, faults_median, judged_median, seeds, .. } = self;
         let mut missing = vec![];
-        let acked = Vec::from_iter(unforked.iter().map(|report| report.acked_records));
+        let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
         if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
             missing
                 .push(format!("the median seed acknowledges {acked_median} records, not {ACKED_MEDIAN_MIN}"));
         }
-        let faults = Vec::from_iter(unforked.iter().map(|report| report.faults.values().sum::<u64>()));
+        let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
         if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
             missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
         }
-        let judged = Vec::from_iter(unforked.iter().map(|report| report.judged_percent));
+        let judged: Vec<_> = unforked.iter().map(|report| report.judged_percent).collect();
         if requirements::is_median_below(&judged, JUDGED_MEDIAN_MIN) {
             missing.push(format!(
                 "the median seed is judged {judged_median} % of its time, not {JUDGED_MEDIAN_MIN}"
@@ -367,13 +367,13 @@ mod tests {
     fn a_sweep_is_not_faulted_for_what_its_forks_leave_out() {
         let fork = || "0/0/kill+light".parse().ok();
         let light = |seed| Report { fork: fork(), faults: BTreeMap::new(), ..passed(seed, 10) };
-        let reports = Vec::from_iter((0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)));
+        let reports: Vec<_> = (0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)).collect();
         assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]
     fn a_few_idle_seeds_are_chance() {
-        let reports = Vec::from_iter((0..20).map(|seed| passed(seed, if seed < 12 { 10 } else { 5_000 })));
+        let reports: Vec<_> = (0..20).map(|seed| passed(seed, if seed < 12 { 10 } else { 5_000 })).collect();
         assert_eq!(Summary::of(&reports, true, again).verdict(), Verdict::Pass);
     }
 
@@ -406,7 +406,10 @@ mod tests {
             ..passed(1, 5_000)
         });
         let TermsSpent { first_leader, median, most } = TermsSpent::of(&reports);
-        assert_eq!((Vec::from_iter(first_leader), median, most), (vec![(2, 2), (3, 1)], 5.0, 9));
+        assert_eq!(
+            (first_leader.into_iter().collect::<Vec<_>>(), median, most),
+            (vec![(2, 2), (3, 1)], 5.0, 9)
+        );
     }
 
     #[test]

@@ -36,7 +36,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let framings = &Framing::ALL[if session_ms > 0 { 2 } else { 0 }..];
     let entities: [&[&str]; 3] = [&["user"], &["client-id"], &["user", "client-id"]];
     tape.world.security.auth = Some(AccessPlan {
-        logins: Vec::from_iter((0..rng.range(1..6)).map(|_| (*rng.pick(&mechanisms), *rng.pick(framings)))),
+        logins: (0..rng.range(1..6))
+            .map(|_| (*rng.pick(&mechanisms), *rng.pick(framings)))
+            .collect::<Vec<_>>(),
         is_super: may_lack_level || rng.chance(0.35),
         may_lack_level,
         allows_without_acl: rng.chance(0.4),
@@ -60,13 +62,13 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
 
 /// Rotations and outages, which end by this time.
 fn provider(rng: &Stream, end_ms: u64) -> ProviderPlan {
-    let mut rotations_ms = Vec::from_iter((0..rng.below(6)).map(|_| rng.below(end_ms)));
+    let mut rotations_ms: Vec<_> = (0..rng.below(6)).map(|_| rng.below(end_ms)).collect();
     rotations_ms.sort_unstable();
     let outage = |_| {
         let start = rng.below(end_ms);
         start..end_ms.min(start + rng.range(500..20_000))
     };
-    let outages_ms = Vec::from_iter((0..*rng.pick(&[0, 0, 1, 2])).map(outage));
+    let outages_ms: Vec<_> = (0..*rng.pick(&[0, 0, 1, 2])).map(outage).collect();
     ProviderPlan { rotations_ms, outages_ms, refresh_ms: *rng.pick(&[3_000, 10_000, 3_600_000]) }
 }
 
@@ -76,7 +78,7 @@ mod tests {
 
     #[test]
     fn the_workloads_use_each_mechanism() {
-        let plans = Vec::from_iter((0..400).filter_map(|seed| Tape::draw(seed).world.security.auth));
+        let plans: Vec<_> = (0..400).filter_map(|seed| Tape::draw(seed).world.security.auth).collect();
         for mechanism in Mechanism::ALL {
             let uses = |plan: &&AccessPlan| plan.logins.iter().any(|(used, _)| *used == mechanism);
             assert!(plans.iter().filter(uses).count() > 20, "{mechanism:?}");

@@ -104,11 +104,11 @@ impl Shape {
         let hosts = &world.brokers;
         let mut changes = vec![];
         let founders = hosts.len() - self.spares;
-        let mut staying = Vec::from_iter(0..founders);
+        let mut staying: Vec<_> = (0..founders).collect();
         for broker in founders..hosts.len() {
             changes.push(Fault::Join { broker });
             let is_like = |other: &usize| hosts[*other].is_broker() == hosts[broker].is_broker();
-            let former = *rng.pick(&Vec::from_iter(staying.iter().copied().filter(is_like)));
+            let former = *rng.pick(&staying.iter().copied().filter(is_like).collect::<Vec<_>>());
             let votes = if self.replaces_founders || self.controllers > 0 {
                 hosts[former].is_voter()
             } else {
@@ -207,7 +207,7 @@ fn add_last_spare(hosts: &mut Vec<BrokerNode>) {
 fn of_newcomer(mut config: BTreeMap<String, String>, index: usize, hosts: usize) -> BTreeMap<String, String> {
     let others = (0..hosts).filter(|other| *other != index).map(|other| format!("broker-{}:5001", other + 1));
     config.remove("controller.quorum.voters");
-    config.insert(BOOTSTRAP_SERVERS.to_owned(), Vec::from_iter(others).join(","));
+    config.insert(BOOTSTRAP_SERVERS.to_owned(), others.into_iter().collect::<Vec<_>>().join(","));
     config.insert("node.id".to_owned(), (index + 1).to_string());
     set_listeners(&mut config, index, true);
     config
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn some_clusters_replace_their_founders_and_some_have_dedicated_controllers() {
-        let clusters = Vec::from_iter((0..600).map(Tape::draw).filter(|tape| tape.world.brokers.len() > 1));
+        let clusters: Vec<_> = (0..600).map(Tape::draw).filter(|tape| tape.world.brokers.len() > 1).collect();
         let count = |has: &dyn Fn(&Tape) -> bool| clusters.iter().filter(|tape| has(tape)).count();
         let replaces_founders = |tape: &Tape| {
             let mut founders = tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());

@@ -128,7 +128,8 @@ impl Class {
             (Some(SlowDisks), 1, replicas > 2),
         ];
         let permitted = weights.into_iter().filter(|(.., is_permitted)| *is_permitted);
-        let mut lots = Vec::from_iter(permitted.flat_map(|(experiment, weight, _)| vec![experiment; weight]));
+        let mut lots: Vec<_> =
+            permitted.flat_map(|(experiment, weight, _)| vec![experiment; weight]).collect();
         let mut drawn = vec![];
         while drawn.len() < self.experiments_max && !lots.is_empty() {
             let experiment = *rng.pick(&lots);
@@ -157,7 +158,7 @@ impl Tape {
     pub(super) fn draw_bursts(&mut self, rng: &Stream) {
         let chaos = self.world.phases.chaos();
         let edges = self.faults.iter().flat_map(|timed| [timed.at_ms, timed.at_ms + timed.fault.lasts_ms()]);
-        let mut edges = Vec::from_iter(edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)));
+        let mut edges: Vec<_> = edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)).into_iter().collect();
         edges.extend([chaos.start - BURST_MS.1, chaos.end].into_iter().filter(|_| !self.faults.is_empty()));
         edges.sort_unstable();
         let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);

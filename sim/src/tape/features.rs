@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn each_feature_meets_each_other_one_unless_the_pair_is_excluded() {
-        let tapes = Vec::from_iter((0..5_000).map(Tape::draw));
+        let tapes: Vec<_> = (0..5_000).map(Tape::draw).collect();
         let features = SHARES.map(|(feature, _)| feature);
         for (one, other) in features.into_iter().flat_map(|one| features.map(|other| (one, other))) {
             let meets = tapes.iter().any(|tape| has(tape, one) && has(tape, other));

@@ -59,7 +59,7 @@ impl More {
         let focus = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world));
         tape.focus = focus.map(|focus| focus.name.to_owned());
         let kinds = focus.iter().flat_map(|focus| focus.kinds()).chain(self.kinds.iter().copied());
-        add_kinds(rng, tape, span_ms, &Vec::from_iter(kinds));
+        add_kinds(rng, tape, span_ms, &kinds.into_iter().collect::<Vec<_>>());
         if self.kinds.contains(&"unclean-election") && tape.reseeds.iter().all(|reseed| reseed.at_ms == 0) {
             tape.fit_unclean_elections(rng);
         }
@@ -101,7 +101,7 @@ fn add_strikes(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &str) 
 }
 
 fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str]) {
-    let kinds = Vec::from_iter(kinds.iter().copied().filter(|kind| tape.world.permits(kind)));
+    let kinds: Vec<_> = kinds.iter().copied().filter(|kind| tape.world.permits(kind)).collect();
     let mut jumped_ms = vec![0; tape.world.brokers.len()];
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
@@ -127,7 +127,10 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
 
 /// The name of a probe as one word for a shell.
 fn dashed(probe: &str) -> String {
-    Vec::from_iter(probe.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()))
+    probe
+        .split(|c: char| !c.is_ascii_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
         .join("-")
 }
 
@@ -139,7 +142,7 @@ impl fmt::Display for Fork {
             Some(Aim::Probe(probe)) => write!(f, "/{}", dashed(probe)),
             Some(Aim::More(More { focus, kinds, is_light })) => {
                 let words = focus.iter().chain(kinds).copied().chain(is_light.then_some(LIGHT));
-                write!(f, "/{}", Vec::from_iter(words).join("+"))
+                write!(f, "/{}", words.into_iter().collect::<Vec<_>>().join("+"))
             }
         }
     }
@@ -234,7 +237,7 @@ mod tests {
         let at_ms = seed.world.phases.chaos().start + 30_000;
         Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe("ISR shrinks".to_owned())) }
             .apply(&mut forked);
-        let added = Vec::from_iter(forked.faults.iter().filter(|timed| !seed.faults.contains(timed)));
+        let added: Vec<_> = forked.faults.iter().filter(|timed| !seed.faults.contains(timed)).collect();
         assert_eq!(added[0].at_ms, 30_000);
         assert_eq!(forked.faults.len(), seed.faults.len() + added.len());
         assert_eq!(forked.contradictions(), [""; 0]);
@@ -262,7 +265,7 @@ mod tests {
         for seed in 1..20 {
             let own = Tape::large(seed);
             let tape = forked(seed, "30000/1/disk-full+peer-cut");
-            let added = Vec::from_iter(tape.faults.iter().filter(|timed| !own.faults.contains(timed)));
+            let added: Vec<_> = tape.faults.iter().filter(|timed| !own.faults.contains(timed)).collect();
             assert_eq!(tape.faults.len(), own.faults.len() + added.len());
             assert!(added[0].at_ms + own.world.phases.chaos().start >= 30_000);
             let has = |kind| added.iter().any(|timed| timed.fault.kind() == kind);

@@ -111,7 +111,7 @@ impl Mirror {
 
     pub(super) fn contradictions(&self, of: &Tape) -> Vec<String> {
         let mut found = self.source_tape(of).contradictions();
-        let kinds = BTreeSet::from_iter(self.faults.iter().map(|timed| timed.fault.kind()));
+        let kinds: BTreeSet<_> = self.faults.iter().map(|timed| timed.fault.kind()).collect();
         found.extend(
             kinds.iter().filter(|kind| !strikes_source(kind)).map(|kind| format!("{kind} strikes no source")),
         );
@@ -166,7 +166,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     ]));
     let count = *rng.pick(&[1, 3]);
     let chaos = tape.world.phases.chaos();
-    let mut topics = Vec::from_iter(["plain", "keyed", "txn"].map(|kind| topic(rng, tape, kind)));
+    let mut topics: Vec<_> =
+        ["plain", "keyed", "txn"].map(|kind| topic(rng, tape, kind)).into_iter().collect();
     if rng.chance(0.6) {
         topics.remove(rng.below(3) as usize);
     }
@@ -282,15 +283,15 @@ mod tests {
 
     #[test]
     fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
-        let tapes = Vec::from_iter((0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()));
+        let tapes: Vec<_> = (0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()).collect();
         assert!((300..450).contains(&tapes.len()), "{}", tapes.len());
         for tape in tapes.iter() {
             assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
         }
         let faults = tapes.iter().flat_map(|tape| &tape.mirror).flat_map(|mirror| &mirror.faults);
         assert_eq!(
-            BTreeSet::from_iter(faults.map(|timed| timed.fault.kind())),
-            BTreeSet::from_iter(SOURCE_KINDS.split(' '))
+            faults.map(|timed| timed.fault.kind()).into_iter().collect::<BTreeSet<_>>(),
+            SOURCE_KINDS.split(' ').collect::<BTreeSet<_>>()
         );
     }
 

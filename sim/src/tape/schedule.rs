@@ -63,7 +63,7 @@ fn replaceable(world: &World) -> impl Iterator<Item = (usize, usize)> + '_ {
 }
 
 fn disk_replace(rng: &Stream, world: &World, broker: usize) -> Fault {
-    let own = Vec::from_iter(replaceable(world).filter(|(of, _)| *of == broker));
+    let own: Vec<_> = replaceable(world).filter(|(of, _)| *of == broker).into_iter().collect();
     let (broker, dir) = *rng.pick(&if own.is_empty() { replaceable(world).collect() } else { own });
     Fault::DiskReplace { broker, dir, down_ms: rng.range(500..6_000) }
 }

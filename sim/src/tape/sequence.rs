@@ -105,13 +105,17 @@ fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
         Some(_) if subject.is_tiered(tape) => &OF_TIERS,
         Some(_) => &OF_TIERS[..2],
     };
-    let lots = Vec::from_iter(
-        classes.iter().chain(of_tiers).flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds)),
-    );
+    let lots: Vec<_> = classes
+        .iter()
+        .chain(of_tiers)
+        .flat_map(|(weight, kinds)| (0..*weight).map(move |_| *kinds))
+        .collect();
     loop {
-        let kinds = Vec::from_iter(
-            rng.pick(&lots).split(' ').filter(|kind| tape.world.permits(kind) && subject.permits(kind, tape)),
-        );
+        let kinds: Vec<_> = rng
+            .pick(&lots)
+            .split(' ')
+            .filter(|kind| tape.world.permits(kind) && subject.permits(kind, tape))
+            .collect();
         if !kinds.is_empty() {
             return rng.pick::<&str>(&kinds);
         }
@@ -212,11 +216,11 @@ impl Step {
             Target::Leader => (vec![0], Some(Role::Leader(log))),
             Target::Follower => (vec![0], Some(Role::Follower(log))),
             Target::Controller => (vec![0], Some(Role::Controller)),
-            Target::Others => (Vec::from_iter(1..count), Some(Role::Leader(log))),
+            Target::Others => ((1..count).collect::<Vec<_>>(), Some(Role::Leader(log))),
             Target::All if rng.chance(0.5) => {
                 ((0..count).filter(|it| rack(*it) == rack(subject.node)).collect(), None)
             }
-            Target::All | Target::InTurn => (Vec::from_iter(0..count), None),
+            Target::All | Target::InTurn => ((0..count).collect::<Vec<_>>(), None),
         };
         let fail_point = subject.fail_point(rng);
         let isolates = brokers.len() == 1 && rng.chance(0.6);
@@ -320,7 +324,7 @@ mod tests {
         };
         let mut pairs = BTreeSet::new();
         let mut met = BTreeSet::new();
-        for tape @ Tape { clients, world, .. } in &Vec::from_iter((0..3_000).map(Tape::draw)) {
+        for tape @ Tape { clients, world, .. } in &(0..3_000).map(Tape::draw).collect::<Vec<_>>() {
             pairs.extend(tape.faults.windows(2).filter_map(|pair| class(&pair[0]).zip(class(&pair[1]))));
             let has = [
                 clients.transactions.is_some(),

@@ -59,15 +59,17 @@ impl Subject {
             ),
             (Feature::Shares, &[share_plan::TOPIC, share_plan::TOPIC, SHARE_STATE_TOPIC], has_shares),
         ];
-        let mut tiered =
-            Vec::from_iter(clients.topics.iter().map(|topic| topic.name.as_str()).chain(txn_plan::TOPICS));
+        let mut tiered: Vec<_> =
+            clients.topics.iter().map(|topic| topic.name.as_str()).chain(txn_plan::TOPICS).collect();
         tiered.retain(|topic| tape.tiers(topic));
         let of_tiers = [(Feature::Tiers, &tiered[..], true); 3];
         let present = candidates.iter().chain(&of_tiers).filter(|(.., is_present)| *is_present);
-        let (feature, topic) = *rng.pick(&Vec::from_iter(
-            present.flat_map(|(feature, topics, _)| topics.iter().map(|topic| (*feature, *topic))),
-        ));
-        let mirrored = Vec::from_iter(tape.mirrored_topics());
+        let (feature, topic) = *rng.pick(
+            &present
+                .flat_map(|(feature, topics, _)| topics.iter().map(|topic| (*feature, *topic)))
+                .collect::<Vec<_>>(),
+        );
+        let mirrored: Vec<_> = tape.mirrored_topics().into_iter().collect();
         let (feature, topic) = match feature {
             Feature::Groups if world.is_source() => (Feature::Source, topic),
             _ if world.is_source() => (Feature::Source, any.as_str()),
@@ -166,8 +168,13 @@ impl Subject {
         };
         let reachable = KNOWN.iter().filter(|name| tape.world.store.is_some() || !name.contains("tier"));
         let reachable = reachable.filter(|name| tape.mirror.is_some() || !name.contains("mirror"));
-        rng.pick(&Vec::from_iter(reachable.filter(|name| parts.iter().any(|part| name.contains(part)))))
-            .to_string()
+        rng.pick(
+            &reachable
+                .filter(|name| parts.iter().any(|part| name.contains(part)))
+                .into_iter()
+                .collect::<Vec<_>>(),
+        )
+        .to_string()
     }
 
     fn client(&self, rng: &Stream, tape: &Tape) -> usize {
@@ -182,9 +189,13 @@ impl Subject {
             }
             _ => false,
         };
-        let own = Vec::from_iter(
-            tape.clients.clients.iter().filter(|client| is_own(&client.role)).map(|client| client.number),
-        );
+        let own: Vec<_> = tape
+            .clients
+            .clients
+            .iter()
+            .filter(|client| is_own(&client.role))
+            .map(|client| client.number)
+            .collect();
         if !own.is_empty() && rng.chance(OWN) {
             *rng.pick(&own)
         } else {

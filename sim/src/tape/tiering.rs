@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_tape_needs_its_store_until_tiering_is_removed() {
-        let tiered = Vec::from_iter((1..200).map(Tape::draw).filter(|tape| tape.world.store.is_some()));
+        let tiered: Vec<_> = (1..200).map(Tape::draw).filter(|tape| tape.world.store.is_some()).collect();
         assert!((25..55).contains(&tiered.len()), "{}", tiered.len());
         for mut tape in tiered {
             tape.world.store = None;

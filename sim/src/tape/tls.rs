@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn some_worlds_get_tls_later() {
-        let tapes = Vec::from_iter((0..1_000).map(Tape::draw).filter(|it| it.world.security.tls.is_some()));
+        let tapes: Vec<_> = (0..1_000).map(Tape::draw).filter(|it| it.world.security.tls.is_some()).collect();
         let later = tapes.iter().filter(|tape| tape.is_secured_later()).count();
         assert!((10..tapes.len() / 2).contains(&later), "{later}");
         assert!(tapes.into_iter().all(|tape| !tape.without_faults().is_secured_later()));

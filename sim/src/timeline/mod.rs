@@ -85,7 +85,7 @@ pub fn write_page(path: &Path, report: &Report, line: String) -> Result<()> {
 
 /// Reads the chart library from the source tree around this binary or the working directory, so that no build needs npm.
 fn library() -> Result<String> {
-    let places = Vec::from_iter([std::env::current_exe(), std::env::current_dir()].into_iter().flatten());
+    let places: Vec<_> = [std::env::current_exe(), std::env::current_dir()].into_iter().flatten().collect();
     let mut roots = places.iter().flat_map(|place| place.ancestors());
     roots.find_map(|root| fs::read_to_string(root.join(LIBRARY)).ok()).with_context(|| {
         format!("a page needs {LIBRARY}: in Norn's source tree, run `make chart` (needs npm), and then this command")

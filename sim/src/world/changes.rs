@@ -110,7 +110,7 @@ impl Moved {
             }
             clock::sleep(KNOWN_WITHIN / 4).await;
             let isr =
-                self.partition().map(|partition| Vec::from_iter(partition.isr.iter().map(|node| node.0)));
+                self.partition().map(|partition| partition.isr.iter().map(|node| node.0).collect::<Vec<_>>());
             if isr.as_deref() != Some(&nodes[..2]) {
                 return Err(format!(
                     "the ISR is {isr:?} while node {} is added at {BYTES_PER_S} bytes a second",
@@ -124,7 +124,7 @@ impl Moved {
     }
 
     async fn beside(mut self, down: Option<NodeId>, spare: Option<BrokerHost>) -> Result<(), String> {
-        let on = |node: i32| Vec::from_iter([node].into_iter().chain(down.map(|down| down.0)));
+        let on = |node: i32| [node].into_iter().chain(down.map(|down| down.0)).collect::<Vec<_>>();
         let first = on(self.nodes[0]);
         let second = on(self.nodes[1]);
         self.create(&first).await;
@@ -183,7 +183,7 @@ pub async fn check_without(
 
 /// The check `removal-lasts`. The invariant of that name and `stable` see what the returning nodes do to the others.
 pub async fn check_returns(hosts: &[BrokerHost]) -> Option<Finding> {
-    let removed = Vec::from_iter(hosts.iter().filter(|host| host.presence() == Presence::Removed));
+    let removed: Vec<_> = hosts.iter().filter(|host| host.presence() == Presence::Removed).collect();
     if removed.is_empty() {
         return None;
     }

@@ -86,7 +86,7 @@ fn judge(
     fault_log: &FaultLog,
 ) -> Option<Finding> {
     let start = replicas.iter().map(|(_, log)| log.start()).fold(observed.start, i64::max);
-    let values = Vec::from_iter(replicas.iter().map(|(broker, log)| (broker, last_values(log, start))));
+    let values: Vec<_> = replicas.iter().map(|(broker, log)| (broker, last_values(log, start))).collect();
     let different = stored::pairs(&values).find_map(|((first, one), (second, other))| {
         let key = one.keys().chain(other.keys()).find(|key| one.get(*key) != other.get(*key))?;
         let [one, other] = [one, other]
@@ -204,7 +204,7 @@ mod tests {
             ..Record::default()
         };
         let bytes =
-            build_batch(&Vec::from_iter(records.iter().map(record)), BatchOptions::default()).unwrap();
+            build_batch(&records.iter().map(record).collect::<Vec<_>>(), BatchOptions::default()).unwrap();
         let batches = vec![(BatchHeader::parse(&bytes).unwrap(), bytes)];
         ("broker".to_owned(), StoredLog { batches, ..StoredLog::default() })
     }

@@ -44,7 +44,7 @@ struct Answers(Vec<(Instant, Duration)>);
 
 impl Answers {
     fn p99(&self) -> Duration {
-        let mut latencies = Vec::from_iter(self.0.iter().map(|(_, latency)| *latency));
+        let mut latencies: Vec<_> = self.0.iter().map(|(_, latency)| *latency).collect();
         latencies.sort();
         latencies[latencies.len() * 99 / 100]
     }
@@ -66,7 +66,7 @@ fn in_world<F: Future<Output = ()> + Send + 'static>(
     let latency = Duration::from_micros(250)..Duration::from_micros(350);
     let net = NetConfig { latency, spike_probability: 0.0, ..NetConfig::default() };
     simulate(1, Options { net, ..Options::default() }, move || async move {
-        let brokers = Arc::new(Vec::from_iter((0..3).map(|index| broker(index, settings))));
+        let brokers = Arc::new((0..3).map(|index| broker(index, settings)).collect::<Vec<_>>());
         clock::sleep(Duration::from_secs(3)).await;
         let controller = brokers.iter().position(|broker| broker.monitor().unwrap().is_controller()).unwrap();
         let world = World { brokers, controller, second: (controller + 1) % 3, third: (controller + 2) % 3 };

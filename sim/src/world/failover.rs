@@ -173,7 +173,10 @@ pub async fn check(
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
             let wrong = go_on(tape.seed, (hosts, fault_log), lost, loss, waits).await.err();
             let detail = |wrong: &Finding| format!("{}, {}", wrong.detail, occasion(lost, loss, lost_at));
-            return Vec::from_iter(wrong.map(|wrong| Finding { detail: detail(&wrong), ..wrong }));
+            return wrong
+                .map(|wrong| Finding { detail: detail(&wrong), ..wrong })
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         Some((gap_max, Ok(Some(true)))) => {
             format!("{partition}: no acknowledgement for {gap:?} {when}; the limit is {gap_max:?}")

@@ -74,7 +74,7 @@ pub async fn check(
     let describe = |(table, len): (&Table, &usize)| {
         format!("{}, {}: {len} {}", node::name(table.node), table.owner, table.name)
     };
-    let named = Vec::from_iter(busy.0.iter().take(NAMED_MAX).map(describe)).join("; ");
+    let named = busy.0.iter().take(NAMED_MAX).map(describe).collect::<Vec<_>>().join("; ");
     let detail = format!("work is pending for {EMPTY_WITHIN:?} in an idle cluster: {named}");
     (!is_empty).then(|| Finding::new("idle-empty", detail))
 }
@@ -97,7 +97,7 @@ mod tests {
             let mut busy = Busy::now(|_| true);
             let mut look = || {
                 busy.look_again();
-                Vec::from_iter(busy.0.keys().map(|table| table.name))
+                busy.0.keys().map(|table| table.name).collect::<Vec<_>>()
             };
             assert_eq!(look(), ["permits", "reads", "requests"]);
             drop(permit);

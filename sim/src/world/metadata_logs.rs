@@ -125,7 +125,8 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
 /// Whether the others can do without the broker's metadata log: all serve with logs that can be read, and vote if they should.
 pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
     let others = || other_members(brokers, broker);
-    let processes = || Vec::from_iter(others().map(|other| other.monitor().map(|_| other.incarnation())));
+    let processes =
+        || others().map(|other| other.monitor().map(|_| other.incarnation())).into_iter().collect::<Vec<_>>();
     let before = processes();
     let node = broker as u64 + 1;
     for other in others() {
@@ -142,9 +143,11 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
 pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();
-    let racks = BTreeMap::from_iter(
-        brokers.iter().filter(|broker| broker.is_broker()).map(|broker| (broker.node(), rack_of(broker))),
-    );
+    let racks: BTreeMap<_, _> = brokers
+        .iter()
+        .filter(|broker| broker.is_broker())
+        .map(|broker| (broker.node(), rack_of(broker)))
+        .collect();
     let has_several = racks.values().any(|rack| rack.is_some() && Some(rack) != racks.values().next());
     let Some(reader) = brokers.iter().find(|broker| has_several && broker.is_running()) else { return false };
     let inspected = read_stored(reader, move |stored| {

@@ -66,9 +66,10 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
         // A replica may have copied what one has cleaned that has moved away since.
         let cleaned = fault_log.cleaned.get(&(topic.to_owned(), partition)).copied().unwrap_or_default();
         let cleaned_end = replicas.iter().map(|(_, log)| log.cleaned_end).fold(cleaned, i64::max);
-        let logs = Vec::from_iter(replicas.iter().map(|(broker, log)| {
-            (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end })
-        }));
+        let logs: Vec<_> = replicas
+            .iter()
+            .map(|(broker, log)| (broker, log, Batches { batches: log.keys_from(cleaned_end), end: log.end }))
+            .collect();
         for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
             let how = if fault_log.has_flipped(topic, partition) {
                 difference_beside(one, other, was_corrupted)
@@ -137,7 +138,7 @@ fn other_start(one: &Batches, other: &Batches) -> Option<String> {
 /// keep a replica from catching up.
 fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64) -> bool) -> Option<String> {
     let valid = |log: &Batches| {
-        BTreeSet::from_iter(log.batches.iter().copied().filter(|batch| !was_corrupted(batch.0)))
+        log.batches.iter().copied().filter(|batch| !was_corrupted(batch.0)).collect::<BTreeSet<_>>()
     };
     let one = valid(one);
     let other = valid(other);

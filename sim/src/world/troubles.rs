@@ -77,7 +77,7 @@ impl TroubleLog {
     pub fn for_checks(&self, image: &Image) -> Option<Troubles> {
         let offsets_partitions =
             image.topic_by_name("__consumer_offsets").map_or(1, |it| it.partition_count());
-        let courses = Vec::from_iter(self.courses.clone());
+        let courses: Vec<_> = self.courses.clone().into_iter().collect();
         (!courses.is_empty()).then_some(Troubles { courses, offsets_partitions })
     }
 
@@ -395,7 +395,7 @@ impl Sampler {
     /// Passes the troubles of nodes on.
     fn spread(&mut self, sample: &mut Sample, log: &FaultLog, image: &Image, now: Duration) {
         let hosts = self.hosts.clone();
-        let members = Vec::from_iter(hosts.iter().filter(|host| host.is_member()));
+        let members: Vec<_> = hosts.iter().filter(|host| host.is_member()).collect();
         let overdue = self.overdue(sample, log, &members, now);
         let of = |node: &NodeId| if Some(*node) == overdue { Duration::ZERO } else { sample.of_node(*node) };
         let voters = log.newest.voters();
@@ -412,18 +412,23 @@ impl Sampler {
                 OUTAGE
             };
         let slowest = |nodes: &mut dyn Iterator<Item = &NodeId>| nodes.map(of).fold(of_all, Duration::max);
-        let unfenced = Vec::from_iter(image.registrations().filter(|it| !it.fenced).map(|it| it.node));
+        let unfenced: Vec<_> =
+            image.registrations().filter(|it| !it.fenced).map(|it| it.node).into_iter().collect();
         let mut spread = vec![(Subject::Metadata, slowest(&mut unfenced.iter()))];
         let of_topic = |topic: &Topic| {
-            Vec::from_iter(topic.partitions().map(|(index, it)| {
-                let requested = log.troubles.requested.get(&(topic.id, index));
-                let requested = requested.filter(|last| last.partition_epoch == it.partition_epoch);
-                let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
-                // Corrupt records are met whenever they are read.
-                let delay =
-                    if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut awaited) };
-                (Subject::Partition(topic.name.to_string(), index.0), delay)
-            }))
+            topic
+                .partitions()
+                .map(|(index, it)| {
+                    let requested = log.troubles.requested.get(&(topic.id, index));
+                    let requested = requested.filter(|last| last.partition_epoch == it.partition_epoch);
+                    let mut awaited = it.isr.iter().chain(requested.into_iter().flat_map(|last| &last.isr));
+                    // Corrupt records are met whenever they are read.
+                    let delay =
+                        if log.has_flipped(&topic.name, index.0) { OUTAGE } else { slowest(&mut awaited) };
+                    (Subject::Partition(topic.name.to_string(), index.0), delay)
+                })
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         spread.extend(image.topics().flat_map(|topic| of_topic(topic)));
         for (subject, delay) in spread {
@@ -439,7 +444,7 @@ impl Sampler {
         members: &[&BrokerHost],
         now: Duration,
     ) -> Option<NodeId> {
-        let troubled = Vec::from_iter(members.iter().filter(|host| !sample.of_node(host.node()).is_zero()));
+        let troubled: Vec<_> = members.iter().filter(|host| !sample.of_node(host.node()).is_zero()).collect();
         let voters = log.newest.voters();
         let (since, node) = self.alone;
         self.alone = match troubled[..] {

@@ -31,7 +31,7 @@ fn image_variables(input: &[u8]) {
     let variable = |(name, value): (&str, &str)| {
         (format!("KAFKA_{}", name.trim().to_uppercase().replace('.', "_")), value.to_owned())
     };
-    let variables = Vec::from_iter(text.lines().filter_map(|line| line.split_once('=')).map(variable));
+    let variables: Vec<_> = text.lines().filter_map(|line| line.split_once('=')).map(variable).collect();
     let layers = with_image_variables(vec![], &variables, &|_| Ok(input.to_vec()));
     if let Ok(Ok((config, _))) = layers.map(Config::from_layers) {
         for error in review_variables(&config, &variables).err().unwrap_or_default() {

@@ -20,7 +20,7 @@ const API_VERSIONS: [u8; 2] = [0, 18];
 /// client that knows no password, and none but ApiVersions reaches a handler.
 pub fn sasl(input: &[u8]) {
     let Some((kind, input)) = input.split_first() else { return };
-    let mut frames = Vec::from_iter(input.split(|byte| *byte == NEXT_FRAME).map(Bytes::copy_from_slice));
+    let mut frames: Vec<_> = input.split(|byte| *byte == NEXT_FRAME).map(Bytes::copy_from_slice).collect();
     match usize::from(kind % 10) {
         8 => return texts(&String::from_utf8_lossy(input)),
         9 => {}

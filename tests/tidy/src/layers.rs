@@ -75,7 +75,7 @@ pub fn check_table(document: &str) -> Vec<Violation> {
 }
 
 fn layer_of(path: &[&str]) -> Option<usize> {
-    let contains = |module: &str| path.starts_with(&Vec::from_iter(module.split("::")));
+    let contains = |module: &str| path.starts_with(&module.split("::").collect::<Vec<_>>());
     LAYERS.iter().position(|(_, modules)| modules.split(' ').any(contains))
 }
 

@@ -58,7 +58,7 @@ pub(super) async fn handle(
         topics.push(ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
     for (moves, places) in moves.chunks(ITEMS_MAX).zip(places.chunks(ITEMS_MAX)) {
-        let changes = Vec::from_iter(moves.iter().map(|asked| change(&call, &image, asked)));
+        let changes: Vec<_> = moves.iter().map(|asked| change(&call, &image, asked)).collect();
         let reassign = Request::Reassign { moves: moves.to_vec(), may_change_factor };
         let mut results = ItemResults::from(controller.request(reassign, deadline).await);
         for (&(topic, partition), change) in places.iter().zip(changes) {

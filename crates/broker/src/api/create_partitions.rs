@@ -43,7 +43,7 @@ pub(super) async fn handle(
         Change::new(&call.client, format_args!("grow topic {} to {total} partitions", word(name)))
     };
     let mut changes =
-        Vec::from_iter(topics.iter().filter(|_| !request.validate_only).map(change)).into_iter();
+        topics.iter().filter(|_| !request.validate_only).map(change).collect::<Vec<_>>().into_iter();
     let mut item_results = if topics.is_empty() {
         ItemResults::Each(vec![].into_iter())
     } else {

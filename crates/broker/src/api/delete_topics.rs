@@ -59,7 +59,7 @@ pub(super) async fn handle(
         .collect();
     let ids: Vec<TopicId> = topics.iter().flatten().map(|topic| topic.id).collect();
     let change = |topic: &Arc<Topic>| Change::new(&call.client, format_args!("delete topic {}", topic.name));
-    let mut changes = Vec::from_iter(topics.iter().flatten().map(change)).into_iter();
+    let mut changes = topics.iter().flatten().map(change).collect::<Vec<_>>().into_iter();
     let mut deleted = delete(&call, controller, config, ids, deadline).await;
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();

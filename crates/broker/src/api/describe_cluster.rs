@@ -82,7 +82,7 @@ fn troubles(
     if scope.is_empty() {
         lines.extend(problems.of_cluster());
     }
-    let lines = Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, " ")));
+    let lines: Vec<_> = lines.iter().map(|line| line.replace(char::is_control, " ")).collect();
     let image = controller.image();
     let controllers = image.registrations().filter(|node| !node.is_broker());
     let controllers: Vec<_> = controllers

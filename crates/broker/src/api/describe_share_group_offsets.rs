@@ -208,7 +208,7 @@ async fn fill_lags(
             }
         }
     }
-    let keys = Vec::from_iter(started.keys().copied());
+    let keys: Vec<_> = started.keys().copied().collect();
     let mut readable = readable_offsets(controller, &keys, deadline.min(clock::now() + LAG_TIMEOUT)).await;
     // Only the whole state says which records behind the start offset are finished.
     let mut behind = vec![];

@@ -55,7 +55,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
     };
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
-        let mut changes = Vec::from_iter(partitions.iter().map(change)).into_iter();
+        let mut changes = partitions.iter().map(change).collect::<Vec<_>>().into_iter();
         let mut results = if election == Election::Preferred {
             ItemResults::Each(handover::elect_preferred(controller, partitions, deadline).await.into_iter())
         } else {

@@ -110,7 +110,7 @@ impl Loggers {
             "" => filter.to_string(),
             _ => format!("{target}={filter}"),
         });
-        (self.apply)(&Vec::from_iter(directives).join(","));
+        (self.apply)(&directives.into_iter().collect::<Vec<_>>().join(","));
         change.end_with(Ok(()))
     }
 }

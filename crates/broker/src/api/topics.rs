@@ -93,7 +93,7 @@ impl TopicCreator {
         };
         let change =
             |name: &String| Change::new(client, format_args!("create topic {} on demand", word(name)));
-        let changes = Vec::from_iter(names.iter().filter(|name| !is_internal(name)).map(change));
+        let changes: Vec<_> = names.iter().filter(|name| !is_internal(name)).map(change).collect();
         let (internal, names): (Vec<_>, Vec<_>) = names.into_iter().partition(is_internal);
         let (partitions, factor) = self.auto_created;
         let topics =

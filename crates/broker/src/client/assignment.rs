@@ -84,10 +84,9 @@ pub fn assign_ranges(
 ) -> BTreeMap<String, Vec<Partition>> {
     let mut assigned: BTreeMap<_, _> =
         subscriptions.keys().map(|member| (member.clone(), Vec::new())).collect();
-    for topic in BTreeSet::from_iter(subscriptions.values().flatten()) {
-        let members = Vec::from_iter(
-            subscriptions.iter().filter(|(_, topics)| topics.contains(topic)).map(|(id, _)| id),
-        );
+    for topic in subscriptions.values().flatten().collect::<BTreeSet<_>>() {
+        let members: Vec<_> =
+            subscriptions.iter().filter(|(_, topics)| topics.contains(topic)).map(|(id, _)| id).collect();
         let count = partitions_of(topic);
         let among = members.len() as i32;
         let first = |rank: i32| rank * (count / among) + rank.min(count % among);
@@ -129,9 +128,9 @@ mod tests {
                 all.extend(partitions);
             }
             all.sort();
-            let topics = BTreeSet::from_iter(subscriptions.values().flatten());
+            let topics: BTreeSet<_> = subscriptions.values().flatten().collect();
             let expected = topics.into_iter().flat_map(|topic| (0..count).map(move |index| (topic.clone(), index)));
-            prop_assert_eq!(all, Vec::from_iter(expected));
+            prop_assert_eq!(all, expected.into_iter().collect::<Vec<_>>());
         }
     }
 }

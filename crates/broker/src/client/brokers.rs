@@ -129,7 +129,7 @@ impl<S: Borrow<Connector>> Client<S> {
     /// Requests the brokers, and returns their node ids.
     pub async fn brokers(&mut self) -> Result<Vec<i32>, ClientError> {
         let response = self.metadata(&brokers_request()).await?;
-        let mut ids = Vec::from_iter(response.brokers.iter().map(|broker| broker.node_id.0));
+        let mut ids: Vec<_> = response.brokers.iter().map(|broker| broker.node_id.0).collect();
         ids.sort_unstable();
         Ok(ids)
     }

@@ -129,7 +129,7 @@ async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>,
     match ErrorCode::try_from_code(response.error_code) {
         None => {}
         Some(ErrorCode::UnsupportedSaslMechanism) if !response.mechanisms.is_empty() => {
-            let offered = Vec::from_iter(response.mechanisms.iter().map(|name| name.as_str())).join(", ");
+            let offered = response.mechanisms.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             return Err(failed(LoginError::Mechanism { mechanism, offered }));
         }
         Some(_) => return Err(failed(LoginError::NoSasl)),

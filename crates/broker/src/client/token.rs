@@ -104,7 +104,10 @@ impl ClientCredentials {
         ];
         let fields =
             fields.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", url_encoded(value?))));
-        Form { authorization: format!("Basic {}", self.basic()), body: Vec::from_iter(fields).join("&") }
+        Form {
+            authorization: format!("Basic {}", self.basic()),
+            body: fields.into_iter().collect::<Vec<_>>().join("&"),
+        }
     }
 
     fn basic(&self) -> String {

@@ -186,7 +186,7 @@ mod tests {
     fn a_file_has_named_sections_with_several_modules() {
         let text = "// users\nKafkaServer {\n  A required\n  user_a=\"1\";\n  B optional;\n};\nClient { };\n";
         let sections = parse_file(text).unwrap();
-        assert_eq!(Vec::from_iter(sections.keys()), ["Client", "KafkaServer"]);
+        assert_eq!(sections.keys().collect::<Vec<_>>(), ["Client", "KafkaServer"]);
         assert_eq!(options(&sections["KafkaServer"][0]), [("user_a", "1")]);
         assert_eq!(sections["KafkaServer"][1].class, "B");
     }

@@ -49,7 +49,7 @@ impl Scope {
             scopes.push(Scope::of_listener(listener));
             scopes
         };
-        let mut found = Vec::from_iter(listeners.iter().flat_map(of_one));
+        let mut found: Vec<_> = listeners.iter().flat_map(of_one).collect();
         found.retain(|scope| with_dots(&scope.prefix()) == with_dots(prefix));
         let Some(first) = found.first().cloned() else {
             return Err("no listener in listeners or listener.security.protocol.map has this name, or no SASL mechanism".to_owned());

@@ -159,7 +159,7 @@ pub(super) fn check(
     warnings: &mut Vec<Warning>,
     errors: &mut Vec<ConfigError>,
 ) {
-    let mut found = Vec::from_iter(TlsSettings::of(values).err());
+    let mut found: Vec<_> = TlsSettings::of(values).err().into_iter().collect();
     let mut notes = vec![];
     for Listener { name, .. } in listeners {
         match TlsSettings::of_listener(values, name) {

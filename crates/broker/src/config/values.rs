@@ -91,7 +91,7 @@ impl Values {
         names.extend(self.list("controller.listener.names").iter().map(|name| name.to_ascii_uppercase()));
         names.extend(listeners.into_iter().map(|listener| listener.name));
         names.extend(map.unwrap_or_default().into_iter().map(|(name, _)| name));
-        Vec::from_iter(names)
+        names.into_iter().collect::<Vec<_>>()
     }
 
     /// Returns a warning if the same source already contains the setting.

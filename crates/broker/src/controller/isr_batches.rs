@@ -107,7 +107,8 @@ mod tests {
                 send,
             )
         };
-        for (index, outcome) in join_all(Vec::from_iter((0..count).map(alter))).await.into_iter().enumerate()
+        for (index, outcome) in
+            join_all((0..count).map(alter).collect::<Vec<_>>()).await.into_iter().enumerate()
         {
             assert_eq!(outcome, [AlterOutcome::Committed, AlterOutcome::Rejected][index % 2]);
         }

@@ -217,7 +217,7 @@ async fn start_partitions(
     let board = Arc::<Board>::default();
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
-    let stalls = Vec::from_iter(dirs.dirs.iter().map(|_| DirStalls::default()));
+    let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();
     let metadata_dir_stalls = stalls[0].clone();
     let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
     let suspected = Arc::new(tokio::sync::Notify::new());

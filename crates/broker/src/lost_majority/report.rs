@@ -42,7 +42,7 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
     let node = NodeId(config.node_id);
     let cluster_id = cluster_id(config).await?;
     data_dirs::open_all(config, open).await?;
-    let mut problems = Vec::from_iter(open.unavailable.iter().map(|(_, reason)| reason.clone()));
+    let mut problems: Vec<_> = open.unavailable.iter().map(|(_, reason)| reason.clone()).collect();
     let disk = open.dirs[0].disk().clone();
     let log_id = open.dirs[0].meta().quorum_id();
     let (metadata, members) = match read_metadata(&disk).await {
@@ -79,7 +79,7 @@ async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
             Err(error) => return Err(error.into()),
         }
     }
-    let dirs = Vec::from_iter(paths.iter().map(|path| path.display().to_string()));
+    let dirs: Vec<_> = paths.iter().map(|path| path.display().to_string()).collect();
     Err(RecoveryError::NoData { dirs: dirs.join(",") })
 }
 
@@ -110,10 +110,10 @@ async fn read_logs(
     image: &Image,
     problems: &mut Vec<String>,
 ) -> Vec<FoundLog> {
-    let all = Vec::from_iter(dirs_of_logs);
+    let all: Vec<_> = dirs_of_logs.into_iter().collect();
     let mut logs = vec![];
     for some in all.chunks(OPEN_LOGS_MAX) {
-        let reads = Vec::from_iter(some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)));
+        let reads: Vec<_> = some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)).collect();
         let ends = join_all(reads).await;
         for ((log, _), end) in some.iter().zip(ends) {
             let end = end.map_err(|error| problems.push(format!("{log} cannot be opened: {error}"))).ok();

@@ -114,7 +114,7 @@ async fn plan(dir: &OlderDir, is_first: bool, used: &[UsedDir]) -> Result<Plan, 
         }
         _ => {}
     }
-    let directories = Vec::from_iter(used.iter().map(|dir| dir.meta.directory_id));
+    let directories: Vec<_> = used.iter().map(|dir| dir.meta.directory_id).collect();
     let node = Node { id: NodeId(meta.node_id), cluster_id, directories: &directories };
     let directory_of = |topic: &str, topic_id: TopicId, index: PartitionIndex| {
         let log = |topic_id| LogId { topic: topic.into(), partition: index.0, topic_id };

@@ -80,7 +80,8 @@ impl Meter {
             let report = controller.calls().call(other.node, UsageRequest {}, deadline).await.ok()?;
             Some((other.node, report.into_report()))
         });
-        let mut usage = Usage(join_all(Vec::from_iter(reports)).await.into_iter().flatten().collect());
+        let mut usage =
+            Usage(join_all(reports.into_iter().collect::<Vec<_>>()).await.into_iter().flatten().collect());
         usage.0.insert(own, self.report().await);
         usage
     }

@@ -99,9 +99,12 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
         }
         let failure = ask(controller, request).await.err();
         failures
-            .retry_after(Vec::from_iter(
-                failure.map(|failure| format!("replicas cannot move now: {failure}")),
-            ))
+            .retry_after(
+                failure
+                    .map(|failure| format!("replicas cannot move now: {failure}"))
+                    .into_iter()
+                    .collect::<Vec<_>>(),
+            )
             .await;
     }
 }

@@ -22,7 +22,7 @@ const PARTITIONS_AT_ONCE: usize = 2000;
 
 impl Handler<HighWatermarks> for PartitionService {
     async fn handle(&self, asked: HighWatermarks, _: Instant) -> Answer<HighWatermarks> {
-        let asked = Vec::from_iter(asked.partitions.iter().filter_map(PartitionValue::id));
+        let asked: Vec<_> = asked.partitions.iter().filter_map(PartitionValue::id).collect();
         let led = self.table().readable_offsets(&asked).into_iter();
         let (partitions, log_starts) =
             led.map(|(id, offsets)| (PartitionValue::new(id, offsets.end.0), offsets.start.0)).unzip();

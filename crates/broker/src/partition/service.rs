@@ -48,7 +48,7 @@ impl PartitionService {
 
 impl Handler<AwaitLeadersRequest> for PartitionService {
     async fn handle(&self, asked: AwaitLeadersRequest, deadline: Instant) -> Answer<AwaitLeadersRequest> {
-        let topics = Vec::from_iter(asked.topics.iter().filter_map(|id| topic_id(id)));
+        let topics: Vec<_> = asked.topics.iter().filter_map(|id| topic_id(id)).collect();
         let mut images = self.controller.images();
         let led = async {
             if images.wait_for(|image| image.applied() >= asked.applied).await.is_ok() {

@@ -32,8 +32,8 @@ pub(crate) async fn greet_once(
 ) -> Vec<Hello> {
     let greeting = Greeting::question(hello, own);
     let deadline = clock::now() + GREETING_TIMEOUT;
-    let questions =
-        Vec::from_iter(others.iter().map(|other| greeting.send(transport, other, Purpose::Raft, deadline)));
+    let questions: Vec<_> =
+        others.iter().map(|other| greeting.send(transport, other, Purpose::Raft, deadline)).collect();
     let answers = task::wait(|| "the answers of other nodes".into(), join_all(questions)).await;
     answers.into_iter().flatten().map(|(answer, ..)| answer.hello).collect()
 }

@@ -59,7 +59,7 @@ impl PeerContext {
                 let endpoint = self.place_of(&member, None);
                 self.ask_for(member, named, endpoint)
             });
-            found = join_all(Vec::from_iter(disputed)).await;
+            found = join_all(disputed.into_iter().collect::<Vec<_>>()).await;
             let has_other_peers = found.iter().any(|(found, ..)| *found == Found::Nobody);
             evident = self.evident_copy(greeting, has_other_peers);
         }

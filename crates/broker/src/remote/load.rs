@@ -170,9 +170,9 @@ impl Load {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         let check = move || {
             let all = pieces.into_iter().zip(parts).zip(charges);
-            Vec::from_iter(
-                all.map(|(((key, piece), part), charge)| (key, checked(&name, piece, &part, charge))),
-            )
+            all.map(|(((key, piece), part), charge)| (key, checked(&name, piece, &part, charge)))
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let entries =
             if bytes > CHECKED_HERE_MAX { task::blocking("check an object", check).await } else { check() };

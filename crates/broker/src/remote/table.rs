@@ -187,7 +187,8 @@ impl<V: Clone> Table<V> {
     pub fn begin(&mut self, key: Key, offset: Offset, bytes: u64) {
         self.drop_predecessors(key.source);
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
-        let replaced = Vec::from_iter(hiding).into_iter().filter_map(|other| self.remove(other));
+        let replaced =
+            hiding.into_iter().collect::<Vec<_>>().into_iter().filter_map(|other| self.remove(other));
         let failures = replaced.map(|entry| entry.failures).max_by_key(|it| it.count).unwrap_or_default();
         let state = State::Loading { waiters: vec![], asked_at: None, was_evicted_unread: false };
         self.insert(key, Entry { state, bytes, failures, rank: None });
@@ -200,7 +201,12 @@ impl<V: Clone> Table<V> {
         let earliest = Source { epoch: LeaderEpoch(i32::MIN), generation: 0, ..source };
         let earlier = self.entries.range(lowest(earliest)..lowest(source));
         // A search that began before the change still waits for its load.
-        for key in Vec::from_iter(earlier.filter(|(_, entry)| entry.rank.is_some()).map(|(key, _)| *key)) {
+        for key in earlier
+            .filter(|(_, entry)| entry.rank.is_some())
+            .map(|(key, _)| *key)
+            .into_iter()
+            .collect::<Vec<_>>()
+        {
             self.remove(key);
         }
     }

@@ -59,6 +59,6 @@ mod tests {
         unread.add(2, now + REMEMBERED_FOR / 2);
         assert!(!unread.take(3, later));
         unread.add(0, later);
-        assert_eq!(Vec::from_iter(unread.evicted_at.into_keys()), [0, 2]);
+        assert_eq!(unread.evicted_at.into_keys().collect::<Vec<_>>(), [0, 2]);
     }
 }

@@ -205,7 +205,7 @@ mod tests {
             let bytes = build_batch(&[record], BatchOptions::default()).unwrap();
             (Batch::split_all(bytes).unwrap().remove(0), Offset(offset))
         };
-        let batches = Vec::from_iter(lengths.iter().zip(0..).map(batch));
+        let batches: Vec<_> = lengths.iter().zip(0..).map(batch).collect();
         let mut written = vec![];
         log.append_showing(&batches, EPOCH, Some(1234), Some(&mut written)).await.unwrap();
         let stored = written[0].file.read_at(0, log.view().size() as usize).await.unwrap();

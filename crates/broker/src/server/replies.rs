@@ -454,7 +454,7 @@ mod tests {
             std::fs::write(root.path().join("f"), [0; 100]).unwrap();
             let file = Disk::open(root.path()).unwrap().open_file("f", Open::Read).await.unwrap();
             let memory = Budget::new("memory", 1000);
-            let copies = Vec::from_iter((0..20).filter_map(|_| read_if_cached(&file, 0, 100, &memory)));
+            let copies: Vec<_> = (0..20).filter_map(|_| read_if_cached(&file, 0, 100, &memory)).collect();
             // Not each file system can say what is cached.
             let expected = if file.read_cached(0, 100).is_some() { 5 } else { 0 };
             assert_eq!((copies.len(), memory.in_flight()), (expected, 100 * expected as u64));

@@ -264,7 +264,7 @@ impl Copier<'_> {
         (next.partitions, next.replication_factor, next.configs) = describe(&now.topic);
         next.topic = now.topic.name.to_string();
 
-        let mut spans = Vec::from_iter(next.objects.iter().map(Span::of));
+        let mut spans: Vec<_> = next.objects.iter().map(Span::of).collect();
         let local = spans_from(&now.view.log, next.end).await;
         spans.extend(local);
         let start = now.total.expired(&spans, next.written_ms, next.end.min(now.view.high_watermark));

@@ -104,7 +104,7 @@ impl Store {
     /// An empty manifest with the origins of the newest readable one among `names`. Nothing else knows what a restore has taken over.
     pub async fn empty_manifest(&self, prefix: &Prefix, names: &[String]) -> Result<Manifest, TierError> {
         let empty = Manifest::new(prefix.clone(), Offset::ZERO);
-        let mut ids = Vec::from_iter(names.iter().filter_map(|name| manifest_id(name)));
+        let mut ids: Vec<_> = names.iter().filter_map(|name| manifest_id(name)).collect();
         ids.sort_unstable();
         while let Some(id) = ids.pop() {
             match self.manifest(prefix, id).await {

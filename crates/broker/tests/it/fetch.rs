@@ -255,7 +255,7 @@ fn a_waiting_fetch_reads_only_the_partition_that_has_changed() {
         }
         let before = reopens();
         // The index alone finds offset 0. Offset 1 needs a read.
-        let partitions = Vec::from_iter((0..PARTITIONS).map(|index| (Topic::Name("t"), index, 1)));
+        let partitions: Vec<_> = (0..PARTITIONS).map(|index| (Topic::Name("t"), index, 1)).collect();
         consumer.send(12, &fetch(LONG, &partitions).with_min_bytes(50_000)).await;
         let deadline = clock::now() + AT_ONCE;
         while reopens() - before < PARTITIONS / 2 {

@@ -319,9 +319,11 @@ fn an_operator_finds_and_aborts_a_transaction_but_cannot_commit_it() {
             let markers = vec![marker.clone().with_transaction_result(is_commit)];
             let response = client.ask(1, &WriteTxnMarkersRequest::default().with_markers(markers)).await;
             assert_eq!(
-                Vec::from_iter(
-                    response.markers[0].topics[0].partitions.iter().map(|partition| partition.error_code)
-                ),
+                response.markers[0].topics[0]
+                    .partitions
+                    .iter()
+                    .map(|partition| partition.error_code)
+                    .collect::<Vec<_>>(),
                 errors
             );
             let described = client.ask(0, &describe).await;

@@ -22,7 +22,7 @@ pub(super) fn horizon(passed: &[Passed], now: Millis, retention_ms: i64) -> Offs
 /// Adds that all replicas have cleaned up to `offset` by now.
 pub(super) fn with_passed(passed: &[Passed], offset: Offset, now: Millis, retention_ms: i64) -> Vec<Passed> {
     let horizon = horizon(passed, now, retention_ms);
-    let mut passed = Vec::from_iter(passed.iter().copied().filter(|(earlier, _)| *earlier >= horizon));
+    let mut passed: Vec<_> = passed.iter().copied().filter(|(earlier, _)| *earlier >= horizon).collect();
     passed.push((offset, now.0));
     if passed.len() > PASSED_MAX {
         // The offsets of a removed entry wait for the time of the next. The first entry stays, since it may be the horizon.

@@ -101,7 +101,8 @@ impl Log {
 
     /// The last record of each key that is not deleted.
     fn table(&self) -> Vec<Record> {
-        let last = BTreeMap::from_iter(self.records().into_iter().map(|record| (record.key.clone(), record)));
+        let last: BTreeMap<_, _> =
+            self.records().into_iter().map(|record| (record.key.clone(), record)).collect();
         last.into_values().filter(|record| record.value.is_some()).collect()
     }
 
@@ -143,11 +144,14 @@ impl Log {
 }
 
 fn data(at: Offset, producer: i64, records: &[(u8, bool)], compression: Compression) -> Batch {
-    let records = Vec::from_iter(records.iter().map(|(key, is_deleted)| Record {
-        key: Some(Bytes::from(vec![0, 0, 0, *key])),
-        value: (!is_deleted).then(|| Bytes::from(at.to_string())),
-        ..Record::default()
-    }));
+    let records: Vec<_> = records
+        .iter()
+        .map(|(key, is_deleted)| Record {
+            key: Some(Bytes::from(vec![0, 0, 0, *key])),
+            value: (!is_deleted).then(|| Bytes::from(at.to_string())),
+            ..Record::default()
+        })
+        .collect();
     let options = BatchOptions {
         compression,
         producer_id: ProducerId(producer),
@@ -183,7 +187,7 @@ proptest! {
         }
         log.aborted = Aborted::default();
         prop_assert_eq!(log.records().len(), written.table().len());
-        let headers = Vec::from_iter(log.batches.iter().map(|batch| batch.header));
+        let headers: Vec<_> = log.batches.iter().map(|batch| batch.header).collect();
         prop_assert!(headers.iter().all(|header| header.is_control() || !header.is_transactional()));
         prop_assert!(headers.iter().all(|header| !header.producer_id.is_some() || live.contains(&header.producer_id)));
         prop_assert!(live.iter().all(|id| log.last_batches(*id, true, 2).len() < 2));

@@ -50,8 +50,8 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
     acls.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
     // A mirror's copy becomes a local ACL, which stays when the source removes it.
     let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
-    let mut records =
-        Vec::from_iter(copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })));
+    let mut records: Vec<_> =
+        copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })).into_iter().collect();
     let new: BTreeSet<Acl> = acls.into_iter().filter(|acl| !image.acls().contains(acl)).collect();
     let present = image.acls().len();
     let added = new.len();

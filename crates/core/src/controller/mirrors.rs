@@ -246,7 +246,7 @@ fn configure(
     let (resource, changes) =
         topic_changes(config, draft.image(), &topic.name, &Wanted::Edited(edits.collect()))?;
     let record = |ConfigChange { name, value }| Record::Config { resource, name, value };
-    Ok(draft.write(&Vec::from_iter(changes.into_iter().map(record)))?)
+    Ok(draft.write(&changes.into_iter().map(record).collect::<Vec<_>>())?)
 }
 
 /// Local ACLs stay as they are, also where the source has the same.
@@ -261,9 +261,9 @@ fn replace_acls(
     let is_grant = |acl: &Acl| acl.permission == Permission::Allow;
     // Denials come first and go last, so that no batch in between allows what neither set does.
     let added = added.into_iter().filter(|acl| !image.acls().contains(acl));
-    let added = BTreeSet::from_iter(added.map(|acl| (is_grant(&acl), acl)));
+    let added: BTreeSet<_> = added.map(|acl| (is_grant(&acl), acl)).into_iter().collect();
     let removed = removed.into_iter().filter(|acl| image.mirror_of_acl(acl) == Some(mirror));
-    let removed = BTreeSet::from_iter(removed.map(|acl| (!is_grant(&acl), acl)));
+    let removed: BTreeSet<_> = removed.map(|acl| (!is_grant(&acl), acl)).into_iter().collect();
     let present = image.acls().len() - removed.len();
     if present + added.len() > ACLS_MAX {
         return Err(AclError::TooMany { present, added: added.len() }.into());

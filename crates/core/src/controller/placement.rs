@@ -91,7 +91,7 @@ impl Placement {
         for (_, partition) in grown.into_iter().flat_map(Topic::partitions) {
             scratch.count_for_topic(&partition.replicas);
         }
-        let mut assigned = Vec::from_iter((0..partitions).map(|_| scratch.next(factor)));
+        let mut assigned: Vec<_> = (0..partitions).map(|_| scratch.next(factor)).collect();
         // Without racks, slightly unequal shares serve to even out the totals of the brokers.
         let totals = || self.active().map(|(_, load)| load.replicas.all);
         let has_racks = self.active().any(|(_, load)| load.rack.is_some());
@@ -117,7 +117,7 @@ impl Placement {
         // First followers move last, since their turns spread the leaderships of a broker that fails.
         for fixed in [2, 1] {
             let mut visited = BTreeSet::new();
-            for node in Vec::from_iter(self.active().map(|(node, _)| node)) {
+            for node in self.active().map(|(node, _)| node).into_iter().collect::<Vec<_>>() {
                 while self.brokers[&node].of_topic.all > share && !visited.contains(&node) {
                     if self.pass_on(node, assigned, (share, fixed), &mut visited) {
                         visited.clear();

@@ -381,7 +381,8 @@ pub(super) fn grow(
     bounds::check_partitions(image, &assignments)?;
     check_capacity(image, capacity, &assignments)?;
     let mut placed = placement.clone();
-    let mut records = Vec::from_iter(new_partitions(image, topic.id, first, &assignments, &mut placed));
+    let mut records: Vec<_> =
+        new_partitions(image, topic.id, first, &assignments, &mut placed).into_iter().collect();
     records.extend(tiers::growth(image, topic, asked.total));
     draft.write(&records)?;
     *placement = placed;
@@ -400,8 +401,8 @@ pub(super) fn delete_topics(
         if !config.change_internal_topics {
             protect_from_deletion(topic)?;
         }
-        let records =
-            Vec::from_iter(tiers::deletion(topic).into_iter().chain([Record::RemoveTopic { id: *id }]));
+        let records: Vec<_> =
+            tiers::deletion(topic).into_iter().chain([Record::RemoveTopic { id: *id }]).collect();
         meter.charge(draft, |draft| draft.write(&records))
     };
     Response::Items(ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect())

@@ -97,7 +97,11 @@ mod tests {
                 all.extend(part);
                 after = last;
             }
-            assert_eq!(Vec::from_iter(all.iter().map(|it| it.offset.0)), [0, 2, 3, 4, 5], "{most} at once");
+            assert_eq!(
+                all.iter().map(|it| it.offset.0).collect::<Vec<_>>(),
+                [0, 2, 3, 4, 5],
+                "{most} at once"
+            );
         }
     }
 }

@@ -78,33 +78,36 @@ impl ClassicGroup {
             // A static member that returns with other topics begins no generation, as in Kafka.
             subscribed_topics: _,
         } = self;
-        let members = Vec::from_iter(members.iter().map(|member| {
-            let Member {
-                id,
-                instance_id,
-                client_id,
-                client_host,
-                session_timeout_ms,
-                rebalance_timeout_ms,
-                assignment,
-                // Only that of the generation is stored.
-                protocols: _,
-                is_new: _,
-                awaiting_join: _,
-                awaiting_sync: _,
-            } = member;
-            let metadata = member.metadata(protocol.as_deref().unwrap_or_default());
-            (
-                id,
-                instance_id,
-                client_id,
-                client_host,
-                session_timeout_ms,
-                rebalance_timeout_ms,
-                assignment,
-                metadata,
-            )
-        }));
+        let members: Vec<_> = members
+            .iter()
+            .map(|member| {
+                let Member {
+                    id,
+                    instance_id,
+                    client_id,
+                    client_host,
+                    session_timeout_ms,
+                    rebalance_timeout_ms,
+                    assignment,
+                    // Only that of the generation is stored.
+                    protocols: _,
+                    is_new: _,
+                    awaiting_join: _,
+                    awaiting_sync: _,
+                } = member;
+                let metadata = member.metadata(protocol.as_deref().unwrap_or_default());
+                (
+                    id,
+                    instance_id,
+                    client_id,
+                    client_host,
+                    session_timeout_ms,
+                    rebalance_timeout_ms,
+                    assignment,
+                    metadata,
+                )
+            })
+            .collect();
         (generation, protocol_type, protocol, leader, members, static_members)
     }
 }

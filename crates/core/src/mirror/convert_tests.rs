@@ -64,7 +64,7 @@ impl Source {
     /// As Kafka does, it sends one whole batch and ends within a later one.
     fn fetch(&self, offset: Offset, bytes: usize) -> Fetched {
         let rest = self.batches.iter().filter(|batch| batch.header.next_offset() > offset);
-        let rest = Vec::from_iter(rest.map(|batch| batch.bytes.clone()));
+        let rest: Vec<_> = rest.map(|batch| batch.bytes.clone()).into_iter().collect();
         let mut records = rest.concat();
         records.truncate(bytes.max(rest[0].len()));
         let aborted = self.aborted.iter().filter(|(.., marker)| *marker >= offset);
@@ -123,7 +123,7 @@ proptest! {
 
     #[test]
     fn a_mirror_has_the_committed_records_however_the_responses_end(source in source(), start in 0..6_i64, bytes in 0..600_usize) {
-        let expected = Vec::from_iter(source.committed.iter().filter(|record| record.offset.0 >= start).cloned());
+        let expected: Vec<_> = source.committed.iter().filter(|record| record.offset.0 >= start).cloned().collect();
         prop_assert_eq!(source.copy(Offset(start), bytes), expected);
     }
 }
@@ -184,7 +184,10 @@ fn the_logs_of_kafka_give_the_records_that_its_consumers_read() {
         for bytes in [0, 300, usize::MAX] {
             let copied = source.copy(Offset::ZERO, bytes).into_iter();
             assert_eq!(
-                Vec::from_iter(copied.map(|it| (it.offset, it.timestamp, text(it.key), text(it.value)))),
+                copied
+                    .map(|it| (it.offset, it.timestamp, text(it.key), text(it.value)))
+                    .into_iter()
+                    .collect::<Vec<_>>(),
                 records
             );
         }

@@ -129,7 +129,7 @@ pub fn halt_reason(listing: &Listing, topic: &Topic) -> Option<&'static str> {
 /// The value that a setting of the source gets here, if it is copied.
 pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
     let def = TOPIC_CONFIGS.get(name).ok()?;
-    let value = String::from_iter(value.chars().take(VALUE_CHARS_MAX));
+    let value: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_optional = OPTIONAL_SETTINGS.contains(&name) && is_own && def.check(&value).is_ok();
     (COPIED_SETTINGS.contains(&name) || is_optional).then(|| def.canonical(&value))
 }

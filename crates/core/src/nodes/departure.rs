@@ -66,7 +66,7 @@ pub fn check_removal(
             listed(staying)
         )
     });
-    Ok(Vec::from_iter(warning))
+    Ok(warning.into_iter().collect::<Vec<_>>())
 }
 
 /// A setting that gives new topics their number of replicas.

@@ -42,7 +42,7 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
             .find(|partition| (partition.topic, partition.index) == (planned.topic, planned.index));
         let partition = partition.unwrap();
         assert_eq!(partition.replicas, planned.from);
-        assert_eq!(BTreeSet::from_iter(&planned.to).len(), planned.to.len(), "{planned:?}");
+        assert_eq!(planned.to.iter().collect::<BTreeSet<_>>().len(), planned.to.len(), "{planned:?}");
         let factor = layout.factors.get(&planned.topic).copied().unwrap_or(0).max(planned.from.len());
         assert!((planned.from.len()..=factor).contains(&planned.to.len()), "{planned:?}");
         for node in planned.added() {
@@ -234,7 +234,7 @@ fn brokers_that_share_one_full_disk_are_balanced_too() {
 #[test]
 fn each_obstacle_is_named() {
     let obstacles =
-        |layout: &Layout| Vec::from_iter(plan(layout, false).stranded.iter().map(|it| it.obstacle));
+        |layout: &Layout| plan(layout, false).stranded.iter().map(|it| it.obstacle).collect::<Vec<_>>();
     let mut layout = founded(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
     assert_eq!(obstacles(&layout), [Obstacle::NoBroker]);
     layout

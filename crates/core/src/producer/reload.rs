@@ -50,10 +50,10 @@ impl Transactions {
     fn compare_with_replay(&self, replayed: &Transactions, from: Offset) -> Result<(), String> {
         let open = |all: &Transactions| {
             let open = all.open.iter().filter(|(_, open)| open.last >= from);
-            BTreeMap::from_iter(open.map(|(id, open)| ((*id, open.last), open.first)))
+            open.map(|(id, open)| ((*id, open.last), open.first)).into_iter().collect::<BTreeMap<_, _>>()
         };
         let aborted = |all: &Transactions| {
-            BTreeMap::from_iter(all.aborted.iter().map(|it| ((it.producer_id, it.marker), it.first)))
+            all.aborted.iter().map(|it| ((it.producer_id, it.marker), it.first)).collect::<BTreeMap<_, _>>()
         };
         let kinds = [
             ("the first offset of an open transaction", open(self), open(replayed)),

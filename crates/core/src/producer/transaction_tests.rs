@@ -134,7 +134,7 @@ fn the_batches_of_a_producer_wait_in_order_and_within_a_bound() {
     let mut waiting = Unverified::default();
     let accepted = (0..1000).take_while(|n| waiting.push(ProducerId(1), *n).is_ok()).count();
     assert_eq!((accepted, waiting.push(ProducerId(2), 7)), (64, Ok(())));
-    assert_eq!(waiting.take(ProducerId(1)), Vec::from_iter(0..64));
+    assert_eq!(waiting.take(ProducerId(1)), (0..64).collect::<Vec<_>>());
     assert_eq!((waiting.len(), waiting.has(ProducerId(1)), waiting.take_all()), (1, false, vec![7]));
 }
 
@@ -202,7 +202,10 @@ fn a_corrupt_marker_leaves_its_transaction_in_doubt_and_not_the_next() {
     end(&mut table, marker(1, 0, false));
     let table = ProducerTable::decode(&table.encode()).unwrap();
     let transactions = table.transactions();
-    assert_eq!(Vec::from_iter(transactions.in_doubt()), [Unread { from: Offset(0), at: Offset(1) }]);
+    assert_eq!(
+        transactions.in_doubt().into_iter().collect::<Vec<_>>(),
+        [Unread { from: Offset(0), at: Offset(1) }]
+    );
     assert_eq!(
         [0, 2].map(|at| transactions.aborted().by_producer().contains(ProducerId(1), Offset(at))),
         [false, true]
@@ -236,7 +239,7 @@ fn outcome(log: &[Logged], at: usize) -> Option<(usize, bool)> {
 /// What a consumer gets of `from..to`, if it filters as Kafka's clients do.
 fn consume(log: &[Logged], table: &ProducerTable, from: usize, to: usize) -> Vec<usize> {
     let listed = table.transactions().aborted().overlapping(Offset(from as i64), Offset(to as i64));
-    let mut listed = Vec::from_iter(listed);
+    let mut listed: Vec<_> = listed.into_iter().collect();
     let mut skipped = std::collections::BTreeSet::new();
     let is_delivered = |at: &usize| {
         let (header, marker) = log[*at];

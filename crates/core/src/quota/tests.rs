@@ -223,7 +223,7 @@ proptest! {
         let limit = limit(QuotaKind::Produce, 1000.0, "c");
         let mut next = vec![Duration::ZERO; sizes.len()];
         let end = 3000 * SECOND;
-        let mut turns = Vec::from_iter(sizes.iter().map(|_| None));
+        let mut turns: Vec<_> = sizes.iter().map(|_| None).collect();
         let mut sent = 0.0;
         while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
             let now = next[at];

@@ -115,9 +115,9 @@ impl Plan {
         // A second scan may skip the records in which the first has found corruption.
         let ends = |report: &Report| {
             let kept = report.logs.iter().filter(|log| !strays.contains(&(log.topic_id, log.partition)));
-            Vec::from_iter(
-                kept.map(|log| (log.topic_id, log.partition, log.end.map(|end| (end.epoch, end.offset)))),
-            )
+            kept.map(|log| (log.topic_id, log.partition, log.end.map(|end| (end.epoch, end.offset))))
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
         (reported.log_id, last(reported), ends(reported)) == (now.log_id, last(now), ends(now))

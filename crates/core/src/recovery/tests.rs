@@ -63,10 +63,13 @@ fn minority() -> impl Strategy<Value = Vec<Report>> {
     let logs =
         prop::collection::btree_map(0..=PARTITIONS, prop::option::weighted(0.9, (0..4_i32, 1..4_i64)), 0..6);
     let reports = prop::collection::btree_map(1..=NODES, (position, logs), 1..5).prop_map(|nodes| {
-        Vec::from_iter(nodes.into_iter().map(|(node, (position, logs))| {
-            let logs = logs.into_iter().map(|(index, end)| log(index, end)).collect();
-            report(node, position.map(|(term, index)| copy(term, index)), logs)
-        }))
+        nodes
+            .into_iter()
+            .map(|(node, (position, logs))| {
+                let logs = logs.into_iter().map(|(index, end)| log(index, end)).collect();
+                report(node, position.map(|(term, index)| copy(term, index)), logs)
+            })
+            .collect::<Vec<_>>()
     });
     let is_minority = |reports: &Vec<Report>| {
         let with_log = || reports.iter().filter(|report| report.metadata.is_some());
@@ -108,7 +111,7 @@ proptest! {
         let others = reports.iter().map(|report| report.node).filter(|node| *node != founding.node);
         prop_assert_eq!(&plan.joiners, &others.collect::<BTreeSet<_>>());
         prop_assert_eq!(founding.lost.len() + reports.len(), NODES as usize);
-        let reversed = Vec::from_iter(reports.iter().rev().cloned());
+        let reversed: Vec<_> = reports.iter().rev().cloned().collect();
         prop_assert_eq!(Plan::new(&reversed, false), Ok(plan));
     }
 
@@ -184,7 +187,7 @@ proptest! {
 
 #[test]
 fn a_majority_with_its_logs_needs_no_recovery_unless_it_is_forced() {
-    let mut reports = Vec::from_iter((1..=3).map(|node| report(node, Some(copy(1, 2)), vec![])));
+    let mut reports: Vec<_> = (1..=3).map(|node| report(node, Some(copy(1, 2)), vec![])).collect();
     let plan = Plan::new(&reports, false).unwrap();
     assert!(plan.refounding.is_none() && reports.iter().all(|report| plan.is_done(report)));
     assert!(Plan::new(&reports, true).unwrap().refounding.is_some());
@@ -209,7 +212,7 @@ fn an_empty_log_is_the_best_only_if_it_begins_after_the_end_of_the_others() {
     let in_sync = |start: i64| {
         let filled = report(1, Some(copy(1, 2)), vec![log(0, Some((3, 900)))]);
         let plan = Plan::new(&[filled, report(2, None, vec![log(0, Some((-1, start)))])], false).unwrap();
-        Vec::from_iter(plan.refounding.unwrap().partitions[0].in_sync.iter().map(|node| node.0))
+        plan.refounding.unwrap().partitions[0].in_sync.iter().map(|node| node.0).collect::<Vec<_>>()
     };
     assert_eq!([0, 900, 901].map(in_sync), [[1], [1], [2]]);
 }

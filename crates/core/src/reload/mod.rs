@@ -38,7 +38,7 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
     }
     let stable = is_committed.iter().position(Option::is_none).unwrap_or(log.len());
     let counts = |at: &usize| is_committed[*at] == Some(true) && !log[*at].0.is_control();
-    let last = BTreeMap::from_iter((range.start..stable).filter(counts).map(|at| (&log[at].1.key, at)));
+    let last: BTreeMap<_, _> = (range.start..stable).filter(counts).map(|at| (&log[at].1.key, at)).collect();
     let clean = |(at, (header, record)): (usize, &Logged)| {
         let mut header = *header;
         if range.contains(&at) && at < stable {
@@ -81,7 +81,7 @@ pub(crate) fn same<T: PartialEq + Debug>(
     let [live, loaded] = [live, loaded].map(|value| format!("{value:?}"));
     let common = live.chars().zip(loaded.chars()).take_while(|(one, other)| one == other).count();
     let [live, loaded] = [live, loaded].map(|text| {
-        String::from_iter(text.chars().skip(common.saturating_sub(SHOWN_BEFORE)).take(SHOWN_MAX))
+        text.chars().skip(common.saturating_sub(SHOWN_BEFORE)).take(SHOWN_MAX).collect::<String>()
     });
     Err(format!("memory and log differ in {what}\n  of {key:?}\n  in memory: {live}\n  in the log: {loaded}"))
 }

@@ -54,7 +54,7 @@ fn assert_distinct<C: Reload>(logs: &[Vec<Logged>], load: impl Fn(&[Logged], Ins
     for (at, log) in logs.iter().enumerate() {
         let live = load(log, now);
         let agrees = |other: &usize| live.compare_with_log(&logs[*other], now).is_ok();
-        assert_eq!(Vec::from_iter((0..logs.len()).filter(agrees)), [at]);
+        assert_eq!((0..logs.len()).filter(agrees).collect::<Vec<_>>(), [at]);
     }
 }
 
@@ -118,7 +118,7 @@ fn a_group_coordinator_differs_from_a_log_with_other_groups_or_offsets() {
     let share = |epoch| group::Record::Share { group: group(), record: ShareRecord::Epoch(Some((epoch, 0))) };
     let records = [offset(1), offset(2), classic(1, "a"), classic(1, "b"), classic(2, "a")];
     let records = records.into_iter().chain([consumer(5), consumer(6), share(5), share(6)]);
-    let mut logs = Vec::from_iter(records.map(|record| vec![logged(None, record.encode())]));
+    let mut logs: Vec<_> = records.map(|record| vec![logged(None, record.encode())]).into_iter().collect();
     logs.extend([vec![], vec![logged(Some(1), offset(1).encode())]]);
     assert_distinct(&logs, |log, now| {
         let mut loader = group::Loader::new(group::GroupConfig::default());
@@ -198,7 +198,7 @@ fn producers_differ_from_a_replay_with_other_batches_or_outcomes() {
         let agrees = |other: &usize| {
             producers(log, 0).compare_with_replay(&producers(&logs[*other], 0), Offset(0), Offset(0)).is_ok()
         };
-        assert_eq!(Vec::from_iter((0..logs.len()).filter(agrees)), [at]);
+        assert_eq!((0..logs.len()).filter(agrees).collect::<Vec<_>>(), [at]);
     }
 }
 

@@ -268,7 +268,9 @@ impl SharePartition {
                 locked.insert(offsets.clone(), Lock { holder: claim.holder, deliveries, is_last, until });
                 acquisition.add(index, offsets, deliveries, claim.batch_size);
             };
-            for (offsets, earlier) in Vec::from_iter(self.available.within(span.offsets.clone())) {
+            for (offsets, earlier) in
+                self.available.within(span.offsets.clone()).into_iter().collect::<Vec<_>>()
+            {
                 let holds_locks = || self.locked.iter().any(|(_, lock)| lock.holder == claim.holder);
                 let Some(offsets) = handout.admit(offsets, earlier, holds_locks) else { break 'spans };
                 self.available.take(offsets.clone());

@@ -211,7 +211,7 @@ fn a_new_state_is_no_lost_one() {
 #[test]
 fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
     let mut rig = Rig::new();
-    let mut open = Vec::from_iter((0..1500).map(|partition| (key(partition), ensure(1))));
+    let mut open: Vec<_> = (0..1500).map(|partition| (key(partition), ensure(1))).collect();
     while !open.is_empty() {
         let slot = rig.submit(open.clone());
         assert!(rig.appends[0].1.len() < 1000, "one append takes only a part");
@@ -284,7 +284,7 @@ proptest! {
                 }
             }
         }
-        let versions = BTreeSet::from_iter(replaced.iter().map(|(version, _)| version));
+        let versions: BTreeSet<_> = replaced.iter().map(|(version, _)| version).collect();
         prop_assert_eq!(versions.len(), replaced.len(), "two writes have replaced one version");
     }
 }

@@ -76,8 +76,8 @@ impl ClaimWatch {
         if self.is_superseded != store.is_superseded {
             *self = ClaimWatch { is_superseded: store.is_superseded, ..ClaimWatch::default() };
         }
-        let names =
-            Vec::from_iter(names.iter().filter(|name| Claim::of_name(name) != Some(Claim::TRIAL)).cloned());
+        let names: Vec<_> =
+            names.iter().filter(|name| Claim::of_name(name) != Some(Claim::TRIAL)).cloned().collect();
         if self.seen == names {
             self.silent_checks = self.silent_checks.saturating_add(1);
         } else {

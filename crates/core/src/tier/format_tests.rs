@@ -153,9 +153,9 @@ proptest! {
         let mut object = built.parts.concat();
         let footer = verify_object(&object, &built.entry).unwrap();
         let missing = (0..built.entry.next.0).filter(|offset| footer.chunk_at(Offset(*offset)).is_none());
-        prop_assert_eq!(&Vec::from_iter(missing), &lost);
+        prop_assert_eq!(&missing.into_iter().collect::<Vec<_>>(), &lost);
         let listed = footer.lost(&built.entry).into_iter().flat_map(|gap| gap.start.0..gap.end.0);
-        prop_assert_eq!(Vec::from_iter(listed), lost);
+        prop_assert_eq!(listed.into_iter().collect::<Vec<_>>(), lost);
         let longest = chunk_bytes.max(batch(0, 1).len() as u64);
         prop_assert!(footer.chunks.iter().all(|chunk| u64::from(chunk.len) <= longest));
         let bit = flipped.index(8 * object.len());

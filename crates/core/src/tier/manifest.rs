@@ -215,7 +215,9 @@ impl Manifest {
             topic: get_text(fields)?,
             partitions: fields.try_get_i32()?,
             replication_factor: fields.try_get_i16()?,
-            configs: BTreeMap::from_iter(get_list(fields, |it| Ok((get_text(it)?, get_text(it)?)))?),
+            configs: get_list(fields, |it| Ok((get_text(it)?, get_text(it)?)))?
+                .into_iter()
+                .collect::<BTreeMap<_, _>>(),
             written_ms: fields.try_get_i64()?,
             start: get_offset(fields)?,
             end: get_offset(fields)?,

@@ -177,7 +177,10 @@ mod tests {
                     Manifest::decode(&manifest.restored(prefix(cluster), takes_over).encode()).unwrap();
                 names.push(copy(&mut manifest));
             }
-            assert_eq!(Vec::from_iter(manifest.objects.iter().map(|object| manifest.name_of(object))), names);
+            assert_eq!(
+                manifest.objects.iter().map(|object| manifest.name_of(object)).collect::<Vec<_>>(),
+                names
+            );
             assert!(manifest.garbage_among(names.clone()).is_empty());
             manifest.trim(manifest.end);
             assert_eq!(manifest.garbage_among(names.clone()), names[owned_from..]);

@@ -111,7 +111,7 @@ impl Manifest {
     /// Those of the names that are garbage for ever, if this manifest has been committed. Manifests come first, so that none is
     /// left without its objects.
     pub fn garbage_among(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
-        let mut needed = BTreeSet::from_iter(self.objects.iter().map(|object| self.name_of(object)));
+        let mut needed: BTreeSet<_> = self.objects.iter().map(|object| self.name_of(object)).collect();
         needed.insert(self.prefix.manifest(self.id));
         let owned = self.owned_prefixes();
         let mut garbage = vec![];

@@ -98,7 +98,7 @@ async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
     let alone = |(write, reply): (Write, Reply)| async move {
         let _caller_left = reply.send(pool.run(Lane::Write, write).await);
     };
-    join_all(Vec::from_iter(waiting.into_iter().map(alone))).await;
+    join_all(waiting.into_iter().map(alone).collect::<Vec<_>>()).await;
 }
 
 fn write_in_turn(round: &Mutex<Round>) {
@@ -138,7 +138,7 @@ mod tests {
             rounds.write(&pool, Box::new(write))
         };
         let outcomes = join_all((0..6).map(write)).await;
-        let errors = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.err()?.raw_os_error()));
+        let errors: Vec<_> = outcomes.into_iter().map(|outcome| outcome.err()?.raw_os_error()).collect();
         assert_eq!(errors, [None, Some(1), None, None, Some(4), None]);
         ran.lock().sort();
         assert_eq!(*ran.lock(), [0, 1, 2, 3, 4, 5]);

@@ -141,7 +141,7 @@ fn check_addresses(location: &Location) -> Result<(), StoreError> {
 fn setting(option: &str) -> String {
     let is_word =
         |word: &&str| word.len() <= 14 && (*word == "s3" || word.bytes().all(|it| it.is_ascii_lowercase()));
-    let words = Vec::from_iter(option.split('_').take_while(is_word)).join(".");
+    let words = option.split('_').take_while(is_word).collect::<Vec<_>>().join(".");
     format!("rsm.config.{words}{}", if words.len() < option.len() { "…" } else { "" })
 }
 
@@ -215,7 +215,7 @@ pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
 }
 
 fn without_secrets(text: &str, location: &Location) -> String {
-    let mut values = Vec::from_iter(location.options.values());
+    let mut values: Vec<_> = location.options.values().collect();
     // One value may contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     let hidden =

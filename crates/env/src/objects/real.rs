@@ -182,7 +182,10 @@ impl Backend {
                 after => client.list_with_offset(Some(&folder), &Path::parse(after)?),
             };
             let page: Vec<_> = objects.take(limit).try_collect().await?;
-            Ok(Vec::from_iter(page.into_iter().map(|it| Listed { name: it.location.into(), len: it.size })))
+            Ok(page
+                .into_iter()
+                .map(|it| Listed { name: it.location.into(), len: it.size })
+                .collect::<Vec<_>>())
         };
         self.run(&OTHERS, list).await
     }
@@ -196,7 +199,7 @@ impl Backend {
             }
             let folder = Path::parse(folder)?;
             let found = this.client().await?.list_with_delimiter(Some(&folder)).await?.common_prefixes;
-            Ok(Vec::from_iter(found.iter().filter_map(Path::filename).map(str::to_owned)))
+            Ok(found.iter().filter_map(Path::filename).map(str::to_owned).collect::<Vec<_>>())
         };
         self.run(&OTHERS, list).await
     }
@@ -208,7 +211,8 @@ impl Backend {
             if let Some(root) = this.directory() {
                 return Ok(task::blocking("delete objects", move || directory::delete(&root, &names)).await?);
             }
-            let paths = Vec::from_iter(names.into_iter().map(|name| Path::parse(name).map_err(Error::from)));
+            let paths: Vec<_> =
+                names.into_iter().map(|name| Path::parse(name).map_err(Error::from)).collect();
             let mut outcomes = this.client().await?.delete_stream(stream::iter(paths).boxed());
             while let Some(outcome) = outcomes.next().await {
                 let is_failure = |error: &Error| {

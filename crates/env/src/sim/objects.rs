@@ -300,7 +300,7 @@ impl Backend {
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let all = self.list(folder, "", usize::MAX).await?;
         let names = all.iter().filter_map(|object| Some(object.name[folder.len()..].split_once('/')?.0));
-        Ok(BTreeSet::from_iter(names).into_iter().map(str::to_owned).collect())
+        Ok(names.into_iter().collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
     }
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -34,9 +34,9 @@ impl Trust {
             return Err(TlsError::NoRoots);
         }
         let keys = all.roots.iter().map(|anchor| (anchor.subject.to_vec(), webpki::spki_for_anchor(anchor)));
-        let revocations = Revocations::new(&options.crls, &Vec::from_iter(keys))?;
+        let revocations = Revocations::new(&options.crls, &keys.into_iter().collect::<Vec<_>>())?;
         let revoked = revoked_among(&options.roots, &revocations);
-        let listed = Vec::from_iter(options.roots.iter().filter(|der| !revoked.contains(der)).cloned());
+        let listed: Vec<_> = options.roots.iter().filter(|der| !revoked.contains(der)).cloned().collect();
         Ok(Trust {
             algorithms: crypto::provider().signature_verification_algorithms,
             subjects: all.subjects(),

@@ -79,7 +79,7 @@ impl CleanerCheckpoint {
         let offset = |word: &str| word.parse::<i64>().ok().filter(|offset| *offset >= 0).map(Offset);
         let mut found = CleanerCheckpoint::default();
         for line in lines {
-            match Vec::from_iter(line.split(' '))[..] {
+            match line.split(' ').collect::<Vec<_>>()[..] {
                 ["cleaned", cleaned, reach] => {
                     (found.cleaned, found.reach) = (offset(cleaned)?, offset(reach)?)
                 }

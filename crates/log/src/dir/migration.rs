@@ -191,8 +191,8 @@ impl OlderDir {
         let mut logs = self.list("").await?;
         logs.retain(|entry| entry.is_dir && LogId::parse_dir_name(&entry.name).is_some());
         for logs in logs.chunks(CONVERSIONS_MAX) {
-            let conversions =
-                Vec::from_iter(logs.iter().map(|log| self.convert_snapshots(&log.name, convert)));
+            let conversions: Vec<_> =
+                logs.iter().map(|log| self.convert_snapshots(&log.name, convert)).collect();
             join_all(conversions).await.into_iter().collect::<Result<(), DirError>>()?;
         }
         let had_metadata_log = self.exists(METADATA_DIR).await? && !self.list(METADATA_DIR).await?.is_empty();

@@ -69,7 +69,8 @@ impl PartitionLog {
             Change::Finish { cleaned, first_removable } => {
                 assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
-                let mut generations = Vec::from_iter(left.map(|it| (it.base(), it.name().generation())));
+                let mut generations: Vec<_> =
+                    left.map(|it| (it.base(), it.name().generation())).into_iter().collect();
                 generations.dedup_by_key(|(_, generation)| *generation);
                 let finish = |it: &mut CleanerCheckpoint| {
                     it.cleaned = cleaned;
@@ -160,7 +161,7 @@ impl PartitionLog {
         let appended = segments.iter().filter(|segment| segment.name().rewritten.is_none());
         let deleted = appended
             .map(|segment| self.files.record_file_change(FileChange::Deleted { segment: segment.base() }));
-        futures::future::join_all(Vec::from_iter(deleted)).await.into_iter().collect()
+        futures::future::join_all(deleted.into_iter().collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     /// [`PartitionLog::restart`] for a log with a checkpoint. A part of a cleaned log lacks records without having those that

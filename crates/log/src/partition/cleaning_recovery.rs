@@ -41,10 +41,10 @@ impl FoundCleaning {
             open.written = Offset::ZERO;
             return Ok(Vec::new());
         }
-        let mut names = Vec::from_iter(entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)));
+        let mut names: Vec<_> = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).collect();
         names.sort_by_key(|name| (name.base, std::cmp::Reverse(name.generation())));
         names.dedup_by(|later, earlier| later.is_replaced_by(earlier) || later.base == earlier.base);
-        let current = BTreeMap::from_iter(names.iter().map(|name| (name.base, *name)));
+        let current: BTreeMap<_, _> = names.iter().map(|name| (name.base, *name)).collect();
         let is_replaced =
             |name: &str| SegmentName::parse(name).is_some_and(|it| current.get(&it.base) != Some(&it));
         if entries.iter().any(|entry| is_replaced(&entry.name)) {
@@ -130,7 +130,7 @@ async fn remove_files(
     let OpenLog { disk, dir, .. } = open;
     // A killed process may not have synced the rename that has made them obsolete.
     disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
-    for entry in Vec::from_iter(entries.extract_if(.., |entry| selects(&entry.name))) {
+    for entry in entries.extract_if(.., |entry| selects(&entry.name)).into_iter().collect::<Vec<_>>() {
         let removed = none_if_missing(disk.remove(&format!("{dir}/{}", entry.name)).await);
         removed.map_err(LogError::io("clean up", &**dir))?;
     }

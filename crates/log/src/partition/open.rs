@@ -137,9 +137,8 @@ impl LogOpener {
         };
         let mut segments = self.recover_segments(&files, trusted).await?;
         if self.open.expect_written(&segments) {
-            let files = Vec::from_iter(
-                segments.iter().map(|segment| (segment.segment.base(), segment.segment.size())),
-            );
+            let files: Vec<_> =
+                segments.iter().map(|segment| (segment.segment.base(), segment.segment.size())).collect();
             self.report.corrupt.clear();
             segments = self.recover_segments(&files, trusted).await?;
         }

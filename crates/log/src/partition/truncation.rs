@@ -269,7 +269,7 @@ impl PartitionLog {
         let deleted = removed
             .iter()
             .map(|it| self.files.record_file_change(FileChange::Deleted { segment: it.base() }));
-        futures::future::join_all(Vec::from_iter(deleted)).await.into_iter().collect()
+        futures::future::join_all(deleted.into_iter().collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     /// Begins a new segment if the last one must not be continued: it has lost durable records at its end, or the

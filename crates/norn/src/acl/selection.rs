@@ -109,8 +109,8 @@ impl Selection {
                     "no topic can have the name {name}: for a prefix, leave out the * and add --prefixed"
                 ));
             } else if operation != Operation::All && !resource_type.operations().contains(&operation) {
-                let valid =
-                    Vec::from_iter(resource_type.operations().iter().map(|operation| operation.name()));
+                let valid: Vec<_> =
+                    resource_type.operations().iter().map(|operation| operation.name()).collect();
                 return Err(format!(
                     "{operation} does not apply to the type {resource_type}, which has {}",
                     valid.join(", ")
@@ -124,7 +124,8 @@ impl Selection {
 
     /// A filter for each combination of principal, host, resource and operation.
     pub(super) fn filters(&self) -> Result<Vec<Filter>, String> {
-        let mut subjects = Vec::from_iter(self.allow.iter().map(|principal| (principal, Permission::Allow)));
+        let mut subjects: Vec<_> =
+            self.allow.iter().map(|principal| (principal, Permission::Allow)).collect();
         subjects.extend(self.deny.iter().map(|principal| (principal, Permission::Deny)));
         let mut filters = Vec::new();
         for resource in each_or_any(self.resources.named()) {
@@ -164,8 +165,8 @@ impl Selection {
             (self.consumer, ResourceType::Group, &[Read]),
         ];
         let applying = shortcuts.into_iter().filter(|(is_asked, of, _)| *is_asked && *of == kind);
-        let operations =
-            BTreeSet::from_iter(applying.flat_map(|(_, _, operations)| operations.iter().copied()));
+        let operations: BTreeSet<_> =
+            applying.flat_map(|(_, _, operations)| operations.iter().copied()).collect();
         if operations.is_empty() {
             Err(format!(
                 "the shortcut grants nothing on the type {kind}: use --operation in a command of its own"
@@ -178,7 +179,7 @@ impl Selection {
 
 /// Each of the values, or `None` alone if there is none.
 fn each_or_any<T>(values: impl IntoIterator<Item = T>) -> Vec<Option<T>> {
-    let each = Vec::from_iter(values.into_iter().map(Some));
+    let each: Vec<_> = values.into_iter().map(Some).collect();
     if each.is_empty() {
         vec![None]
     } else {
@@ -199,7 +200,7 @@ pub(super) fn principal(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn operation(text: &str) -> Result<Operation, String> {
-    let names = || Vec::from_iter(Operation::VALUES.iter().map(|operation| operation.name())).join(", ");
+    let names = || Operation::VALUES.iter().map(|operation| operation.name()).collect::<Vec<_>>().join(", ");
     Operation::parse(text).ok_or_else(|| format!("use one of {}", names()))
 }
 

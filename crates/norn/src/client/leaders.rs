@@ -46,7 +46,7 @@ impl Leaders {
         creates: bool,
     ) -> Result<(Leaders, Option<ClientError>), ClientError> {
         let topic = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let topics = BTreeSet::from_iter(topics).into_iter().map(topic).collect();
+        let topics = topics.into_iter().collect::<BTreeSet<_>>().into_iter().map(topic).collect();
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(creates);
         let mut leaders = Leaders::default();

@@ -56,7 +56,7 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
         }
         described.push(describe_one(client, name, &group).await?);
     }
-    let text = || Vec::from_iter(described.iter().map(|(text, _)| text.as_str())).join("\n");
+    let text = || described.iter().map(|(text, _)| text.as_str()).collect::<Vec<_>>().join("\n");
     Ok(format.either(|| described.iter().map(|(_, json)| json.clone()).collect(), text))
 }
 

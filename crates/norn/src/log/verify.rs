@@ -67,7 +67,7 @@ pub(super) async fn run(asked: &VerifyArgs) -> Result<String, Failed> {
         } else {
             count(problems.len(), "problem")
         };
-        let notes = String::from_iter(notes.iter().map(|note| format!("note: {note}\n")));
+        let notes: String = notes.iter().map(|note| format!("note: {note}\n")).collect();
         format!("{logs}{notes}verified {} with {}: {verdict}\n", count(verified, "log"), size(bytes))
     };
     let output = asked.format.either(json, text);
@@ -111,9 +111,8 @@ impl Report {
 
     async fn check_log(&mut self, stored: &StoredDir, name: &str, left: usize) -> Result<(), DirError> {
         let log = stored.log(name).await?;
-        let mut problems = Vec::from_iter(
-            log.corrupt_files.iter().map(|file| format!("{name}/{file} is corrupt or missing")),
-        );
+        let mut problems: Vec<_> =
+            log.corrupt_files.iter().map(|file| format!("{name}/{file} is corrupt or missing")).collect();
         let mut batches = 0_u64;
         let mut records = 0_i64;
         let mut unnamed = 0;

@@ -127,7 +127,7 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
                 if all.is_empty() {
                     "this cluster has no mirrors\n".to_owned()
                 } else {
-                    Vec::from_iter(all.iter().map(report::status)).join("\n")
+                    all.iter().map(report::status).collect::<Vec<_>>().join("\n")
                 }
             };
             Ok(format.either(|| json!(all), text))
@@ -196,7 +196,11 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
     let mut show_at = clock::now() + WAITS_PAUSE;
     loop {
         let answer = session.ask(&command).await?;
-        let waits = Vec::from_iter(answer.waits.iter().map(|wait| format!("waiting: {}", printable(wait))))
+        let waits = answer
+            .waits
+            .iter()
+            .map(|wait| format!("waiting: {}", printable(wait)))
+            .collect::<Vec<_>>()
             .join("\n");
         if waits.is_empty() {
             return report::promotion(&only(answer), force, dry_run, format);

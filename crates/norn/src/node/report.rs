@@ -56,7 +56,7 @@ pub(super) fn nodes(answer: &Answer) -> String {
     }
     let balance = if answer.balance == Balance::Running { "a balance is running\n" } else { "" };
     let waits = answer.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
-    format!("{columns}{}{balance}{}", moves(&answer.moves, "LEFT"), String::from_iter(waits))
+    format!("{columns}{}{balance}{}", moves(&answer.moves, "LEFT"), waits.into_iter().collect::<String>())
 }
 
 pub(super) fn nodes_json(answer: &Answer) -> Value {

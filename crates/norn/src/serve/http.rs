@@ -40,7 +40,7 @@ pub trait Monitor: Send + Sync + 'static {
 
     /// The same problems, one in each entry.
     fn problems(&self) -> Vec<String> {
-        Vec::from_iter(self.health().err())
+        self.health().err().into_iter().collect::<Vec<_>>()
     }
 
     /// `Ok` unless clients should use another node, or else the reason.

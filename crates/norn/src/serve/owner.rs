@@ -43,7 +43,7 @@ pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerEr
 fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
     let existing = |path: PathBuf| path.metadata().ok().map(|found| (path, found));
     let nearest = |dir: &PathBuf| path::absolute(dir).ok()?.ancestors().map(PathBuf::from).find_map(existing);
-    let used = Vec::from_iter(dirs.iter().filter_map(|dir| existing(dir.join(IDENTITY_FILE))));
+    let used: Vec<_> = dirs.iter().filter_map(|dir| existing(dir.join(IDENTITY_FILE))).collect();
     let candidates = if used.is_empty() { dirs.iter().filter_map(nearest).collect() } else { used };
     candidates.into_iter().find(|(_, found)| found.uid() != 0)
 }

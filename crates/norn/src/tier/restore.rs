@@ -76,7 +76,10 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
     for namesakes in topics.chunk_by(|one, other| one.topic.name == other.topic.name) {
         let name = printable(&namesakes[0].topic.name);
         let [found] = namesakes else {
-            let ids = Vec::from_iter(namesakes.iter().map(|namesake| namesake.source.topic_id.to_string()))
+            let ids = namesakes
+                .iter()
+                .map(|namesake| namesake.source.topic_id.to_string())
+                .collect::<Vec<_>>()
                 .join(", ");
             errors.push(format!("the store has several topics {name}: compare them in `norn tier list`, and name one of {ids}"));
             continue;

@@ -44,7 +44,7 @@ pub(super) async fn show(client: &mut Client, topics: &[String], format: Format)
     client.brokers().await?;
     let partitions = select(client, topics).await?;
     let mut led = Partitions::new();
-    for leader in BTreeSet::from_iter(partitions.values().filter_map(|partition| partition.leader)) {
+    for leader in partitions.values().filter_map(|partition| partition.leader).collect::<BTreeSet<_>>() {
         match read(client, Some(leader.0)).await {
             Ok(own) => led.extend(own),
             Err(error) => warn(&error.to_string()),

@@ -65,7 +65,7 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
         }
         described.push(Description { topic, settings, partitions: partitions(topic, &sizes, format) });
     }
-    let text = || Vec::from_iter(described.iter().map(Description::text)).join("\n");
+    let text = || described.iter().map(Description::text).collect::<Vec<_>>().join("\n");
     ClientError::partial(format.either(|| described.iter().map(Description::json).collect(), text), errors)
 }
 
@@ -118,8 +118,8 @@ impl Description<'_> {
     }
 
     fn json(&self) -> Value {
-        let settings =
-            BTreeMap::from_iter(self.settings.iter().map(|setting| (&setting.name, &setting.value)));
+        let settings: BTreeMap<_, _> =
+            self.settings.iter().map(|setting| (&setting.name, &setting.value)).collect();
         json!({
             "name": name(self.topic),
             "id": format_uuid(self.topic.topic_id),

@@ -249,7 +249,7 @@ mod tests {
                 key: record.key.map(|key| twox_hash::XxHash3_128::oneshot_with_seed(seed, &key)),
                 is_tombstone: record.value.is_none(),
             });
-            prop_assert_eq!(scanned, Vec::from_iter(expected));
+            prop_assert_eq!(scanned, expected.into_iter().collect::<Vec<_>>());
         }
 
         #[test]

@@ -148,7 +148,8 @@ mod tests {
             Part::<Bytes>::Bytes(bytes) => bytes,
             Part::File { file, pos, .. } => file.slice(pos as usize..),
         };
-        let frame = Bytes::from(Vec::from_iter(response.encode(5, 1).unwrap().into_iter().flat_map(bytes)));
+        let frame =
+            Bytes::from(response.encode(5, 1).unwrap().into_iter().flat_map(bytes).collect::<Vec<_>>());
         assert_eq!(frame[..4], (frame.len() as i32 - 4).to_be_bytes());
         let (correlation, read) = decode_response::<ShareFetchRequest>(1, frame.slice(4..)).unwrap();
         assert_eq!((correlation, read.error_code, read.acquisition_lock_timeout_ms), (5, 122, 30));

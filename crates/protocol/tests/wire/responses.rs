@@ -41,7 +41,7 @@ fn the_layouts_of_responses_are_the_codecs() {
     ];
     let with_layout =
         versions::TABLE.iter().map(|api| api.key).filter(|key| layout::response(*key).is_some());
-    assert_eq!(Vec::from_iter(with_layout), compared);
+    assert_eq!(with_layout.into_iter().collect::<Vec<_>>(), compared);
 }
 
 #[test]

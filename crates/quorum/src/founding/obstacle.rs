@@ -63,7 +63,7 @@ impl Founding {
             return vec![Obstacle::NoBootstrapServer];
         }
         let voters = self.newest_of_others().map_or_else(|| self.stated.clone(), Members::voting_nodes);
-        let voters = Vec::from_iter(voters);
+        let voters: Vec<_> = voters.into_iter().collect();
         let answers = || self.answers.values().flatten();
         let is_founded = answers().any(|hello| matches!(hello.log, HelloLog::Founded(_)));
         if self.log == LogAtStart::Missing {

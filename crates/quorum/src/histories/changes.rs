@@ -134,7 +134,7 @@ impl World {
             let state = core.conf_state();
             let voters =
                 if state.voters_outgoing.is_empty() { &state.voters } else { &state.voters_outgoing };
-            if !members.voters().eq(BTreeSet::from_iter(voters.iter().copied())) {
+            if !members.voters().eq(voters.iter().copied().collect::<BTreeSet<_>>()) {
                 return Err(format!(
                     "changes of members: Raft has {state:?}, and the members are {members:?}"
                 ));

@@ -112,9 +112,8 @@ fn with_replacements(
     mut sent: BTreeMap<Content, Duration>,
     shows_all: bool,
 ) -> BTreeMap<i64, Committed> {
-    let placed = Vec::from_iter(
-        placed.into_iter().map(|(offset, it)| (offset, it, sent.remove(&it).unwrap_or_default())),
-    );
+    let placed: Vec<_> =
+        placed.into_iter().map(|(offset, it)| (offset, it, sent.remove(&it).unwrap_or_default())).collect();
     let mut unplaced: BTreeMap<u32, Unplaced> = BTreeMap::new();
     for (content, at) in sent {
         let of_key =

@@ -55,7 +55,7 @@ fn apply(state: &mut State, op: TopicOp) -> TopicAnswer {
         (TopicOp::Append(entry), Some((_, list))) if list.contains(&entry) => {}
         (TopicOp::Append(entry), Some((_, list))) => list.push(entry),
         (TopicOp::Subtract(entry), Some((_, list))) => list.retain(|other| *other != entry),
-        (TopicOp::Replace(entry), Some((_, list))) => *list = Vec::from_iter(entry),
+        (TopicOp::Replace(entry), Some((_, list))) => *list = entry.into_iter().collect::<Vec<_>>(),
         (TopicOp::DescribeList, Some((_, list))) => return TopicAnswer::List(list.clone()),
         (TopicOp::DescribePartitions, Some((partitions, _))) => return TopicAnswer::Partitions(*partitions),
     }
@@ -110,7 +110,7 @@ fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)>
             let expected = apply(&mut next, calls[*at].op);
             // An unanswered call without an effect explains nothing.
             if calls[*at].answer.map_or(next != state, |(answer, _)| *answer == expected) {
-                let step = (Vec::from_iter(left.iter().copied().filter(|other| other != at)), next);
+                let step = (left.iter().copied().filter(|other| other != at).collect::<Vec<_>>(), next);
                 stack.extend(visited.insert(step.clone()).then_some(step));
             }
         }

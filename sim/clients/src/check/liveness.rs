@@ -18,8 +18,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
                 let Some((client, what, since)) = began.get(op) else { continue };
                 let since = since.as_secs_f64();
                 let at = at.as_secs_f64();
-                let errors =
-                    String::from_iter(errors.iter().map(|error| format!("\n    its latest {error}")));
+                let errors: String = errors.iter().map(|error| format!("\n    its latest {error}")).collect();
                 found.push(format!(
                     "client {client}: {what}: under way since {since:.3} s, not ended at {at:.3} s{errors}"
                 ));

@@ -87,7 +87,8 @@ mod tests {
     }
 
     fn described(value: Option<&str>, at: u64) -> Event {
-        let settings = BTreeMap::from_iter(value.map(|value| ("segment.ms".to_owned(), value.to_owned())));
+        let settings: BTreeMap<_, _> =
+            value.map(|value| ("segment.ms".to_owned(), value.to_owned())).into_iter().collect();
         Event::SettingsDescribed { topic: "t".into(), settings, span: span(at, at + 1) }
     }
 

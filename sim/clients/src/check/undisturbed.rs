@@ -213,7 +213,8 @@ mod tests {
 
     /// Checks the events of a cluster whose fault, if any, is felt from second 10 to 12. Connections may be idle for 30 s.
     fn verdict(fault: Option<Option<u32>>, events: &[Event]) -> usize {
-        let spans = Vec::from_iter(fault.map(|client| FaultSpan { client, span: secs(10)..=secs(12) }));
+        let spans: Vec<_> =
+            fault.map(|client| FaultSpan { client, span: secs(10)..=secs(12) }).into_iter().collect();
         let causes =
             Causes { spans, first_fault: fault.map(|_| secs(10)), lasting_since: None, idle_max: secs(30) };
         check(&Log::of(events), &CheckContext { causes: Some(causes), ..CheckContext::default() }).len()

@@ -149,7 +149,7 @@ mod tests {
         let events = |count| {
             let written =
                 values().zip(4..).take(count).flat_map(|(it, at)| [produced(it, 1), acked(it, 1, at)]);
-            Vec::from_iter(compacted.iter().cloned().chain(written).chain([corrupt(4)]))
+            compacted.iter().cloned().chain(written).chain([corrupt(4)]).collect::<Vec<_>>()
         };
         assert_eq!(verdict_in(check, &events(2), &flipped(5..=5)), 0);
         assert_eq!(verdict_in(check, &events(1), &flipped(5..=5)), 1);

@@ -346,8 +346,8 @@ fn note_errors(
     errors.retain(|error| *error != 0);
     errors.dedup();
     for error in errors {
-        let mut routes =
-            Vec::from_iter(needs::of_error(response, error).into_iter().map(|it| needs::narrowed(route, it)));
+        let mut routes: Vec<_> =
+            needs::of_error(response, error).into_iter().map(|it| needs::narrowed(route, it)).collect();
         routes.extend(routes.is_empty().then(|| route.clone()));
         for route in routes {
             let what = name(key, version);

@@ -95,7 +95,7 @@ pub fn of_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<S
 
 /// The part of a route that concerns one of its partitions.
 pub fn narrowed(route: &Route, partition: Subject) -> Route {
-    let mut needs = Vec::from_iter(route.needs.iter().filter(|need| is_in(need, &partition)).cloned());
+    let mut needs: Vec<_> = route.needs.iter().filter(|need| is_in(need, &partition)).cloned().collect();
     needs.push(partition);
     Route { broker: route.broker, needs }
 }

@@ -60,7 +60,7 @@ pub fn encode_keyed(spec: &BatchSpec) -> Bytes {
         }
         record
     };
-    batch::encode(&Vec::from_iter((0..spec.count).map(keyed)), spec.compression, spec.producer)
+    batch::encode(&(0..spec.count).map(keyed).collect::<Vec<_>>(), spec.compression, spec.producer)
 }
 
 /// Encodes the batch as the message set of an old producer.

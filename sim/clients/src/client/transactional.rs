@@ -46,9 +46,16 @@ impl TxnBatch {
 
     pub fn encode(&self, producer: Sequenced) -> Bytes {
         let timestamp = clock::wall_ms();
-        let records = Vec::from_iter((0..).zip(self.keys_and_values()).map(|(offset, (key, value))| {
-            Record { offset, timestamp, key: Some(key), value: Some(value), headers: vec![] }
-        }));
+        let records: Vec<_> = (0..)
+            .zip(self.keys_and_values())
+            .map(|(offset, (key, value))| Record {
+                offset,
+                timestamp,
+                key: Some(key),
+                value: Some(value),
+                headers: vec![],
+            })
+            .collect();
         in_transaction(&batch::encode(&records, self.compression, Some(producer)))
     }
 }
@@ -172,7 +179,7 @@ mod tests {
         let read = |position, aborted: &[Aborted]| {
             let filtered = filter_committed(&log(), position, aborted);
             assert_eq!((filtered.next, filtered.last_base, filtered.bad), (11, Some(10), None));
-            Vec::from_iter(filtered.records.iter().map(|record| (record.offset, record.txn)))
+            filtered.records.iter().map(|record| (record.offset, record.txn)).collect::<Vec<_>>()
         };
         let aborted = [Aborted { first_offset: 0, producer_id: 7 }];
         assert_eq!(read(0, &aborted), [(3, 2), (6, 3)]);

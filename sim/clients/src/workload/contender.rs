@@ -105,7 +105,7 @@ async fn send(
             let resource = AlterConfigsResource::default()
                 .with_resource_type(TOPIC)
                 .with_resource_name(topic_name(topic).0)
-                .with_configs(Vec::from_iter(entry.map(config)));
+                .with_configs(entry.map(config).into_iter().collect::<Vec<_>>());
             let request = |_| AlterConfigsRequest::default().with_resources(vec![resource]);
             cluster.call(connection, 0, request).await.ok()?.0.responses.first()?.error_code
         }

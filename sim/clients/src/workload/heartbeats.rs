@@ -167,7 +167,7 @@ impl ConsumerMember {
         actor: &Actor,
         version: i16,
     ) -> (ConsumerGroupHeartbeatRequest, BTreeSet<TopicPartition>) {
-        let owned = BTreeSet::from_iter(self.now.owned.keys().cloned());
+        let owned: BTreeSet<_> = self.now.owned.keys().cloned().collect();
         let mut request = self.identified(self.now.epoch);
         if self.now.claimed.is_none() {
             request.rebalance_timeout_ms = REBALANCE_MS;

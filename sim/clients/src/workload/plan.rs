@@ -270,7 +270,10 @@ impl Plan {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Transactional(_)));
         let Some(all) = self.transactions.as_ref().filter(|_| is_used) else { return vec![] };
         let topic = |name| TopicPlan::new(name, all.partitions, all.sync);
-        Vec::from_iter(txn_plan::TOPICS.map(|name| TopicPlan { configs: all.configs.clone(), ..topic(name) }))
+        txn_plan::TOPICS
+            .map(|name| TopicPlan { configs: all.configs.clone(), ..topic(name) })
+            .into_iter()
+            .collect::<Vec<_>>()
     }
 
     /// The topics with transactions that a power loss may harm.

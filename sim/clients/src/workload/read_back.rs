@@ -161,6 +161,6 @@ async fn groups(actor: &mut Actor) {
         groups
     });
     for (group, partitions) in committed {
-        check_committed(actor, &group, &Vec::from_iter(partitions)).await;
+        check_committed(actor, &group, &partitions.into_iter().collect::<Vec<_>>()).await;
     }
 }

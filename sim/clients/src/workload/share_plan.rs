@@ -101,10 +101,14 @@ impl Plan {
 
     /// The share groups that have a member.
     pub fn share_groups(&self) -> Vec<&ShareGroupPlan> {
-        let mut groups = Vec::from_iter(self.clients.iter().filter_map(|client| match &client.role {
-            Role::Share(member) => Some(&member.group),
-            _ => None,
-        }));
+        let mut groups: Vec<_> = self
+            .clients
+            .iter()
+            .filter_map(|client| match &client.role {
+                Role::Share(member) => Some(&member.group),
+                _ => None,
+            })
+            .collect();
         groups.dedup_by(|one, other| one.name == other.name);
         groups
     }

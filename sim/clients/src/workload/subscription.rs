@@ -31,7 +31,7 @@ impl Subscription {
     }
 
     pub fn draw(rng: &Stream) -> Self {
-        let some = Self::to(&Vec::from_iter(ALL.into_iter().filter(|_| rng.chance(0.6))));
+        let some = Self::to(&ALL.into_iter().filter(|_| rng.chance(0.6)).collect::<Vec<_>>());
         let pattern = rng.pick(&PATTERNS).0.to_owned();
         match rng.below(10) {
             0 => Self::default(),
@@ -59,7 +59,7 @@ impl TopicIds {
             let connection = actor.cluster.any().await;
             let listed = list_topics(actor, &connection, WITH_IDS).await.unwrap_or_default();
             let wanted = listed.into_iter().filter(|topic| names.contains(&&*topic.name));
-            let ids = BTreeMap::from_iter(wanted.map(|topic| (topic.name, topic.id)));
+            let ids: BTreeMap<_, _> = wanted.map(|topic| (topic.name, topic.id)).into_iter().collect();
             if ids.len() == names.len() {
                 return Self(ids);
             }

@@ -85,7 +85,7 @@ impl Tools {
     pub async fn throttle(&mut self, rates: &[&'static str], bytes_per_s: Option<u64>) -> Option<i16> {
         let value = bytes_per_s.map(|rate| rate.to_string());
         let operation = if value.is_some() { requests::SET } else { requests::DELETE };
-        let edits = Vec::from_iter(rates.iter().map(|rate| (operation, *rate, value.as_deref())));
+        let edits: Vec<_> = rates.iter().map(|rate| (operation, *rate, value.as_deref())).collect();
         let request = requests::alter((BROKER, ""), &edits);
         certain(self.call(request).await?.responses.first()?.error_code)
     }
@@ -183,7 +183,7 @@ impl Tools {
     /// Sets or removes several at once.
     pub async fn configure_all(&mut self, topic: &str, settings: &[(&str, Option<&str>)]) {
         let operation = |value: Option<&str>| if value.is_some() { requests::SET } else { requests::DELETE };
-        let edits = Vec::from_iter(settings.iter().map(|&(name, value)| (operation(value), name, value)));
+        let edits: Vec<_> = settings.iter().map(|&(name, value)| (operation(value), name, value)).collect();
         self.call(requests::alter((TOPIC, topic), &edits)).await;
     }
 

@@ -53,11 +53,20 @@ impl Operator {
     /// Asks for an unclean election in each partition without a leader. Returns whether there was any.
     async fn elect_uncleanly(&mut self) -> bool {
         let offline = |topic: &Topic| {
-            Vec::from_iter(topic.partitions().filter(|(_, it)| it.leader.is_none()).map(|(index, _)| index.0))
+            topic
+                .partitions()
+                .filter(|(_, it)| it.leader.is_none())
+                .map(|(index, _)| index.0)
+                .into_iter()
+                .collect::<Vec<_>>()
         };
-        let mut topics = Vec::from_iter(
-            self.newest.image().topics().map(|topic| (topic.name.to_string(), offline(topic))),
-        );
+        let mut topics: Vec<_> = self
+            .newest
+            .image()
+            .topics()
+            .map(|topic| (topic.name.to_string(), offline(topic)))
+            .into_iter()
+            .collect();
         // With the default, a transaction that its coordinator loses would stay open beyond the end of the run.
         let may_lose_transactions = self.injector.brokers[0].setting("transaction.max.timeout.ms").is_some();
         topics.retain(|(topic, offline)| {

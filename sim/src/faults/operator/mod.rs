@@ -79,8 +79,8 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
     let start = clock::now();
     let mut rows = Tasks::new();
     for kinds in KINDS {
-        let changes =
-            Vec::from_iter(tape.faults.iter().filter(|fault| kinds.contains(&fault.fault.kind())).cloned());
+        let changes: Vec<_> =
+            tape.faults.iter().filter(|fault| kinds.contains(&fault.fault.kind())).cloned().collect();
         rows.spawn(
             format!("operator for {}", kinds[0]),
             Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),

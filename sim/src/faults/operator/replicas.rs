@@ -33,7 +33,7 @@ impl Operator {
         self.send(topic, &moves).await;
         if cancel_after_ms > 0 {
             self.injector.wait_ms(cancel_after_ms).await;
-            self.send(topic, &Vec::from_iter(moves.iter().map(|(index, _)| (*index, None)))).await;
+            self.send(topic, &moves.iter().map(|(index, _)| (*index, None)).collect::<Vec<_>>()).await;
         }
     }
 
@@ -51,7 +51,7 @@ impl Operator {
         let image = self.newest.image();
         let Some(topic) = image.topic_by_name(name) else { return vec![] };
         let stays = |host: &&BrokerHost| host.presence() == Presence::Member && image.is_broker(host.node());
-        let brokers = Vec::from_iter(self.injector.brokers.iter().filter(stays).map(|host| host.node().0));
+        let brokers: Vec<_> = self.injector.brokers.iter().filter(stays).map(|host| host.node().0).collect();
         let replicas_max = if self.removes_nodes { self.brokers_min } else { brokers.len() };
         let mut moves = vec![];
         for (index, partition) in topic
@@ -125,7 +125,7 @@ impl Operator {
 /// `count` of the brokers in a random order. Those that have a replica are likelier.
 fn target(partition: &Partition, brokers: &[i32], count: usize, rng: &Stream) -> Vec<i32> {
     let is_kept = |node: i32| partition.replicas.iter().any(|replica| replica.0 == node) && rng.chance(KEPT);
-    let mut ranked = Vec::from_iter(brokers.iter().map(|node| (!is_kept(*node), rng.u64(), *node)));
+    let mut ranked: Vec<_> = brokers.iter().map(|node| (!is_kept(*node), rng.u64(), *node)).collect();
     ranked.sort_unstable();
     ranked.truncate(count);
     ranked.sort_unstable_by_key(|(_, rank, _)| *rank);

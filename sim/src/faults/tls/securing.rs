@@ -48,7 +48,7 @@ impl FaultInjector {
     /// Returns when no process of an earlier stage is left.
     async fn roll(&self, stage: Stage) {
         self.security.enter(stage);
-        let former = Vec::from_iter(self.brokers.iter().map(|host| host.incarnation()));
+        let former: Vec<_> = self.brokers.iter().map(|host| host.incarnation()).collect();
         for (host, former) in self.brokers.iter().zip(former) {
             let is_left = || host.is_running() && host.incarnation() == former;
             if is_left() {

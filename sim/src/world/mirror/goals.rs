@@ -68,7 +68,7 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
         ));
     }
     let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
-    compare_commits(pair, &commits, &Vec::from_iter(contents.iter().map(|content| content.offsets.end)))
+    compare_commits(pair, &commits, &contents.iter().map(|content| content.offsets.end).collect::<Vec<_>>())
 }
 
 fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {
@@ -87,7 +87,7 @@ fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), S
         return Ok(());
     }
     let acls = |cluster: &Cluster| {
-        BTreeSet::from_iter(cluster.image().acls().iter().filter(|acl| acl.name == pair.name()).cloned())
+        cluster.image().acls().iter().filter(|acl| acl.name == pair.name()).cloned().collect::<BTreeSet<_>>()
     };
     agree("the ACLs", acls(&pair.shared.mirror), acls(&pair.shared.source))
 }
@@ -158,7 +158,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         return Ok(());
     };
     if has_offsets {
-        let compared = compare_commits(pair, &staying, &Vec::from_iter(ends.iter().map(|end| end.0)));
+        let compared = compare_commits(pair, &staying, &ends.iter().map(|end| end.0).collect::<Vec<_>>());
         compared.unwrap_or_else(|detail| pair.fail(PROMOTE, format!("after a planned promotion {detail}")));
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {

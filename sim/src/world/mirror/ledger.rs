@@ -106,7 +106,7 @@ impl Ledger {
                 self.image = image.clone();
                 let topics = image.topics().filter(|topic| topic.name.starts_with(PREFIX));
                 // A finding of one topic does not keep the others from being followed.
-                Vec::from_iter(topics.map(|topic| self.follow(topic))).into_iter().collect()
+                topics.map(|topic| self.follow(topic)).into_iter().collect::<Vec<_>>().into_iter().collect()
             }
             Observation::Replica(log, ReplicaObservation::State(state)) if log.topic.starts_with(PREFIX) => {
                 let highest = self.high_watermarks.entry((log.topic.to_string(), log.partition)).or_default();

@@ -208,7 +208,7 @@ fn observed(shared: Shared) -> Arc<Shared> {
 async fn run(shared: Arc<Shared>, source: Source) -> Vec<Finding> {
     let pair =
         |spec: &MirroredTopic| Pair { shared: shared.clone(), spec: spec.clone(), written: Arc::default() };
-    let pairs = Vec::from_iter(shared.spec.topics.iter().map(pair));
+    let pairs: Vec<_> = shared.spec.topics.iter().map(pair).collect();
     let writers = futures::future::join_all(pairs.iter().cloned().map(writer::run));
     let _writers = task::spawn("writers", on_host("source-clients", 110, writers));
     futures::join!(

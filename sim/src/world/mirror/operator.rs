@@ -61,7 +61,7 @@ impl Commands {
         let errors = mirrors.into_iter().flat_map(|mirror| [mirror.errors, mirror.warnings].concat());
         self.said = format!(
             "{:?}",
-            Vec::from_iter([error].into_iter().chain(waits).chain(errors).filter(|it| !it.is_empty()))
+            [error].into_iter().chain(waits).chain(errors).filter(|it| !it.is_empty()).collect::<Vec<_>>()
         );
     }
 
@@ -107,7 +107,10 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
 /// Gives the brokers their file if they need one, and returns the options of the mirror.
 fn prepare(Shared { spec, has_acls, .. }: &Shared) -> MirrorOptions {
     let servers = |port: u16| {
-        Vec::from_iter((0..spec.source.len()).map(|index| format!("{}:{port}", source_ip(index)))).join(",")
+        (0..spec.source.len())
+            .map(|index| format!("{}:{port}", source_ip(index)))
+            .collect::<Vec<_>>()
+            .join(",")
     };
     if spec.has_login {
         secrets::add("the mirror's password", PASSWORD);
@@ -163,7 +166,7 @@ impl Operator {
             let lacks = |(name, value): &(&String, &String)| {
                 pair.copy().is_some_and(|it| it.configs.get(*name) != Some(*value))
             };
-            for (name, value) in Vec::from_iter(pair.spec.local_configs.iter().filter(lacks)) {
+            for (name, value) in pair.spec.local_configs.iter().filter(lacks).collect::<Vec<_>>() {
                 self.commands.tools().configure(pair.name(), name, Some(value)).await;
             }
             if pair.spec.promote_ms.is_some_and(has_come) {

@@ -49,7 +49,7 @@ pub(super) fn add(
 ) {
     for name in ["listeners", "advertised.listeners"] {
         if let Some(list) = settings.get_mut(name) {
-            *list = Vec::from_iter(list.split(',').map(|listener| at_stage(listener, stage))).join(",");
+            *list = list.split(',').map(|listener| at_stage(listener, stage)).collect::<Vec<_>>().join(",");
         }
     }
     if stage == Stage::Open {
@@ -104,7 +104,7 @@ fn add_peer_port(tls: &Tls, stage: Stage, hosts: usize, settings: &mut Settings)
     set(settings, "controller.listener.names", "CONTROLLER");
     if tls.names_peers {
         let principals = (0..hosts).map(|index| format!("User:CN={}", keys::subject(tls, index)));
-        set(settings, "peer.principals", Vec::from_iter(principals).join(";"));
+        set(settings, "peer.principals", principals.into_iter().collect::<Vec<_>>().join(";"));
     }
     if stage == Stage::Mixed {
         set(settings, "peer.tls.optional", "true");

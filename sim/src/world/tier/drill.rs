@@ -35,7 +35,8 @@ pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
         !topic.configs.contains_key("retention.ms") && log.corrupted.iter().all(|it| *it.topic != *topic.name)
     };
     let image = log.newest.image();
-    let topics = Vec::from_iter(image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned());
+    let topics: Vec<_> =
+        image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned().into_iter().collect();
 
     let mut spec = Tape::idle(tape.seed).world.brokers.remove(0);
     let of_store = tape.world.brokers[0].config.clone().into_iter().filter(|(name, _)| {

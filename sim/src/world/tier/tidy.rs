@@ -56,7 +56,7 @@ impl Survey<'_> {
         let changes_under_way = store().late_puts();
         let mut failures = self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|it| it.failures());
         untidy(failures.find(|failure| is_of_store(failure)))?;
-        let mut needed = BTreeSet::from_iter(self.log.tiers.with(|it| it.foreign.clone()));
+        let mut needed: BTreeSet<_> = self.log.tiers.with(|it| it.foreign.clone()).into_iter().collect();
         untidy(
             needed
                 .iter()
@@ -92,14 +92,17 @@ impl Survey<'_> {
     /// Returns the partition's newest manifest.
     fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Manifest, Finding> {
         let assignment = topic.partition(index).expect("a tier has its partition");
-        let in_sync = Vec::from_iter(
-            self.brokers.iter().filter(|host| assignment.isr.contains(&host.node())).filter_map(|host| {
+        let in_sync: Vec<_> = self
+            .brokers
+            .iter()
+            .filter(|host| assignment.isr.contains(&host.node()))
+            .filter_map(|host| {
                 let logs = self.disks.get(&(format!("{}-{index}", topic.name), topic.id.to_string()))?;
                 let start =
                     self.log.tiers.with(|it| it.starts.get(&(host.index, topic.id, index.0)).copied())?;
                 Some((host, start, &logs.iter().find(|(name, _)| *name == host.name())?.1))
-            }),
-        );
+            })
+            .collect();
         let leader = in_sync.iter().find(|(host, ..)| Some(host.node()) == assignment.leader);
         let &(leader, local_start, log) = leader.ok_or_else(|| Finding::new(TIDY, "it has no leader"))?;
         let copies = topic.configs.get("remote.log.copy.disable").is_none_or(|value| value != "true");

@@ -194,7 +194,7 @@ async fn read_start(range: &FileRange, len: u64) -> Result<Bytes, ReadError> {
 
 /// Joins runs of `bytes`. The result counts towards `budget` until it is in the socket.
 fn copy(bytes: &[u8], runs: Vec<Range<usize>>, budget: &Budget) -> Bytes {
-    let joined = Vec::from_iter(runs.into_iter().map(|run| &bytes[run])).concat();
+    let joined = runs.into_iter().map(|run| &bytes[run]).collect::<Vec<_>>().concat();
     let permit = budget.acquire_beyond(joined.len());
     charged(joined.into(), permit)
 }
@@ -273,7 +273,9 @@ mod tests {
         let stored =
             [empty(0, 5), empty(5, 7), record(7), empty(8, 20), record(20), record(21), empty(22, 30)];
         let runs = |bytes, at_least_one_batch| match found(&stored, 3, bytes, at_least_one_batch) {
-            Found::Runs(runs) => Vec::from_iter(runs.into_iter().map(|run| stored.concat()[run].to_vec())),
+            Found::Runs(runs) => {
+                runs.into_iter().map(|run| stored.concat()[run].to_vec()).collect::<Vec<_>>()
+            }
             other => panic!("{other:?}"),
         };
         assert_eq!(runs(3 * record(7).len() as u64, false), [record(7), [record(20), record(21)].concat()]);

@@ -146,7 +146,7 @@ impl Session {
     /// connection has not said which partitions are still to be asked.
     pub(super) fn begin_poll(&mut self, settings: GroupSettings) {
         if self.settings.take() != Some(settings) {
-            self.add_pending(Vec::from_iter(self.slots.keys().copied()));
+            self.add_pending(self.slots.keys().copied().collect::<Vec<_>>());
         }
     }
 

@@ -23,17 +23,21 @@ pub(crate) struct Target {
 /// Surveys a log. Reads the disk only if the topic has a maximum lag.
 pub(crate) async fn survey(target: &Target, now: Millis) -> Survey {
     let Target { log, stable, rules, cleaned_everywhere, wanted } = target;
-    let segments = Vec::from_iter(log.segments.iter().map(|segment| SegmentFacts {
-        base: segment.base(),
-        next: segment.next_offset(),
-        bytes: segment.size(),
-        // Records without a timestamp look younger on a replica that has copied them later. Another one has found these old enough.
-        max_timestamp: Millis(if segment.next_offset() <= *wanted {
-            segment.max_timestamp()
-        } else {
-            segment.newest_time()
-        }),
-    }));
+    let segments: Vec<_> = log
+        .segments
+        .iter()
+        .map(|segment| SegmentFacts {
+            base: segment.base(),
+            next: segment.next_offset(),
+            bytes: segment.size(),
+            // Records without a timestamp look younger on a replica that has copied them later. Another one has found these old enough.
+            max_timestamp: Millis(if segment.next_offset() <= *wanted {
+                segment.max_timestamp()
+            } else {
+                segment.newest_time()
+            }),
+        })
+        .collect();
     let Some((active, closed)) = segments.split_last() else { return Survey::default() };
     let checkpoint = &log.cleaning;
     let facts = LogFacts {

@@ -62,11 +62,13 @@ impl Replica {
     }
 
     async fn produce(&mut self, random: &Stream, epoch: i32, table: &mut Table) {
-        let records = Vec::from_iter((0..=random.below(4)).map(|_| Record {
-            key: Some(random.below(12).to_string().into()),
-            value: random.chance(0.7).then(|| random.u64().to_string().into()),
-            ..Record::default()
-        }));
+        let records: Vec<_> = (0..=random.below(4))
+            .map(|_| Record {
+                key: Some(random.below(12).to_string().into()),
+                value: random.chance(0.7).then(|| random.u64().to_string().into()),
+                ..Record::default()
+            })
+            .collect();
         let options =
             BatchOptions { compression: *random.pick(&Compression::ALL), ..BatchOptions::default() };
         let batch = Batch::split_all(build_batch(&records, options).unwrap()).unwrap().remove(0);

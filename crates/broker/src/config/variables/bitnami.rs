@@ -42,7 +42,7 @@ pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
     let with = |has: fn(SecurityProtocol) -> bool| {
         let names =
             listeners.iter().map(|listener| listener.name.clone()).chain([quorum::listener_name(&values)]);
-        Vec::from_iter(names.filter(|name| values.protocol_of(name).is_some_and(has)))
+        names.filter(|name| values.protocol_of(name).is_some_and(has)).into_iter().collect::<Vec<_>>()
     };
     let with_tls = with(SecurityProtocol::has_tls);
     if !with_tls.is_empty() {
@@ -72,7 +72,7 @@ fn add_cluster(translation: &mut Translation<'_>) -> Result<(), String> {
             Some((voter, last)) if last.parse::<u16>().is_err() => voter,
             _ => entry,
         });
-        translation.fill(VOTERS, controllers.with(Vec::from_iter(voters).join(",")));
+        translation.fill(VOTERS, controllers.with(voters.into_iter().collect::<Vec<_>>().join(",")));
     }
     for (var, names) in COMMANDS {
         if translation.get(var)?.is_some() && !names.iter().any(|name| translation.is_set(name)) {
@@ -173,7 +173,7 @@ fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
             ),
         };
     let [names, secrets] = [&users, &passwords].map(|given| {
-        Vec::from_iter(given.value.split([',', ';', ' ', '\t', '\n']).filter(|word| !word.is_empty()))
+        given.value.split([',', ';', ' ', '\t', '\n']).filter(|word| !word.is_empty()).collect::<Vec<_>>()
     });
     if names.is_empty() || names.len() != secrets.len() {
         return Err("KAFKA_CLIENT_PASSWORDS must have one password for each user in KAFKA_CLIENT_USERS, separated by commas".to_owned());
@@ -203,5 +203,5 @@ fn plain_module(users: &[&str], passwords: &[&str]) -> String {
         .iter()
         .zip(passwords)
         .map(|(user, password)| format!("\"user_{}\"=\"{}\"", escaped(user), escaped(password)));
-    format!("{PACKAGE}{PLAIN_MODULE} required {};", Vec::from_iter(options).join(" "))
+    format!("{PACKAGE}{PLAIN_MODULE} required {};", options.into_iter().collect::<Vec<_>>().join(" "))
 }

@@ -67,7 +67,9 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
         .keys()
         .map(|&var| var.strip_suffix("_FILE").filter(|stem| name_of(stem).is_some()).unwrap_or(var));
     // Bitnami's spelling comes last, and so takes precedence.
-    for (_, var) in BTreeSet::from_iter(stems.map(|var| (var.starts_with(bitnami::PREFIX), var))) {
+    for (_, var) in
+        stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).into_iter().collect::<BTreeSet<_>>()
+    {
         // In Bitnami's image this is the directory of the server's own log.
         let Some(name) = name_of(var).filter(|_| !is_bitnami || var != "KAFKA_LOG_DIR") else { continue };
         if !IDS.contains(&name.as_str()) && yields_to_file(&translation.layers, &name) {
@@ -128,7 +130,7 @@ fn add_listeners(translation: &mut Translation<'_>) {
         translation.layers.iter().rfind(is_advertised).filter(|_| !translation.is_set("listeners"));
     let listeners = advertised.and_then(|Layer { source, value, .. }| {
         let open = parse_list(value)?.into_iter().map(|it| format!("{}://:{}", it.name, it.endpoint.port));
-        Some(Layer::new(source.clone(), "listeners", Vec::from_iter(open).join(",")))
+        Some(Layer::new(source.clone(), "listeners", open.into_iter().collect::<Vec<_>>().join(",")))
     });
     translation.layers.extend(listeners);
 }

@@ -90,7 +90,7 @@ pub fn review_variables(
 /// Returns a warning for each, or else the errors for lost protection.
 pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String>, Vec<String>> {
     let of_file = layers.iter().filter(|layer| matches!(layer.source, Source::File { .. }));
-    let of_file = BTreeMap::from_iter(of_file.map(|layer| (layer.key.as_str(), layer)));
+    let of_file: BTreeMap<_, _> = of_file.map(|layer| (layer.key.as_str(), layer)).into_iter().collect();
     let node = Node::new(config, of_file.iter().map(|(name, layer)| (*name, layer.value.trim())).collect());
     let dotted = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
     let mut warnings = vec![];
@@ -138,7 +138,7 @@ fn setting_of(var: &str) -> Option<String> {
         .filter(|_| !var.starts_with("NORN_"))?;
     // Kafka's images write an underscore as two, and a dash as three.
     let words = rest.trim().split(['_', '.', '-']).filter(|word| !word.is_empty());
-    let name = Vec::from_iter(words).join(".").to_ascii_lowercase();
+    let name = words.into_iter().collect::<Vec<_>>().join(".").to_ascii_lowercase();
     if let Some((_, known)) = OF_IMAGES.iter().find(|(own, _)| *own == name) {
         return Some((*known).to_owned());
     }

@@ -66,7 +66,7 @@ impl<'a> Node<'a> {
     /// Whether there are secured listeners, and each has the protection by settings of its own.
     fn each_listener_gives(&self, name: &str, value: &str) -> bool {
         let is_secured = |listener: &&Listener| self.protocol(listener) != SecurityProtocol::Plaintext;
-        let secured = Vec::from_iter(self.config.listeners.iter().filter(is_secured));
+        let secured: Vec<_> = self.config.listeners.iter().filter(is_secured).collect();
         let gives =
             |listener: &&Listener| self.target(Some(Scope::of_listener(&listener.name))).gives(name, value);
         !secured.is_empty() && secured.iter().all(gives)
@@ -137,9 +137,10 @@ impl<'a> Node<'a> {
         let Some(asked) = self.asked_of(name) else { return true };
         let port = parse_list(entry).and_then(|parsed| Some(parsed.first()?.endpoint.port));
         let all = self.config.listeners.iter().chain(self.peer_port());
-        let mut same = Vec::from_iter(
-            all.filter(|own| own.name.eq_ignore_ascii_case(name) || Some(own.bind.port) == port),
-        );
+        let mut same: Vec<_> = all
+            .filter(|own| own.name.eq_ignore_ascii_case(name) || Some(own.bind.port) == port)
+            .into_iter()
+            .collect();
         let for_controllers =
             list(self.unread.get("controller.listener.names").copied().unwrap_or("CONTROLLER"));
         if same.is_empty() && for_controllers.iter().any(|known| known.eq_ignore_ascii_case(name)) {

@@ -95,7 +95,8 @@ impl ConsumerLag {
         let first_start = offsets.len();
         offsets.extend(starts);
         is_partial |= !has_all_starts;
-        let partitions = Vec::from_iter(offsets.iter().map(|offset| (offset.topic_id, offset.key.partition)));
+        let partitions: Vec<_> =
+            offsets.iter().map(|offset| (offset.topic_id, offset.key.partition)).collect();
         let readable = readable_offsets(&self.controller, &partitions, clock::now() + STEP_TIMEOUT).await;
         let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
             is_partial |= partitions.iter().any(|id| !readable.contains_key(id));

@@ -64,7 +64,10 @@ async fn list(
             let (listed, last) = state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE);
             let shares = listed.into_iter().filter(|group| group.kind == GroupType::Share);
             (
-                Vec::from_iter(shares.map(|group| (state.share_partitions(&group.group_id), group.group_id))),
+                shares
+                    .map(|group| (state.share_partitions(&group.group_id), group.group_id))
+                    .into_iter()
+                    .collect::<Vec<_>>(),
                 last,
             )
         };

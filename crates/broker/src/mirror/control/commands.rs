@@ -52,7 +52,8 @@ impl Mirrors {
                 vec![self.status(&image, definition::find(&image, &name)?).await]
             }
             Command::Status { name: None } => {
-                let all = Vec::from_iter(image.mirrors().map(|mirror| self.status(&image, mirror)));
+                let all: Vec<_> =
+                    image.mirrors().map(|mirror| self.status(&image, mirror)).into_iter().collect();
                 join_all(all).await
             }
             Command::Promote { name, topics, force, dry_run } => {
@@ -88,15 +89,22 @@ impl Mirrors {
         deadline: Instant,
     ) -> Result<(Mirror, MirrorStatus), Failure> {
         Selection::of(&name, &options)?;
-        let nodes =
-            Vec::from_iter(image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node));
-        let calls = Vec::from_iter(nodes.iter().map(|node| {
-            self.ask::<Result<Probed, String>>(
-                *node,
-                Call::Probe { name: name.clone(), options: options.clone() },
-                deadline,
-            )
-        }));
+        let nodes: Vec<_> = image
+            .brokers()
+            .filter(|broker| broker.is_active())
+            .map(|broker| broker.node)
+            .into_iter()
+            .collect();
+        let calls: Vec<_> = nodes
+            .iter()
+            .map(|node| {
+                self.ask::<Result<Probed, String>>(
+                    *node,
+                    Call::Probe { name: name.clone(), options: options.clone() },
+                    deadline,
+                )
+            })
+            .collect();
         let retry = |message: String| Failure { code: ErrorCode::RequestTimedOut, message };
         let mut first: Option<Probed> = None;
         for (answer, node) in join_all(calls).await.into_iter().zip(nodes) {
@@ -168,7 +176,7 @@ impl Mirrors {
         let image = self.controller.current_image(deadline).await?;
         if reply.waits.is_empty() && !order.dry_run {
             // A producer that starts right after the command must not meet a leader that still rejects it.
-            let ids = Vec::from_iter(topics.iter().map(|topic| topic.id));
+            let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();
             self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
         let mut status = describe(&image, mirror, &reply.report, &copies);

@@ -60,9 +60,9 @@ impl Collector for MirrorGauges {
         let image = self.images.borrow().clone();
         let mirrors = self.board.mirrors.borrow().clone();
         let origins = |name: &String| {
-            Vec::from_iter(image.topics_of_mirror(name).into_iter().map(|(_, origin)| origin))
+            image.topics_of_mirror(name).into_iter().map(|(_, origin)| origin).collect::<Vec<_>>()
         };
-        let origins = Vec::from_iter(mirrors.keys().map(origins));
+        let origins: Vec<_> = mirrors.keys().map(origins).collect();
         for (name, help, measure) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for ((mirror, health), origins) in mirrors.iter().zip(&origins) {

@@ -105,7 +105,7 @@ impl<'a> GroupReader<'a> {
                 self.read_members(broker, &kind, ids).await?;
             }
         }
-        let ids = Vec::from_iter(groups.into_iter().map(|group| group.group_id));
+        let ids: Vec<_> = groups.into_iter().map(|group| group.group_id).collect();
         self.read_offsets(broker, &ids).await?;
         if let Some(id) = std::mem::take(&mut self.unknown).first() {
             self.findings.obstacle(None, &has_members(id));

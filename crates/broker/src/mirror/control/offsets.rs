@@ -42,12 +42,15 @@ impl GroupOffsets {
         let capped = |it: &Commit| Some((it.partition, it.capped(copied)?, it.metadata.clone()));
         let chunks =
             commits.chunk_by(|one, next| one.group == next.group).flat_map(|all| all.chunks(OFFSETS_AT_ONCE));
-        Vec::from_iter(chunks.map(|commits| GroupOffsets {
-            group: commits[0].group.to_string(),
-            topic: topic.name.to_string(),
-            topic_id: topic.id,
-            partitions: commits.iter().filter_map(capped).collect(),
-        }))
+        chunks
+            .map(|commits| GroupOffsets {
+                group: commits[0].group.to_string(),
+                topic: topic.name.to_string(),
+                topic_id: topic.id,
+                partitions: commits.iter().filter_map(capped).collect(),
+            })
+            .into_iter()
+            .collect::<Vec<_>>()
     }
 }
 

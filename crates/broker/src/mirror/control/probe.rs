@@ -66,15 +66,14 @@ async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result
     reader.configs(None, &compared.new, &mut findings).await?;
 
     let names = [&compared.new[..], &compared.continued].concat();
-    let mut readings = BTreeMap::from_iter(names.into_iter().map(|name| (name, Reading::default())));
+    let mut readings: BTreeMap<_, _> = names.into_iter().map(|name| (name, Reading::default())).collect();
     if let Some(first) = view.brokers.first().filter(|_| !options.groups.is_empty()) {
         let mut groups = GroupReader::new(&mut reader, &mut readings, &mut findings, false);
         if clock::timeout_at(clock::now() + GROUPS_TIMEOUT, groups.read_all(&view.brokers, &selection)).await
             == Ok(0)
         {
-            let ids = Vec::from_iter(
-                prefixes(&options.groups).into_iter().map(|it| GroupId(str_bytes(&or_any(it)))),
-            );
+            let ids: Vec<_> =
+                prefixes(&options.groups).into_iter().map(|it| GroupId(str_bytes(&or_any(it)))).collect();
             let mut probed = Findings::default();
             GroupReader::new(&mut reader, &mut readings, &mut probed, false)
                 .read_offsets(*first, &ids)
@@ -120,7 +119,7 @@ async fn find_hidden_topics(
     unseen.retain(|prefix| {
         view.topics.range(prefix.clone()..).next().is_none_or(|(name, _)| !name.starts_with(prefix))
     });
-    let names = Vec::from_iter(unseen.into_iter().map(or_any));
+    let names: Vec<_> = unseen.into_iter().map(or_any).collect();
     if reader.look_up(view, None, &names).await?.values().any(|listed| *listed == Listed::Denied) {
         findings.deny(None, Operation::Read, &format!("the topics that match {pattern}"));
     }

@@ -163,7 +163,7 @@ impl Reader {
         names: &[String],
         findings: &mut Findings,
     ) -> Result<BTreeMap<String, ConfigMap>, String> {
-        let keys = Vec::from_iter(COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS).map(str_bytes));
+        let keys: Vec<_> = COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS).map(str_bytes).collect();
         let resource = DescribeConfigsResource::default()
             .with_resource_type(TOPIC_RESOURCE)
             .with_configuration_keys(Some(keys));
@@ -173,9 +173,8 @@ impl Reader {
                 names.iter().map(|name| resource.clone().with_resource_name(str_bytes(name))).collect();
             let response =
                 self.call(broker, &DescribeConfigsRequest::default().with_resources(resources)).await?;
-            let results = BTreeMap::from_iter(
-                response.results.iter().map(|result| (result.resource_name.as_str(), result)),
-            );
+            let results: BTreeMap<_, _> =
+                response.results.iter().map(|result| (result.resource_name.as_str(), result)).collect();
             for name in names {
                 let result = results.get(name.as_str()).filter(|result| {
                     findings.check(

@@ -254,7 +254,7 @@ impl Round<'_> {
         let has_groups = !self.mirror.options.groups.is_empty();
         let mut topics = image.topics_of_mirror(&self.mirror.name);
         topics.retain(|(topic, origin)| origin.halt().is_none() && original(&view.topics, topic).is_some());
-        let mut names = Vec::from_iter(topics.iter().map(|(topic, _)| topic.name.to_string()));
+        let mut names: Vec<_> = topics.iter().map(|(topic, _)| topic.name.to_string()).collect();
         // A broker lists only the groups that it coordinates. So all are listed only if each of their partitions is led.
         names.extend((has_groups && self.order.is_some()).then(|| OFFSETS_TOPIC.to_owned()));
         let mut all_ends = self.reader.ends(view, &names, self.findings).await;
@@ -290,9 +290,11 @@ impl Round<'_> {
             let mut groups =
                 GroupReader::new(self.reader, &mut readings, self.findings, self.order.is_some());
             groups.read_all(&view.brokers, self.selection).await;
-            let read = Vec::from_iter(
-                readings.iter().filter(|(_, it)| !it.commits.is_empty()).map(|(name, _)| name.clone()),
-            );
+            let read: Vec<_> = readings
+                .iter()
+                .filter(|(_, it)| !it.commits.is_empty())
+                .map(|(name, _)| name.clone())
+                .collect();
             self.reader.confirm(view, &read).await?;
         }
         self.memory.report.groups = count_groups(&readings);
@@ -388,7 +390,7 @@ impl Round<'_> {
             return Ok(());
         }
         // A broker that has lost its cluster still answers, with ends and offsets that no longer change.
-        let names = Vec::from_iter(ready.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]));
+        let names: Vec<_> = ready.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]).collect();
         for broker in &self.view.brokers {
             let listing = self.reader.look_up(self.view, Some(*broker), &names).await?;
             if let Some(name) =

@@ -52,7 +52,12 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     loop {
         let due = {
             let image = images.borrow_and_update();
-            Vec::from_iter(image.mirrors().filter(|_| image.mirror_supervisor() == Some(node)).cloned())
+            image
+                .mirrors()
+                .filter(|_| image.mirror_supervisor() == Some(node))
+                .cloned()
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         for (id, (mirror, task)) in std::mem::take(&mut running) {
             if due.iter().any(|it| (it.id, &it.options) == (id, &mirror.options)) {
@@ -230,8 +235,10 @@ impl Supervisor {
         self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
         let tolerated = round::tolerance(self.mirrors.interval);
         let error = error.filter(|_| self.failing_since.is_some_and(|since| since + tolerated <= now));
-        let mut problems =
-            Vec::from_iter(error.map(|error| format!("mirror {name} cannot follow its source: {error}")));
+        let mut problems: Vec<_> = error
+            .map(|error| format!("mirror {name} cannot follow its source: {error}"))
+            .into_iter()
+            .collect();
 
         let mut late = status::describe(image, &self.mirror, &memory.report, &Copies::new()).topics;
         late.retain(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty());

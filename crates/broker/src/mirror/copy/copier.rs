@@ -184,7 +184,7 @@ impl Copier {
         }
         let rate = mirror.and_then(|mirror| mirror.options.rate);
         self.pace.set_rate(rate.map(|rate| rate / leaders.len().max(1) as u64), now);
-        let used = BTreeSet::from_iter(self.cursors.values().filter_map(Cursor::broker));
+        let used: BTreeSet<_> = self.cursors.values().filter_map(Cursor::broker).collect();
         self.brokers.retain(|id, broker| used.contains(id) || broker.ready_at.is_none());
         if self.cursors.is_empty() {
             self.lookup.client = None;
@@ -222,7 +222,7 @@ impl Copier {
         let interval = self.node.sync_interval.min(LOOKUP_INTERVAL_MAX);
         let is_due = self.lookup.began_at.is_none_or(|began| began + interval <= now);
         let wanted = self.cursors.values().filter(|cursor| is_due || cursor.needs_leader(now));
-        let topics = BTreeSet::from_iter(wanted.map(|cursor| cursor.original.topic.clone()));
+        let topics: BTreeSet<_> = wanted.map(|cursor| cursor.original.topic.clone()).into_iter().collect();
         if self.lookup.is_running || topics.is_empty() {
             return;
         }
@@ -272,7 +272,7 @@ impl Copier {
         let Some(broker) = self.brokers.get_mut(&id) else { return };
         let window = self.pace.window_bytes();
         let led = self.cursors.values_mut().filter(|cursor| cursor.broker() == Some(id));
-        let mut led = Vec::from_iter(led.filter_map(|cursor| Some((cursor.need(window, now)?, cursor))));
+        let mut led: Vec<_> = led.filter_map(|cursor| Some((cursor.need(window, now)?, cursor))).collect();
         let turns = if broker.has_checked { [Need::Fetch, Need::Check] } else { [Need::Check, Need::Fetch] };
         let Some(turn) = turns.into_iter().find(|turn| led.iter().any(|(need, _)| need == turn)) else {
             return;

@@ -205,11 +205,10 @@ async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answe
     let starts = start_offsets(connection, asked).await?;
     let ends = end_offsets(connection, asked, |it| it.leader_epoch).await?;
     // Those requests name no topic id. The start of a recreated topic would delete the copy of the former one.
-    let request = leaders::request(BTreeSet::from_iter(asked.iter().map(|it| &it.original.topic)));
+    let request = leaders::request(asked.iter().map(|it| &it.original.topic).collect::<BTreeSet<_>>());
     let metadata = connection.call(&request).await?;
-    let ids = BTreeSet::from_iter(
-        metadata.topics.iter().map(|topic| TopicId(topic.topic_id)).chain([TopicId::NONE]),
-    );
+    let ids: BTreeSet<_> =
+        metadata.topics.iter().map(|topic| TopicId(topic.topic_id)).chain([TopicId::NONE]).collect();
     let log = |(at, asked): (usize, &Asked)| {
         [epoch_ends[at], starts[at], ends[at]].iter().try_for_each(|(code, ..)| accept(asked, *code))?;
         if !ids.contains(&asked.original.topic_id) {

@@ -63,7 +63,7 @@ impl Reporter {
     pub fn report(&mut self, cursors: &mut BTreeMap<PartitionId, Cursor>) {
         let metrics = &self.node.metrics.copying;
         let label = &self.label;
-        let counts = Vec::from_iter(cursors.values_mut().map(Cursor::take_counts));
+        let counts: Vec<_> = cursors.values_mut().map(Cursor::take_counts).collect();
         metrics.bytes.get_or_create(label).inc_by(counts.iter().map(|count| count.bytes).sum());
         metrics.records.get_or_create(label).inc_by(counts.iter().map(|count| count.records).sum());
         metrics.skipped.get_or_create(label).inc_by(counts.iter().map(|count| count.skipped).sum());
@@ -73,9 +73,10 @@ impl Reporter {
         let now = clock::now();
         let name = &label[0].1;
         let after = (self.node.sync_interval * TROUBLE_INTERVALS).min(TROUBLE_AFTER_MAX);
-        let failing = Vec::from_iter(
-            cursors.values().filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now)),
-        );
+        let failing: Vec<_> = cursors
+            .values()
+            .filter(|cursor| cursor.failing_since().is_some_and(|at| at + after <= now))
+            .collect();
         let trouble = failing.first().map(|first| {
             let count = failing.len();
             let error = first.progress().error.as_deref().unwrap_or_default();

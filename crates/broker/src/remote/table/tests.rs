@@ -30,7 +30,7 @@ fn spent_chunks_are_evicted_first_and_a_new_one_only_once_it_is_abandoned() {
     }
     assert!(!table.evict(now) && table.evict(now + OFFERED_FOR));
     assert_eq!(table.expire(now + IDLE_MAX), None);
-    assert_eq!(Vec::from_iter(table.entries.into_keys()), [loading]);
+    assert_eq!(table.entries.into_keys().collect::<Vec<_>>(), [loading]);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_chunk_whose_reader_has_left_is_protected_from_its_last_request_on() {
     }
     assert!(!table.evict(loaded_at));
     while table.evict(now + OFFERED_FOR) {}
-    assert_eq!(Vec::from_iter(table.entries.into_keys()), [awaited]);
+    assert_eq!(table.entries.into_keys().collect::<Vec<_>>(), [awaited]);
 }
 
 /// Loads a chunk for a request that has been answered by then.
@@ -95,7 +95,7 @@ fn a_new_epoch_or_generation_drops_only_the_loaded_entries_of_its_own_partition(
         table.begin(other, other.first, 1);
         assert_eq!(table.needed_bytes(), 3);
         table.begin(new, new.first, 1);
-        assert_eq!(Vec::from_iter(table.entries.into_keys()), [loading, new, other]);
+        assert_eq!(table.entries.into_keys().collect::<Vec<_>>(), [loading, new, other]);
     }
 }
 
@@ -118,7 +118,7 @@ proptest! {
         let began = clock::now();
         let mut queue = std::collections::VecDeque::new();
         let mut loads = BTreeMap::<Key, u32>::new();
-        let mut left = Vec::from_iter((0..pauses.len() as i64).map(|it| it * CHUNKS..(it + 1) * CHUNKS));
+        let mut left: Vec<_> = (0..pauses.len() as i64).map(|it| it * CHUNKS..(it + 1) * CHUNKS).collect();
         for tick in 0..40_000 {
             if left.iter().all(|left| left.is_empty()) {
                 break;

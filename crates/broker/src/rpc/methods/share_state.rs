@@ -257,7 +257,7 @@ mod tests {
             Request::Ensure { fence, start_offset: Some(Offset::ZERO) },
             Request::Delete { fence },
         ];
-        let requests = Vec::from_iter(requests.map(|request| (key.clone(), request)));
+        let requests: Vec<_> = requests.map(|request| (key.clone(), request)).into_iter().collect();
         let call = ShareCall::decode(&ShareCall::new(requests.clone()).encode_to_vec()[..]).unwrap();
         assert_eq!(call.into_requests(), Some(requests));
 

@@ -230,9 +230,10 @@ fn reason_in(body: &[u8], uri: &Uri) -> Option<String> {
         .split('&')
         .map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
     let values = values.filter(|value| !value.is_empty());
-    let secrets =
-        Vec::from_iter(values.flat_map(|value| [Some(value.to_owned()), percent_decoded(value)]).flatten());
+    let secrets: Vec<_> =
+        values.flat_map(|value| [Some(value.to_owned()), percent_decoded(value)]).flatten().collect();
     let fields = REASON_FIELDS.iter().filter_map(|field| json[field].as_str());
-    let shown = Vec::from_iter(fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))));
+    let shown: Vec<_> =
+        fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))).into_iter().collect();
     (!shown.is_empty()).then(|| shown.join(": "))
 }

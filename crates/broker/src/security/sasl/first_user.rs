@@ -64,7 +64,7 @@ async fn create_more(controller: &Controller, changes: Vec<UserChange>) {
     if changes.is_empty() {
         return;
     }
-    let users = Vec::from_iter(changes.iter().map(|change| change.user.clone()));
+    let users: Vec<_> = changes.iter().map(|change| change.user.clone()).collect();
     match controller.request_until_answered(Request::ChangeUsers(UserRequest::Alter(changes))).await {
         Ok(Response::Items(items)) if items.iter().all(Result::is_ok) => {
             info!(?users, "created further users")

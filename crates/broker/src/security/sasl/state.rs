@@ -166,7 +166,7 @@ impl Login {
             Ok(decoded) => decoded,
             Err(reason) => return violation(reason),
         };
-        let names = Vec::from_iter(self.rules.mechanisms.iter().map(|(mechanism, _)| mechanism.name()));
+        let names: Vec<_> = self.rules.mechanisms.iter().map(|(mechanism, _)| mechanism.name()).collect();
         let response = SaslHandshakeResponse::default()
             .with_mechanisms(names.iter().map(|name| StrBytes::from_static_str(name)).collect());
         let Some((mechanism, lifetime_max)) = self.rules.enabled(request.mechanism.as_str()) else {

@@ -121,7 +121,7 @@ fn scram_login(user: &str, password: &str, nonce: &str) -> (Step, Connection) {
     let key = hash.hmac(&salted, b"Client Key");
     let signed = format!("{first},{},c=biws,r={nonce}", String::from_utf8_lossy(&challenge));
     let signature = hash.hmac(&hash.digest(&key), signed.as_bytes());
-    let proof = Vec::from_iter(key.iter().zip(signature).map(|(key, signature)| key ^ signature));
+    let proof: Vec<_> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
     (connection.say(&format!("c=biws,r={nonce},p={}", STANDARD.encode(proof))), connection)
 }
 

@@ -35,10 +35,13 @@ pub(super) async fn folders(
 ) -> Result<Vec<String>, TierError> {
     let parent = cluster.as_deref().map(cluster_folder).unwrap_or_default();
     let folders = store.objects.folders(&parent, store.deadline()).await?;
-    let mut ids = Vec::from_iter(folders.into_iter().filter_map(|folder| match cluster {
-        None => cluster_of_folder(&folder),
-        Some(_) => parse_uuid(&folder).map(|_| folder),
-    }));
+    let mut ids: Vec<_> = folders
+        .into_iter()
+        .filter_map(|folder| match cluster {
+            None => cluster_of_folder(&folder),
+            Some(_) => parse_uuid(&folder).map(|_| folder),
+        })
+        .collect();
     ids.retain(|id| Some(id) > after.as_ref());
     ids.sort_unstable();
     ids.truncate(PAGE);
@@ -57,7 +60,8 @@ pub(super) async fn describe(
     let mut topic = StoredTopic::default();
     let mut unreadable = None;
     for some in partitions.chunks(if is_brief { 1 } else { PARTITIONS_AT_ONCE }) {
-        let reads = Vec::from_iter(some.iter().map(|partition| newest(store, prefix_of(source, *partition))));
+        let reads: Vec<_> =
+            some.iter().map(|partition| newest(store, prefix_of(source, *partition))).collect();
         match try_join_all(reads).await {
             Ok(manifests) => {
                 for manifest in manifests.iter().flatten() {

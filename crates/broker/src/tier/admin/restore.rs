@@ -104,7 +104,7 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
     let defaults = context.effective_config.broker_layers(&image);
     let lifted = topic.lift_retention(&defaults);
     if !lifted.is_empty() {
-        let values = Vec::from_iter(lifted.iter().map(|name| format!("{name}={}", topic.configs[*name])));
+        let values: Vec<_> = lifted.iter().map(|name| format!("{name}={}", topic.configs[*name])).collect();
         warnings.push(format!(
             "it gets {}, since the old cluster's defaults are unknown. `norn topic config {} --unset {}` applies this cluster's",
             values.join(", "), topic.name, lifted.join(" --unset ")
@@ -135,7 +135,8 @@ async fn put_manifests(
     let mut tiers = vec![];
     for first in (0..topic.partitions).step_by(PARTITIONS_AT_ONCE) {
         let some = (first..topic.partitions).take(PARTITIONS_AT_ONCE);
-        let puts = Vec::from_iter(some.map(|partition| put_manifest(context, asked, topic.id, partition)));
+        let puts: Vec<_> =
+            some.map(|partition| put_manifest(context, asked, topic.id, partition)).into_iter().collect();
         // All puts end before a failure removes their manifests.
         for tier in join_all(puts).await {
             tiers.push(tier?);

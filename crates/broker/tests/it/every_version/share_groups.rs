@@ -32,7 +32,10 @@ pub async fn all(run: &mut Run) {
         let request =
             AlterShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
         let topics = run.ask(version, "some", request).await.unwrap().responses;
-        assert_eq!(Vec::from_iter(topics.iter().map(|topic| topic.partitions[0].error_code)), [0, unknown]);
+        assert_eq!(
+            topics.iter().map(|topic| topic.partitions[0].error_code).collect::<Vec<_>>(),
+            [0, unknown]
+        );
     }
     join_and_leave(run).await;
     assert_eq!(start_offsets(run).await, [2, -1]);
@@ -43,7 +46,7 @@ pub async fn all(run: &mut Run) {
         let request =
             DeleteShareGroupOffsetsRequest::default().with_group_id(group_id()).with_topics(topics.into());
         let topics = run.ask(version, "some", request).await.unwrap().responses;
-        assert_eq!(Vec::from_iter(topics.iter().map(|topic| topic.error_code)), [0, unknown]);
+        assert_eq!(topics.iter().map(|topic| topic.error_code).collect::<Vec<_>>(), [0, unknown]);
     }
     assert!(start_offsets(run).await.is_empty());
 }
@@ -83,7 +86,7 @@ async fn describe(run: &mut Run) {
         let request = ShareGroupDescribeRequest::default().with_group_ids(ids);
         let groups = run.ask(version, "some", request).await.unwrap().groups;
         assert_eq!(
-            Vec::from_iter(groups.iter().map(|group| group.error_code)),
+            groups.iter().map(|group| group.error_code).collect::<Vec<_>>(),
             [0, ErrorCode::GroupIdNotFound.code()]
         );
         assert_eq!(groups[0].members[0].assignment.topic_partitions[0].topic_name, topic_name(TOPIC));

@@ -220,8 +220,8 @@ proptest! {
             cluster.ask(Request::CreateAcls { acls: created.into_iter().map(acl).collect() });
             let removed = (0..5).filter(|number| !source.contains(number)).map(acl).collect();
             cluster.ask(supervised(MirrorStep::Acls { added: source.iter().copied().map(acl).collect(), removed }));
-            let present = Vec::from_iter(cluster.image().acls().iter().map(|acl| Acl::clone(acl)));
-            prop_assert_eq!(present, Vec::from_iter(source.union(&local).copied().map(acl)));
+            let present: Vec<_> = cluster.image().acls().iter().map(|acl| Acl::clone(acl)).collect();
+            prop_assert_eq!(present, source.union(&local).copied().map(acl).into_iter().collect::<Vec<_>>());
             assert_restores(&cluster);
         }
     }

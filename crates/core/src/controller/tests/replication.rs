@@ -55,7 +55,7 @@ fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
     assert_eq!(request.level(), crate::metadata::FeatureLevel::GROUPS);
     let asking = cluster.ask_for(None, request);
     let Response::Items(items) = &asking.response else { panic!("{:?}", asking.response) };
-    assert_eq!(Vec::from_iter(items.iter().map(Result::is_ok)), [true, false, true, false]);
+    assert_eq!(items.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true, false]);
     assert_eq!(asking.batches.len(), 1);
     assert_eq!([1, 2, 3].map(|topic| cluster.led(topic).3), [vec![1], vec![1, 2], vec![1]]);
 }

@@ -7,7 +7,8 @@ use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
 use crate::tier::{Claim, ObjectId, TierChange, TierCommit};
 
 fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> {
-    let edits = Vec::from_iter(settings.iter().map(|(name, value)| edit(name, ConfigOp::Set, Some(*value))));
+    let edits: Vec<_> =
+        settings.iter().map(|(name, value)| edit(name, ConfigOp::Set, Some(*value))).collect();
     cluster.item(alter_topic("t", &edits))
 }
 
@@ -86,7 +87,7 @@ fn switching_off_needs_consent_and_voids_commits_under_way() {
 fn a_deleted_topic_is_remembered_until_it_is_purged() {
     let mut cluster = tiered();
     cluster.item(delete(1)).unwrap();
-    assert_eq!(Vec::from_iter(cluster.image().deleted_tiers()), [id(1)]);
+    assert_eq!(cluster.image().deleted_tiers().into_iter().collect::<Vec<_>>(), [id(1)]);
     let is_replaced = |cluster: &mut Cluster| {
         let id = Uuid::from_u128(6);
         let replaces = Some(Uuid::from_u128(5));

@@ -62,7 +62,8 @@ fn ensure_group(
             return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Consumer group {id} not found.")))
         }
     };
-    let mut records = Vec::from_iter(classic.map(|_| Record::Group { group: id.clone(), value: None }));
+    let mut records: Vec<_> =
+        classic.map(|_| Record::Group { group: id.clone(), value: None }).into_iter().collect();
     records.extend(Record::of_consumer_group(id, migration::upgraded(classic, ctx)?));
     check_fits(&records, "the group", ctx.config)?;
     let mut group = ConsumerGroup::new(id.clone(), State::default(), Origin::New(None));

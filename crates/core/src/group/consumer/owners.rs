@@ -67,7 +67,10 @@ mod tests {
         owners.acquire(&second);
         assert!(first.keys().all(|it| owners.contains(it)) && !owners.contains(&partition(1)));
         owners.release(&first);
-        assert_eq!(Vec::from_iter((-40..70).filter(|index| owners.contains(&partition(*index)))), [32, 33]);
+        assert_eq!(
+            (-40..70).filter(|index| owners.contains(&partition(*index))).collect::<Vec<_>>(),
+            [32, 33]
+        );
         owners.release(&second);
         assert_eq!(owners, Owners::default());
     }

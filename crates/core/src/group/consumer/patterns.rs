@@ -96,7 +96,7 @@ impl Patterns {
             std::mem::take(&mut self.stale).into_iter().partition(|pattern| self.is_unfinished(pattern));
         self.stale = again;
         let kind = if new.is_empty() { JobKind::LaterSlice } else { JobKind::FirstSlice };
-        let mut passes = Vec::from_iter(&self.unfinished);
+        let mut passes: Vec<_> = self.unfinished.iter().collect();
         passes.sort_by_key(|(_, pass)| pass.slices);
         let continued = passes
             .into_iter()

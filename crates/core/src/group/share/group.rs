@@ -298,9 +298,10 @@ impl ShareGroup {
         let metadata = updated(&before.metadata, request);
         let has_new_topics = member.is_none()
             || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
-        let mut records = Vec::from_iter(
-            metadata.map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) }),
-        );
+        let mut records: Vec<_> = metadata
+            .map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) })
+            .into_iter()
+            .collect();
 
         let current = match (&member, self.target.members.get(&id)) {
             (None, _) => self.assign_at_once(&id, &records, ctx).unwrap_or_else(|| {

@@ -61,7 +61,9 @@ fn a_member_that_stays_behind_leaves_the_isr_if_another_can_lead_without_a_loss(
         let mut actions = vec![];
         node.replica.step(Event::Tick, node.at(5_000), &mut actions);
         actions.into_iter().find_map(|action| match action {
-            Action::AlterPartition { isr, .. } => Some(Vec::from_iter(isr.iter().map(|(node, _)| node.0))),
+            Action::AlterPartition { isr, .. } => {
+                Some(isr.iter().map(|(node, _)| node.0).collect::<Vec<_>>())
+            }
             _ => None,
         })
     };
@@ -153,7 +155,7 @@ fn a_follower_is_stuck_while_it_lacks_records_and_acknowledges_none() {
     let mut stuck = StuckFollowers::default();
     let mut stuck_after = |node: &Node, time| {
         let has_changed = stuck.update(node.replica.followers_behind(), node.start + time);
-        (has_changed, Vec::from_iter(stuck.nodes().map(|node| node.0)))
+        (has_changed, stuck.nodes().map(|node| node.0).into_iter().collect::<Vec<_>>())
     };
     node.acked(2, 5, 10);
     assert_eq!(stuck_after(&node, Duration::ZERO), (false, vec![]));

@@ -25,7 +25,7 @@ impl Queue {
 
     fn claim(&mut self, claim: Claim) -> (Vec<Offsets>, Restriction) {
         let span = |first| Span { offsets: Offset(first)..Offset(first + 20), has_records: true };
-        let spans = Vec::from_iter((0..RECORDS).step_by(20).map(span));
+        let spans: Vec<_> = (0..RECORDS).step_by(20).map(span).collect();
         let (acquisition, restriction) = self.partition.claim(claim, &spans, &self.settings, some_instant());
         (acquisition.ranges.into_iter().map(|(offsets, _)| offsets).collect(), restriction)
     }

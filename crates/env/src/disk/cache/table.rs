@@ -259,7 +259,7 @@ mod tests {
     fn a_directory_covers_its_files_and_not_those_of_a_longer_name() {
         let mut table = Table::<()>::new();
         let ids = ["t-1/a", "t-1.x/a", "t-10/a", "t-1/b"].map(|path| table.add(path.into()));
-        let below = |path| Vec::from_iter(table.below(path).into_iter().map(|(_, id)| id));
+        let below = |path| table.below(path).into_iter().map(|(_, id)| id).collect::<Vec<_>>();
         assert_eq!(below("t-1"), [ids[0], ids[3]]);
         assert_eq!(below("t-10/a"), [ids[2]]);
     }

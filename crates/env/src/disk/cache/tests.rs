@@ -34,7 +34,7 @@ fn many_files_are_written_and_read_at_once_within_the_bound() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (disk, _others) = closed(root.path(), &[]).await;
-        let names = Vec::from_iter((0..100).map(|n| format!("{n:03}")));
+        let names: Vec<_> = (0..100).map(|n| format!("{n:03}")).collect();
         let files = join_all(names.iter().map(|name| write(&disk, name, name))).await;
         join_all(files.iter().map(|file| async { file.write_at(3, vec!["!".into()]).await.unwrap() })).await;
         for (read, name) in join_all(files.iter().map(|file| file.read_at(0, 9))).await.into_iter().zip(names)
@@ -73,7 +73,7 @@ fn readers_that_are_not_polled_keep_no_other_file_from_opening() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (disk, _files) = closed(root.path(), &["index"]).await;
-        let mut stalled = Vec::from_iter((0..100).map(|_| Box::pin(disk.open_cached("index", Open::Read))));
+        let mut stalled: Vec<_> = (0..100).map(|_| Box::pin(disk.open_cached("index", Open::Read))).collect();
         for open in stalled.iter_mut() {
             let _ = open.now_or_never();
         }

@@ -96,10 +96,11 @@ mod tests {
             disk.open_file("log/a", Open::Read).await.unwrap();
             disk.rename("log/a", "log/b").await.unwrap();
             disk.remove("log/b").await.unwrap();
-            let changes = Vec::from_iter(std::iter::from_fn(|| watch.try_recv().ok()));
-            let shown = Vec::from_iter(changes.iter().map(|change| (change.operation(), change.name())));
+            let changes: Vec<_> = std::iter::from_fn(|| watch.try_recv().ok()).into_iter().collect();
+            let shown: Vec<_> = changes.iter().map(|change| (change.operation(), change.name())).collect();
             assert_eq!(shown, [("creation", "log"), ("creation", "a"), ("renaming", "b"), ("removal", "b")]);
-            let unsynced = || Vec::from_iter(changes.iter().filter_map(|change| ctl.unsynced_path(change)));
+            let unsynced =
+                || changes.iter().filter_map(|change| ctl.unsynced_path(change)).collect::<Vec<_>>();
             assert_eq!(unsynced(), ["/data/log", "/data/log/a", "/data/log/b", "/data/log/b"]);
             disk.sync_dir("log").await.unwrap();
             assert_eq!(unsynced(), ["/data/log"]);

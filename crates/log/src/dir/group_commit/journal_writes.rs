@@ -34,7 +34,7 @@ pub(super) struct JournalWrite {
 impl Planner {
     /// Marks the segments whose ranges are worth copying into the journal.
     pub(super) fn choose_copies(&self, ready: &mut BTreeMap<LogKey, LogCommit>) {
-        let dirty = Vec::from_iter(ready.values().flat_map(|commit| &commit.files).map(|file| file.dirty));
+        let dirty: Vec<_> = ready.values().flat_map(|commit| &commit.files).map(|file| file.dirty).collect();
         let copies = cost::copies(&dirty, self.awaiting_journal.len(), self.ring.copied_bytes_max());
         let files = ready.values_mut().flat_map(|commit| &mut commit.files);
         for (file, is_copied) in files.zip(copies) {

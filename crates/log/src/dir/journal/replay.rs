@@ -36,12 +36,15 @@ pub(in crate::dir) async fn replay(
     config: JournalConfig,
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let (plan, mut report) = read_plan(files, config).await?;
-    let segments = Vec::from_iter(&plan.segments);
+    let segments: Vec<_> = plan.segments.iter().collect();
     for together in segments.chunks(REPLAYED_TOGETHER) {
-        let writes = Vec::from_iter(together.iter().map(|(key, operations)| async move {
-            let mut done = ReplayReport::default();
-            write_segment(files, key, operations, &mut done).await.map(|()| done)
-        }));
+        let writes: Vec<_> = together
+            .iter()
+            .map(|(key, operations)| async move {
+                let mut done = ReplayReport::default();
+                write_segment(files, key, operations, &mut done).await.map(|()| done)
+            })
+            .collect();
         for done in futures::future::join_all(writes).await {
             let done = done?;
             report.bytes_written += done.bytes_written;

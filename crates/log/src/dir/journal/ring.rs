@@ -400,7 +400,7 @@ mod tests {
                 panic!("no sync is due")
             };
             ring.synced(&key, before);
-            assert_eq!(Vec::from_iter(ring.files.iter().map(|file| file.dirty.len())), [0, 0, 1, 0]);
+            assert_eq!(ring.files.iter().map(|file| file.dirty.len()).collect::<Vec<_>>(), [0, 0, 1, 0]);
         });
     }
 

@@ -103,8 +103,8 @@ mod tests {
                 }
             }
             prop_assert_eq!(replayed_len(file.len() as u64, &operations), replayed.len() as u64);
-            let expected = Vec::from_iter(replayed.into_iter().skip(at).take(len));
-            let mut window = Vec::from_iter(file.into_iter().skip(at));
+            let expected: Vec<_> = replayed.into_iter().skip(at).take(len).collect();
+            let mut window: Vec<_> = file.into_iter().skip(at).collect();
             window.resize(expected.len(), 0);
             overlay(&mut window, at as u64, &operations);
             prop_assert_eq!(window, expected);

@@ -71,7 +71,7 @@ impl StoredDir {
 
     /// The logs that have had durable records here and whose directories are gone, with their flushed offsets.
     pub fn missing_logs(&self) -> Vec<(Arc<str>, Offset)> {
-        let present = BTreeSet::from_iter(self.logs.iter().map(String::as_str));
+        let present: BTreeSet<_> = self.logs.iter().map(String::as_str).collect();
         let recorded = self.plan.logs.iter().map(|(name, state)| (name.clone(), state.flushed.end));
         recorded.filter(|(name, end)| *end > Offset::ZERO && !present.contains(&**name)).collect()
     }

@@ -76,7 +76,7 @@ async fn rewrite(
                 let kept = batch.retain(0, |record| keeps(record.offset.0)).unwrap();
                 kept.unwrap_or_else(|| batch.emptied())
             };
-            cleaned.write(&Vec::from_iter(batches.iter().map(clean))).await?;
+            cleaned.write(&batches.iter().map(clean).collect::<Vec<_>>()).await?;
         }
         at += 1;
         if at + 1 == view.segments.len() || !cleaned.merge(&view.segments[at], &small()) {
@@ -137,7 +137,7 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
             log.roll().await.unwrap();
             let view = begin(&mut log).await;
             let end = log.end();
-            let removed = BTreeSet::from_iter(model.iter().copied().filter(|_| random.chance(0.6)));
+            let removed: BTreeSet<_> = model.iter().copied().filter(|_| random.chance(0.6)).collect();
             let first = random.below(view.segments.len() as u64 - 1) as usize;
             let (step, next) = rewrite(&view, first, &|offset| !removed.contains(&offset)).await.unwrap();
             let mut left = image(&root).await;
@@ -160,7 +160,7 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
             );
             assert_eq!(
                 offsets_from(&log, 0, 700).await,
-                Vec::from_iter(model.iter().copied()),
+                model.iter().copied().collect::<Vec<_>>(),
                 "round {round}"
             );
             assert_eq!(files(&root, ".log").await.len(), log.segments.len());
@@ -187,7 +187,7 @@ fn a_full_disk_or_a_changed_log_ends_a_pass_and_leaves_no_file() {
         log.truncate_to(Offset(60)).await.unwrap();
         assert!(matches!(log.apply_cleaning(step).await, Ok(Applied::Cancelled)));
         assert_eq!(files(&root, ".tmp").await, [""; 0]);
-        assert_eq!(offsets_from(&log, 15, 500).await, Vec::from_iter(15..60));
+        assert_eq!(offsets_from(&log, 15, 500).await, (15..60).collect::<Vec<_>>());
     });
 }
 
@@ -277,7 +277,7 @@ fn corruption_ends_a_pass_unless_its_records_are_deleted() {
         assert!(matches!(ended, Err(RewriteError::Corrupt { offset: Offset(3) })));
         log.delete_before(Offset(7)).await.unwrap();
         clean(&mut log, |_| true).await;
-        assert_eq!(offsets_from(&log, 7, 500).await, Vec::from_iter(7..63));
+        assert_eq!(offsets_from(&log, 7, 500).await, (7..63).collect::<Vec<_>>());
         write_raw(&root, &files(&root, ".log").await[0], vec![]).await;
         let ended = rewrite(&log.view(), 0, &|_| true).await;
         assert!(matches!(ended, Err(RewriteError::Corrupt { offset: Offset(7) })));
@@ -297,7 +297,10 @@ fn lost_and_corrupt_cleaned_segments_get_the_batches_of_a_replica_that_differs()
         open_raw(&root, &names[2]).await.write_at(100, vec![vec![0; 9].into()]).await.unwrap();
 
         let (mut log, recovered) = open(&root, &small(), None).await;
-        assert_eq!(Vec::from_iter(recovered.corrupt.iter().map(|it| (it.first.0, it.next.0))), [(15, 30)]);
+        assert_eq!(
+            recovered.corrupt.iter().map(|it| (it.first.0, it.next.0)).collect::<Vec<_>>(),
+            [(15, 30)]
+        );
         assert_eq!(log.cleaning().cleaned, Offset(15));
         for offset in [15, 30] {
             let view = log.view();
@@ -341,7 +344,7 @@ fn the_journal_restores_nothing_into_cleaned_segments_and_the_format_rises_with_
             let (mut dir, task) = LogDir::open(Disk::open(&root).unwrap(), config.clone()).await.unwrap();
             assert_eq!(dir.meta().format_version, if round == 0 { 2 } else { 3 });
             let (mut log, recovered) = dir.open_log(id.clone(), small(), &mut |_| {}).await.unwrap();
-            let kept = Vec::from_iter((0..log.end().0).filter(|offset| offset % 5 == 0));
+            let kept: Vec<_> = (0..log.end().0).filter(|offset| offset % 5 == 0).collect();
             assert_eq!((log.end().0, recovered.corrupt), (if round == 0 { 0 } else { 36 }, vec![]));
             assert_eq!((offsets_from(&log, 0, 500).await, log.cleaning().notes == notes), (kept, round > 0));
             if round > 0 {

@@ -92,7 +92,7 @@ async fn verdict(root: &Path, epochs: &[EpochStart]) -> Verdict {
             assert!(log.start() <= Offset(20) && log.end() == Offset(60), "{} to {}", log.start(), log.end());
             assert!(log.epochs().ends_with(&epochs[1..]), "{:?}", log.epochs());
             if !recovered.has_lost_records {
-                assert_eq!(offsets_from(&log, 20, 3000).await, Vec::from_iter(20..60));
+                assert_eq!(offsets_from(&log, 20, 3000).await, (20..60).collect::<Vec<_>>());
             }
             dir.close_log(log).await.unwrap();
             if recovered.has_lost_records {

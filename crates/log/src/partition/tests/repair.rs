@@ -252,7 +252,7 @@ fn a_truncation_within_missing_records_keeps_the_offsets_before_it() {
             let (mut log, recovered) = open(&root, &small(), None).await;
             assert_eq!((log.end(), recovered.corrupt.len()), (Offset(8), 1), "{kept} batches kept");
             repair_all(&mut log, &whole, whole.len()).await;
-            assert_eq!(offsets_from(&log, 0, 3000).await, Vec::from_iter(0..8));
+            assert_eq!(offsets_from(&log, 0, 3000).await, (0..8).collect::<Vec<_>>());
         });
     }
 }

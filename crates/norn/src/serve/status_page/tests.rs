@@ -12,15 +12,16 @@ fn page(earlier: &str, metrics: &str, query: &str, host: &str) -> String {
 
 /// The words of a page, without its tags.
 fn text(page: &str) -> String {
-    Vec::from_iter(Regex::new("<[^>]*>").unwrap().replace_all(page, " ").split_whitespace()).join(" ")
+    Regex::new("<[^>]*>").unwrap().replace_all(page, " ").split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_rate_is_the_rise_of_a_counter_also_if_that_is_new_or_has_restarted() {
     let records = |counts: &[(&str, u64)]| {
-        String::from_iter(
-            counts.iter().map(|(topic, n)| format!("norn_topic_records_in_total{{topic=\"{topic}\"}} {n}\n")),
-        )
+        counts
+            .iter()
+            .map(|(topic, n)| format!("norn_topic_records_in_total{{topic=\"{topic}\"}} {n}\n"))
+            .collect::<String>()
     };
     let earlier = records(&[("busy", 10), ("idle", 7), ("again", 900)]);
     let later = records(&[("busy", 2_469_144), ("idle", 7), ("again", 1), ("new", 400)]);
@@ -30,8 +31,8 @@ fn a_rate_is_the_rise_of_a_counter_also_if_that_is_new_or_has_restarted() {
 
 #[test]
 fn ten_thousand_topics_give_a_small_page_whose_total_and_filter_cover_all() {
-    let sizes =
-        String::from_iter((0..10_000).map(|n| format!("norn_topic_size_bytes{{topic=\"t{n}x\"}} {n}\n")));
+    let sizes: String =
+        (0..10_000).map(|n| format!("norn_topic_size_bytes{{topic=\"t{n}x\"}} {n}\n")).collect();
     let metrics = sizes + "norn_topic_size_bytes{topic=\"(other)\"} 10000000\n";
     let all = page("", &metrics, "", "");
     assert!(all.len() < 40_000, "{}", all.len());
@@ -47,9 +48,10 @@ fn ten_thousand_topics_give_a_small_page_whose_total_and_filter_cover_all() {
 #[test]
 fn other_nodes_are_links_only_for_a_browser_that_reaches_this_one_by_its_own_host() {
     let hosts = ["a", "b", "a"].iter().enumerate();
-    let nodes = String::from_iter(
-        hosts.map(|(id, host)| format!("norn_cluster_node_info{{node_id=\"{id}\",host=\"{host}\"}} 1\n")),
-    );
+    let nodes: String = hosts
+        .map(|(id, host)| format!("norn_cluster_node_info{{node_id=\"{id}\",host=\"{host}\"}} 1\n"))
+        .into_iter()
+        .collect();
     let links = |host| page("", &nodes, "", host).matches("<a id=\"node-").count();
     assert_eq!(["a:9644", "localhost:9644", "a", "<"].map(links), [1, 0, 0, 0]);
     assert!(page("", &nodes, "", "a:9644").contains("b:9644"));

@@ -68,7 +68,7 @@ impl Templates {
         environment.add_filter("number", number);
         environment.add_filter("bytes", bytes);
         environment.add_filter("parameter", |text: String| {
-            String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()))
+            form_urlencoded::byte_serialize(text.as_bytes()).into_iter().collect::<String>()
         });
         environment.add_template(TEMPLATE, include_str!("status.html")).expect("the template is valid");
         Templates(environment)

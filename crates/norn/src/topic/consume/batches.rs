@@ -18,8 +18,8 @@ pub struct Batches {
 
 impl Batches {
     pub fn new(records: Bytes, aborted: &[AbortedTransaction]) -> Batches {
-        let mut ahead =
-            Vec::from_iter(aborted.iter().map(|aborted| (aborted.first_offset, aborted.producer_id.0)));
+        let mut ahead: Vec<_> =
+            aborted.iter().map(|aborted| (aborted.first_offset, aborted.producer_id.0)).collect();
         ahead.sort_unstable_by_key(|aborted| Reverse(*aborted));
         Batches { rest: records, ahead, aborting: BTreeSet::new() }
     }

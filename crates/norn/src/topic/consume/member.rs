@@ -116,12 +116,11 @@ impl Member {
         &mut self,
         joined: &JoinGroupResponse,
     ) -> Result<Vec<SyncGroupRequestAssignment>, ClientError> {
-        let subscriptions = BTreeMap::from_iter(
-            joined
-                .members
-                .iter()
-                .map(|member| (member.member_id.to_string(), subscribed_topics(&member.metadata))),
-        );
+        let subscriptions: BTreeMap<_, _> = joined
+            .members
+            .iter()
+            .map(|member| (member.member_id.to_string(), subscribed_topics(&member.metadata)))
+            .collect();
         let leaders =
             Leaders::of_existing(&mut self.client, subscriptions.values().flatten().map(String::as_str))
                 .await?;

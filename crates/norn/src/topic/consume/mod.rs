@@ -72,7 +72,7 @@ pub(crate) struct ConsumeArgs {
 pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
     let timeout = Duration::from_secs(asked.timeout.into());
     let mut client = asked.at.connect_within(timeout).await?;
-    let topics = BTreeSet::from_iter(asked.topics.iter().cloned());
+    let topics: BTreeSet<_> = asked.topics.iter().cloned().collect();
     let leaders = while_silent(timeout, async || {
         Leaders::read(&mut client, topics.iter().map(String::as_str), Operation::Read).await
     })

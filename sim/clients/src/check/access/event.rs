@@ -95,7 +95,7 @@ impl Quota {
 
 impl FromIterator<(Rule, u64)> for Rules {
     fn from_iter<T: IntoIterator<Item = (Rule, u64)>>(rules: T) -> Self {
-        let mut rules = Vec::from_iter(rules);
+        let mut rules: Vec<_> = rules.into_iter().collect();
         rules.sort();
         Self(rules)
     }

@@ -29,5 +29,5 @@ pub fn calm() -> CheckContext {
 
 /// The number of findings.
 pub fn verdict(check: Check, ctx: &CheckContext, events: Vec<AccessEvent>) -> usize {
-    check(&Log::of(&Vec::from_iter(events.into_iter().map(Event::Access))), ctx).len()
+    check(&Log::of(&events.into_iter().map(Event::Access).collect::<Vec<_>>()), ctx).len()
 }

@@ -87,7 +87,10 @@ mod tests {
     /// Transaction 1 has offsets 0 and 1. The final read finds these offsets and indexes.
     fn problems(ending: &[TxnEvent], found: &[(i64, u32)]) -> usize {
         let records = found.iter().map(|(offset, index)| (*offset, 1, *index));
-        let last = [read(FINAL_READER, 0..9, &Vec::from_iter(records), 90), TxnEvent::ReadBack { tp: tp() }];
+        let last = [
+            read(FINAL_READER, 0..9, &records.into_iter().collect::<Vec<_>>(), 90),
+            TxnEvent::ReadBack { tp: tp() },
+        ];
         verdict(check, true, &ctx(), &[&[began(1, false), written(1, 0, 2)][..], ending, &last].concat())
     }
 

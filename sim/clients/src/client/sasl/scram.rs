@@ -76,7 +76,8 @@ impl Scram {
         let signed = format!("{},{challenge},{unproven}", self.first_bare());
         let client_key = hash.hmac(&salted, b"Client Key");
         let signature = hash.hmac(&hash.digest(&client_key), signed.as_bytes());
-        let proof = Vec::from_iter(client_key.iter().zip(signature).map(|(key, signature)| key ^ signature));
+        let proof: Vec<_> =
+            client_key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
         let verifier = hash.hmac(&hash.hmac(&salted, b"Server Key"), signed.as_bytes());
         Some((
             format!("{unproven},p={}", BASE64_STANDARD.encode(proof)),

@@ -18,12 +18,12 @@ const PREFIXES: [&str; 7] = ["acl", "acl-", "acl-", "acl-a", "acl-aa", "acl-ab",
 pub async fn run(actor: &mut Actor, realm: &Realm) {
     let guests =
         actor.plan.clients.iter().filter(|client| client.role == Role::Access { acts_as: AccessRole::Guest });
-    let hosts =
-        Vec::from_iter(guests.chain([&actor.me]).map(|client| (realm.host_of)(client.number).to_string()));
+    let hosts: Vec<_> =
+        guests.chain([&actor.me]).map(|client| (realm.host_of)(client.number).to_string()).collect();
     // Each process of the client has the same ones, and so removes those of the last.
     let rng = Stream::detached(actor.plan.seed, "acls");
-    let acls = Vec::from_iter((0..ACLS).map(|_| Rule::Acl(draw_acl(&rng, &hosts))));
-    let mut due = Vec::from_iter(acls[..FIRST_ACLS].iter().map(|acl| (acl.clone(), Some(1))));
+    let acls: Vec<_> = (0..ACLS).map(|_| Rule::Acl(draw_acl(&rng, &hosts))).collect();
+    let mut due: Vec<_> = acls[..FIRST_ACLS].iter().map(|acl| (acl.clone(), Some(1))).collect();
     due.extend(STORED_GUESTS.map(|(user, _)| (Rule::Password(user.to_owned()), Some(0))));
     while actor.goes_on().await {
         let Ok(connection) = actor.cluster.random().await else {

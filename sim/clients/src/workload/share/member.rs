@@ -47,9 +47,11 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
         }
         let assigned = &consumer.group.assigned;
         // A successor of a topic may have partitions that the next one lacks.
-        let wanted = Vec::from_iter(
-            all.iter().filter(|tp| assigned.contains(tp) || (is_greedy && !assigned.is_empty())).cloned(),
-        );
+        let wanted: Vec<_> = all
+            .iter()
+            .filter(|tp| assigned.contains(tp) || (is_greedy && !assigned.is_empty()))
+            .cloned()
+            .collect();
         for (tp, offsets) in consumer.poll(actor, &wanted).await {
             trim(actor, &tp, &offsets).await;
             positions.insert(tp, *offsets.end());

@@ -116,7 +116,7 @@ impl Session {
         wanted: &BTreeSet<TopicPartition>,
         sent: &Sent,
     ) -> ShareFetchRequest {
-        let named = BTreeSet::from_iter(wanted.difference(&self.partitions).chain(sent.keys()));
+        let named: BTreeSet<_> = wanted.difference(&self.partitions).chain(sent.keys()).collect();
         let batch = |(offsets, types): (RangeInclusive<i64>, Vec<i8>)| {
             share_fetch_request::AcknowledgementBatch::default()
                 .with_first_offset(*offsets.start())
@@ -132,8 +132,8 @@ impl Session {
         let topics = by_topic(group, named.into_iter(), partition)
             .map(|(id, partitions)| FetchTopic::default().with_topic_id(id).with_partitions(partitions));
         // A partition that is named for its acknowledgements would join the session.
-        let unwanted =
-            BTreeSet::from_iter(self.partitions.iter().chain(sent.keys()).filter(|tp| !wanted.contains(*tp)));
+        let unwanted: BTreeSet<_> =
+            self.partitions.iter().chain(sent.keys()).filter(|tp| !wanted.contains(*tp)).collect();
         let forgotten = by_topic(group, unwanted.into_iter(), |tp| tp.partition)
             .map(|(id, partitions)| ForgottenTopic::default().with_topic_id(id).with_partitions(partitions));
         let unless_renewing = |limit: i32| if renews(sent) { 0 } else { limit };

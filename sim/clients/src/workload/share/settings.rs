@@ -38,7 +38,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
         ("share.delivery.count.limit", plan.delivery_limit.to_string()),
         ("share.partition.max.record.locks", plan.locks_max.to_string()),
     ];
-    let edits = Vec::from_iter(settings.iter().map(|(name, value)| (SET, *name, Some(value.as_str()))));
+    let edits: Vec<_> = settings.iter().map(|(name, value)| (SET, *name, Some(value.as_str()))).collect();
     let request = requests::alter((GROUP, &plan.name), &edits);
     if let Ok((altered, _)) = actor.cluster.call(connection, 0, |_| request).await {
         for result in altered.responses {

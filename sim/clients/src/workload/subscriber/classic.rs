@@ -121,11 +121,14 @@ impl Classic {
         mut members: Vec<JoinGroupResponseMember>,
     ) -> Vec<SyncGroupRequestAssignment> {
         members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
-        let claims = Vec::from_iter(members.iter().map(|member| {
-            let topics =
-                decode::<ConsumerProtocolSubscription>(actor, member.metadata.clone()).owned_partitions;
-            lasting(topics.iter().map(|topic| (topic.topic.as_str(), &topic.partitions)))
-        }));
+        let claims: Vec<_> = members
+            .iter()
+            .map(|member| {
+                let topics =
+                    decode::<ConsumerProtocolSubscription>(actor, member.metadata.clone()).owned_partitions;
+                lasting(topics.iter().map(|topic| (topic.topic.as_str(), &topic.partitions)))
+            })
+            .collect();
         let mut all = seat.committed_partitions();
         // A migration must cope with a topic that may not exist.
         all.push(TopicPartition::new(&SHORT_LIVED.into(), 0));
@@ -169,7 +172,7 @@ impl Classic {
         }
         if seat.wants_commit(actor).await {
             let by = self.membership.committer();
-            let owned = Vec::from_iter(self.owned.iter().cloned());
+            let owned: Vec<_> = self.owned.iter().cloned().collect();
             match seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
                 Some(0) => self.synced_on = connection.opened(),
                 Some(error @ 1..) => return Err(JoinError::Error(error)),

@@ -99,7 +99,7 @@ impl Consumer {
     /// overtaken (KIP-1251).
     async fn commit(&self, actor: &Actor, seat: &Seat, connection: &Connection) -> Result<(), CallError> {
         let mut by = self.member.committer();
-        let mut owned = Vec::from_iter(self.member.owned().keys().cloned());
+        let mut owned: Vec<_> = self.member.owned().keys().cloned().collect();
         if !owned.is_empty() && actor.works() && actor.cluster.rng().chance(0.3) {
             owned = vec![actor.cluster.rng().pick(&owned).clone()];
             by.generation = self.member.owned()[&owned[0]];

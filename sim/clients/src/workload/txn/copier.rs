@@ -109,7 +109,7 @@ impl Copier {
         self.reader.positions.clone_from(&committed);
         self.reader.poll(actor, 100).await;
         let moved = committed.iter().map(|(tp, from)| (tp.clone(), *from..self.reader.positions[tp]));
-        let consumed = Vec::from_iter(moved.filter(|(_, offsets)| !offsets.is_empty()));
+        let consumed: Vec<_> = moved.filter(|(_, offsets)| !offsets.is_empty()).into_iter().collect();
         if consumed.is_empty() {
             self.committed = Some((committed, lookup));
         } else {
@@ -164,7 +164,7 @@ impl Copier {
                 }
                 // No transaction is open.
                 member.release(actor);
-                let owned = Some(Vec::from_iter(member.owned().keys().cloned()));
+                let owned = Some(member.owned().keys().cloned().collect::<Vec<_>>());
                 if self.assigned != owned {
                     self.assigned = owned;
                     self.committed = None;

@@ -160,7 +160,7 @@ impl Producer {
     pub async fn write(&mut self, actor: &mut Actor, txn: &mut Txn, tp: &TopicPartition) -> Result<(), i16> {
         self.add_partition(actor, txn, tp).await?;
         let count = if actor.cluster.rng().chance(0.15) { 2 } else { 1 };
-        let batches = Vec::from_iter((0..count).map(|_| self.next_batch(actor, txn, tp)));
+        let batches: Vec<_> = (0..count).map(|_| self.next_batch(actor, txn, tp)).collect();
         let to = To::Leader(tp.clone());
         let versions = self.protocol.produce_versions();
         if count > 1 {
@@ -198,7 +198,7 @@ impl Producer {
         // A partition may get a marker without a batch.
         let spare = (tp.partition > 0 && actor.cluster.rng().chance(0.2)).then_some(0);
         let request =
-            self.me.add_partitions(&tp.topic, &Vec::from_iter(spare.into_iter().chain([tp.partition])));
+            self.me.add_partitions(&tp.topic, &spare.into_iter().chain([tp.partition]).collect::<Vec<_>>());
         let to = self.coordinator();
         let added =
             self.caller.ask(actor, (&to, ALWAYS), ADD_PARTITIONS_VERSIONS, |_, _| request.clone()).await;
@@ -259,7 +259,7 @@ impl Producer {
             self.has_strays |= self.caller.was_uncertain;
             added?;
         }
-        let ends = Vec::from_iter(consumed.iter().map(|(tp, offsets)| (tp.clone(), offsets.end)));
+        let ends: Vec<_> = consumed.iter().map(|(tp, offsets)| (tp.clone(), offsets.end)).collect();
         let request = self.me.commit_offsets(txn.number, by, &ends);
         let sent = actor.history().now();
         let to = To::Group(by.group.clone());

@@ -23,10 +23,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn run(actor: &mut Actor) {
     let Some(plan) = actor.plan.transactions.clone() else { return };
     let ids = actor.history().with(|events| {
-        BTreeSet::from_iter(events.iter().filter_map(|event| match event {
-            Event::Txn(TxnEvent::Began { id, .. }) => Some(id.clone()),
-            _ => None,
-        }))
+        events
+            .iter()
+            .filter_map(|event| match event {
+                Event::Txn(TxnEvent::Began { id, .. }) => Some(id.clone()),
+                _ => None,
+            })
+            .collect::<BTreeSet<_>>()
     });
     if ids.is_empty() {
         return;

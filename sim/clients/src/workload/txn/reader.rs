@@ -63,7 +63,7 @@ impl Reader {
 
     /// Fetches once from the leader of a random partition.
     pub async fn poll(&mut self, actor: &mut Actor, max_wait_ms: i32) {
-        let mut partitions = Vec::from_iter(self.positions.keys().cloned());
+        let mut partitions: Vec<_> = self.positions.keys().cloned().collect();
         let tp = actor.cluster.rng().pick(&partitions).clone();
         let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
         let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
@@ -78,7 +78,7 @@ impl Reader {
 
     /// Fetches all partitions from a broker, which may be a follower or have no replica.
     async fn poll_any_broker(&mut self, actor: &mut Actor) {
-        let partitions = Vec::from_iter(self.positions.keys().cloned());
+        let partitions: Vec<_> = self.positions.keys().cloned().collect();
         if let Ok(connection) = actor.cluster.random().await {
             self.fetch(actor, connection, (&partitions, FOR_FOLLOWERS), 100).await;
         }
@@ -115,12 +115,15 @@ impl Reader {
         (partitions, floor): (&[TopicPartition], i16),
         max_wait_ms: i32,
     ) -> Option<bool> {
-        let wanted = BTreeMap::from_iter(partitions.iter().filter_map(|tp| {
-            let topic_id = actor.cluster.topic(&tp.topic)?.id;
-            let leader_epoch = actor.cluster.leader_epoch(&tp.topic, tp.partition);
-            let from = FetchFrom { topic_id, offset: self.positions[tp], leader_epoch };
-            Some(((tp.topic.to_string(), tp.partition), from))
-        }));
+        let wanted: BTreeMap<_, _> = partitions
+            .iter()
+            .filter_map(|tp| {
+                let topic_id = actor.cluster.topic(&tp.topic)?.id;
+                let leader_epoch = actor.cluster.leader_epoch(&tp.topic, tp.partition);
+                let from = FetchFrom { topic_id, offset: self.positions[tp], leader_epoch };
+                Some(((tp.topic.to_string(), tp.partition), from))
+            })
+            .collect();
         let ceiling = if wanted.values().any(|from| from.topic_id.is_nil()) { BY_ID - 1 } else { i16::MAX };
         let is_usable = |of: &Arc<Connection>, known: &Fetcher| {
             Arc::ptr_eq(of, &connection) && (floor..=ceiling).contains(&known.version())

@@ -135,7 +135,7 @@ impl Identity {
             .with_group_id(text(&by.group).into())
             .with_generation_id_or_member_epoch(by.generation)
             .with_member_id(text(&by.member))
-            .with_topics(Vec::from_iter(topic))
+            .with_topics(topic.into_iter().collect::<Vec<_>>())
     }
 
     pub fn end(&self, commits: bool) -> EndTxnRequest {

@@ -46,7 +46,7 @@ pub(super) struct Provider {
 impl Provider {
     pub fn new(plan: ProviderPlan, hosts: Arc<Vec<BrokerHost>>, history: History) -> Self {
         let generate = |_| KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("ring has this curve");
-        let keys = Arc::new(Vec::from_iter((0..plan.rotations_ms.len() + 2).map(generate)));
+        let keys = Arc::new((0..plan.rotations_ms.len() + 2).map(generate).collect::<Vec<_>>());
         Self { plan, keys, hosts, history }
     }
 

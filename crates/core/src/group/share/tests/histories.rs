@@ -131,7 +131,7 @@ impl World {
             let topics = SUBSCRIPTIONS[client.subscription]
                 .iter()
                 .filter_map(|name| self.rig.topics.partitions_of(name));
-            let topics = BTreeMap::from_iter(topics);
+            let topics: BTreeMap<_, _> = topics.into_iter().collect();
             assert_eq!(topics.is_empty(), client.assignment.is_empty());
             for (topic_id, partitions) in client.assignment.iter() {
                 assert!(topics.contains_key(topic_id));
@@ -140,7 +140,7 @@ impl World {
             wanted.extend(
                 topics
                     .into_iter()
-                    .map(|(id, count)| (id, BTreeSet::from_iter((0..count as i32).map(PartitionIndex)))),
+                    .map(|(id, count)| (id, (0..count as i32).map(PartitionIndex).collect::<BTreeSet<_>>())),
             );
         }
         assert_eq!(assigned, wanted);
@@ -172,7 +172,7 @@ proptest! {
         world.round(true);
         prop_assert_eq!(world.rig.ask(delete_group), Response::DeleteGroup(Ok(())));
         prop_assert!(world.rig.log.values().all(Option::is_none));
-        for (topic_id, count) in Vec::from_iter(world.rig.topics.0.values().copied()) {
+        for (topic_id, count) in world.rig.topics.0.values().copied().collect::<Vec<_>>() {
             prop_assert!((0..count as i32).all(|partition| world.rig.start_offset(topic_id, partition).is_none()));
         }
     }

@@ -280,7 +280,7 @@ impl Run {
         self.with(World::drain);
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
         assert_eq!(self.world.coordinator.uncommitted(), 0);
-        let mut topics = Vec::from_iter(self.clients.values().next().map(|_| CLASSIC_TOPIC));
+        let mut topics: Vec<_> = self.clients.values().next().map(|_| CLASSIC_TOPIC).into_iter().collect();
         topics.extend(
             self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"),
         );
