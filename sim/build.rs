@@ -47,6 +47,7 @@ fn main() -> io::Result<()> {
     }
     names.sort();
     names.dedup();
+
     let list = format!("pub const KNOWN: &[&str] = &{names:#?};\n");
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it"));
     fs::write(out.join("probes.rs"), list)?;
@@ -121,6 +122,7 @@ fn commit(here: &Path) -> Option<String> {
     if top != fs::canonicalize(here.join("..")).ok()? {
         return None;
     }
+
     // cargo would rebuild each time because of a missing path.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]);
     for name in ["HEAD", "packed-refs", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
@@ -129,6 +131,7 @@ fn commit(here: &Path) -> Option<String> {
             println!("cargo:rerun-if-changed={}", path.display());
         }
     }
+
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
     let changes = git(&["status", "--porcelain", "--untracked-files=no"])?;
     Some(if changes.is_empty() { commit } else { format!("{commit} with changes") })

@@ -219,6 +219,7 @@ pub fn print_findings(report: &Report) {
     for finding in report.findings.iter() {
         println!("{finding}");
     }
+
     // Idle tasks explain why something does not happen, and not why something wrong has happened.
     let matters = |wait: &&String| {
         !matches!(report.verdict, Verdict::Correctness | Verdict::NotJudged)

@@ -90,17 +90,20 @@ fn compare(args: &DiffArgs) -> Result<bool> {
     for (side, report) in sides.iter().zip(&reports) {
         println!("{}: {}", side.name, report.line());
     }
+
     let [a, b] = &reports;
     if a.hash == b.hash && a.events == b.events {
         println!("the runs are the same");
         return Ok(true);
     }
+
     let found = FirstDifference::find(sides.each_ref().map(|side| &side.job), [a, b]);
     let FirstDifference { from, common, events } = &found;
     println!("\nthe first {} events are the same, the last of them:", from + *common as u64);
     for event in events[0][common.saturating_sub(EVENTS_SHOWN)..*common].iter() {
         println!("  {event}");
     }
+
     let parted = found.differing().into_iter().filter_map(|event| event_at(event?)).min().unwrap_or_default();
     for (side, events) in sides.iter().zip(events) {
         println!("\nthen {}:", side.name);

@@ -84,6 +84,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
     if lines.is_empty() {
         println!("the run has no such thing; `norn-sim report` shows all that it has");
     }
+
     // Each begins with its time, aligned to the right. Clients' lines come after the brokers' of the same time.
     lines.sort_by(|a, b| a.split('s').next().cmp(&b.split('s').next()));
     for line in lines.iter() {

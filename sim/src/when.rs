@@ -71,6 +71,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
         "{symptom}: {}\n\nfutures that fail in the same way, by the time from which on they differ:",
         first.line()
     );
+
     let look = |at_s: f64| {
         let future = |salt: usize| Fork {
             reseed: Reseed { at_ms: (at_s * 1e3) as u64, salt: salt as u64 },
@@ -89,6 +90,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
         points.push(look(at_s));
         points.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     }
+
     let Some((before, after)) = steepest(&points) else {
         println!("\nno time makes a difference: it fails with any random choices, or hardly ever");
         return Ok(Verdict::Pass);
@@ -97,6 +99,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
         "\nit turns between {:.1} s and {:.1} s. What the logs say of that time:",
         before.at_s, after.at_s
     );
+
     let options = RunOptions {
         until: Some(Duration::from_secs_f64(after.at_s + RESOLUTION)),
         stall_limit: Some(Duration::from_secs(STALL_LIMIT_S)),

@@ -84,6 +84,7 @@ fn unneeded_parts_are_removed() {
     assert_eq!(norn_sim(&["run", "--tape", &tape]).0, LIVENESS);
     let (code, output) = norn_sim(&["shrink", "--tape", &tape, "--out", &small]);
     assert_eq!(code, 0, "{output}");
+
     let left = read(Path::new(&small)).expect("the small tape is there");
     assert_eq!(left["faults"], json!([]), "{output}");
     let clients = |tape: &Value| tape["clients"]["clients"].as_array().map_or(0, Vec::len);
@@ -134,6 +135,7 @@ fn corpus_tapes_are_compared_with_their_expected_results() {
         assert!(added.0 == 0 && added.1.contains(&format!("{name}.json: {expect}")), "{added:?}");
     }
     assert_eq!(norn_sim(&["corpus", "run", "--dir", &at]).0, 0);
+
     let late = dir.0.path().join("late.json");
     let mut entry = read(&late).expect("it was just kept");
     entry["expect"] = json!("pass");
@@ -182,6 +184,7 @@ fn removing_a_fault_changes_nothing_before_it() {
     let whole = chain(&both);
     let affected_client = chain(&first);
     let same = whole.iter().zip(&affected_client).take_while(|(one, other)| one == other).count();
+
     // The first difference lies between two intermediate hashes, 4,096 events apart.
     let span = format!("{}..{}", same * 4_096, (same + 1) * 4_096);
     let events =
@@ -189,6 +192,7 @@ fn removing_a_fault_changes_nothing_before_it() {
     let whole = events(&both);
     let affected_client = events(&first);
     let differs = whole.iter().zip(&affected_client).find(|(one, other)| one != other).map(|(one, _)| one);
+
     // `#12345 5.012345s Poll { ... }`
     let at = differs.and_then(Value::as_str).and_then(|event| event.split(' ').nth(1)).unwrap_or_default();
     let at_s: f64 = at.trim_end_matches('s').parse().unwrap_or_default();
@@ -255,6 +259,7 @@ fn each_kind_of_thing_is_followed_through_the_brokers_log() {
         "record:t0/0/0",
         &["leader epoch started", "records appended", "log flushed", "is acknowledged here"],
     );
+
     // The request that has carried this record. The line begins with `0.855463s client 2`.
     let sent = record.lines().find(|line| line.contains(" is sent")).expect("the record was sent");
     let words: Vec<_> = sent.split_whitespace().collect();

@@ -137,6 +137,7 @@ impl EffectiveConfig {
         {
             warn!("{warning}");
         }
+
         let config = TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
             if self.is_new_problem(topic.id, Problem::Frozen, cause.to_string()) {
                 error!(

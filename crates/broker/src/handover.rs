@@ -67,6 +67,7 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
             continue;
         }
         drains.retain_mut(|(_, drained, _)| drained.try_recv() == Err(TryRecvError::Empty));
+
         // One stalled follower must not end the wait for partitions whose followers still advance.
         let mut has_advanced = false;
         for (leader, _, committed) in &mut drains {
@@ -78,6 +79,7 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
         }
         deadline = (deadline + SHUTDOWN_TIMEOUT).min(began + SHUTDOWN_TIME_MAX);
     }
+
     let mut undrained = Partitions::default();
     for (leader, ..) in drains {
         undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
@@ -218,6 +220,7 @@ async fn drain_leaders(
             }
         }
     }
+
     let calls =
         by_leader.iter().map(|(node, leaders)| drain_on(controller.calls(), *node, leaders, deadline));
     for ((node, leaders), drained) in by_leader.iter().zip(join_all(calls).await) {

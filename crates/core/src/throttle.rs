@@ -159,6 +159,7 @@ impl Sources {
             let listed = topic.partitions().filter(|(index, _)| throttled.contains(*index, follower));
             of_listed.extend(listed.filter_map(|(_, partition)| source(partition)));
         }
+
         let added = image.reassignments().filter(|(.., partition)| partition.is_new_replica(follower));
         let of_moves: BTreeSet<NodeId> = added.filter_map(|(.., partition)| source(partition)).collect();
         Sources { of_listed: of_listed.len(), of_moves: of_moves.len() }
@@ -280,6 +281,7 @@ mod tests {
                     break;
                 }
             }
+
             let sent = bucket.spend(0);
             prop_assert!((99 * rate..108 * rate).contains(&sent), "{} s of the rate", sent / rate);
             prop_assert!(senders.iter().all(|(.., messages)| *messages >= 10), "{:?}", senders);

@@ -241,6 +241,7 @@ mod tests {
             drop(first);
             assert_eq!(budget.in_flight(), 1000);
             drop(beyond);
+
             // More than there is takes all there is, and nothing takes something.
             let all = budget.acquire(1000).await;
             assert_eq!(budget.in_flight(), 100);

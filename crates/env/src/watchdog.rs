@@ -129,6 +129,7 @@ fn stack_of(thread: &Thread) -> String {
         });
     }
     backtrace::clear_symbol_cache();
+
     // The handler's frames come before those of the task, and the executor's come after.
     let own = stack.lines().skip_while(|line| !line.contains("store_frames")).skip(1);
     let own: Vec<&str> = own.take_while(|line| !line.contains("wait_report/registry.rs")).collect();

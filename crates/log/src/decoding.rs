@@ -68,6 +68,7 @@ impl Decoding {
             return Some(done);
         }
         norn_env::sometimes!("records are decoded off the executor");
+
         let permit = self.permit(Decompressor::memory(codec, &batch.bytes.slice(HEADER_LEN..))).await;
         task::blocking("decode records", move || {
             let _permit = permit;

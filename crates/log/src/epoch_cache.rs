@@ -103,12 +103,14 @@ impl EpochCache {
             let before = (0..at).filter(|b| runs[*b].epoch <= run.epoch).max_by_key(|b| best[*b].0);
             best.push((run.offsets + before.map_or(0, |b| best[b].0), before));
         }
+
         let mut chosen = Vec::new();
         let mut next = (0..runs.len()).max_by_key(|at| best[*at].0);
         while let Some(at) = next {
             chosen.push(runs[at]);
             next = best[at].1;
         }
+
         let mut cache = EpochCache::default();
         for run in chosen.iter().rev().filter(|run| run.epoch >= LeaderEpoch(0)) {
             if cache.latest() < Some(run.epoch) {
@@ -134,6 +136,7 @@ impl EpochCache {
         if lines.next()? != "0" {
             return None;
         }
+
         let count: usize = lines.next()?.parse().ok()?;
         let mut cache = EpochCache::default();
         for line in lines {

@@ -125,10 +125,12 @@ fn read_at(bytes: &Bytes, at: usize) -> Read {
     if length > PAYLOAD_MAX {
         return Read::Invalid;
     }
+
     let Some(covered) = bytes.get(at + 4..at + HEADER_LEN + length) else { return Read::Invalid };
     if crc32c::crc32c(covered) != crc {
         return Read::Invalid;
     }
+
     // No frame has version 0, so that zeros are never a valid frame.
     match head[4] {
         VERSION => Read::Frame(Frame {
@@ -156,6 +158,7 @@ fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
     let search_end = (at + (last_used + 1) * ZEROS_AT_ONCE).min(bytes.len().saturating_sub(HEADER_LEN - 1));
     // Without an expected sequence, the file's first frame is invalid: the file was never used.
     let Some(expected) = expected else { return Tail::Torn };
+
     // A later frame's sequence is higher by at most one for each header that fits. This filter keeps the search
     // linear, since few positions pass it and need their CRC computed.
     let highest = expected.saturating_add((bytes.len() - at) as u64 / HEADER_LEN as u64);

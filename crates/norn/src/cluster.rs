@@ -61,6 +61,7 @@ impl Cluster {
             brokers.error_code,
             brokers.error_message.as_deref(),
         )?;
+
         let topic = TopicData::default()
             .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
             .with_partitions(vec![PartitionData::default()]);
@@ -70,6 +71,7 @@ impl Cluster {
                 Grant::cluster(Operation::Describe).denied("could not describe the quorum".to_owned())
             );
         }
+
         let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
@@ -79,6 +81,7 @@ impl Cluster {
         if quorum.is_some() {
             adding.append(&mut read_adding(client).await?);
         }
+
         let partitions = topics.into_iter().flat_map(|topic| {
             let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
             topic.partitions.into_iter().map(move |found| ((name.clone(), found.partition_index), found))
@@ -145,6 +148,7 @@ impl Cluster {
                 broker.broker_id.0
             ));
         }
+
         let voters: BTreeSet<i32> = self.voters.iter().map(|voter| voter.replica_id.0).collect();
         let controllers = self.controllers();
         for (node, ..) in controllers.iter().filter(|(_, _, is_fenced)| *is_fenced) {
@@ -152,6 +156,7 @@ impl Cluster {
                 "controller {node} is fenced: it has ended, cannot reach the quorum, or is still starting"
             ));
         }
+
         let is_registered = |node: i32| {
             self.brokers.brokers.iter().any(|broker| broker.broker_id.0 == node)
                 || controllers.iter().any(|(controller, ..)| *controller == node)
@@ -210,6 +215,7 @@ pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<S
             number_of(&|partition| partition.isr_nodes.contains(&id)),
         ]));
     }
+
     let dedicated = cluster.controllers();
     let mut controllers = Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]);
     for (node, at, is_fenced) in &dedicated {
@@ -220,6 +226,7 @@ pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<S
             role(*node)
         ]));
     }
+
     let id = cluster.brokers.cluster_id.as_str();
     let json = || {
         let (controller, term) = cluster.controller.unzip();

@@ -66,6 +66,7 @@ impl ConfigArgs {
         if self.set.is_empty() && self.unset.is_empty() {
             return self.list(client, resource).await;
         }
+
         let edit = |name: &str, operation: i8, value: Option<StrBytes>| {
             AlterableConfig::default()
                 .with_name(str_bytes(name))
@@ -75,6 +76,7 @@ impl ConfigArgs {
         let mut edits: Vec<_> =
             self.set.iter().map(|(name, value)| edit(name, SET, Some(str_bytes(value)))).collect();
         edits.extend(self.unset.iter().map(|name| edit(name, DELETE, None)));
+
         let (kind, name) = resource.in_request();
         let altered = AlterConfigsResource::default()
             .with_resource_type(kind)
@@ -92,6 +94,7 @@ impl ConfigArgs {
             )?;
         }
         resource.warn_without_effect(&self.set);
+
         let names: Vec<_> =
             self.set.iter().map(|(name, _)| name).chain(&self.unset).map(String::as_str).collect();
         let verb = if self.dry_run { "would change" } else { "changed" };

@@ -73,6 +73,7 @@ pub async fn waits(address: &str, with_idle: bool, config: &CommandConfig) -> Re
     if matches!(response.split(' ').nth(1), Some("401" | "403")) {
         return Err(WaitsError::Forbidden(address.to_owned()));
     }
+
     let found = response.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200"));
     let (_, report) = found.ok_or_else(|| WaitsError::NoReport(address.to_owned()))?;
     let shown: String =

@@ -131,12 +131,14 @@ pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
             if let Some(missing) = names.iter().find(|name| !if_exists && !found.contains_key(*name)) {
                 return Err(Failed::because(format!("{} has no quota {missing}", described(&entity))));
             }
+
             let deleted: Vec<_> =
                 found.into_keys().filter(|name| names.is_empty() || names.contains(name)).collect();
             if deleted.is_empty() {
                 let text = format!("{} has no such quota", described(&entity));
                 return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
             }
+
             let ops =
                 deleted.iter().map(|name| OpData::default().with_key(str_bytes(name)).with_remove(true));
             alter(&mut client, &entity, ops.collect()).await?;
@@ -182,6 +184,7 @@ async fn read(
         response.error_code,
         response.error_message.as_deref(),
     )?;
+
     let mut quotas = BTreeMap::new();
     for entry in response.entries.unwrap_or_default() {
         let parts = entry

@@ -76,6 +76,7 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
         let dirs = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(",");
         return Err(RecoveryError::NoData { dirs }.into());
     }
+
     let mut survivor = Survivor::open(&config).await?;
     let outcome = if asked.report {
         Ok(survivor.report().encode())
@@ -104,6 +105,7 @@ async fn plan_and_carry_out(
             cli::print(&format!("warning: node {}: {problem}\n", report.node));
         }
     }
+
     let plan = survivor.plan(reports, asked.force).await?;
     cli::print(&describe(&plan));
     if asked.dry_run && !plan.is_done(survivor.report()) {
@@ -146,6 +148,7 @@ fn describe_refounding(founding: &Refounding) -> Vec<String> {
     if level > *former_level {
         lines.push(format!("The feature level rises from {former_level} to {level}."));
     }
+
     let mut columns = Columns::new(&["TOPIC", "PARTITION", "LEADER", "END-OFFSET", "STATE"]);
     let mut in_sync = 0;
     for partition in partitions {

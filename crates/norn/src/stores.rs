@@ -35,6 +35,7 @@ fn pkcs12(content: &[u8], password: &str, key_password: &str) -> Result<Entries,
         _ => unsupported("the encryption of this PKCS12 store"),
     })?;
     certs.sort_by_key(|bag| bag.local_key_id.is_none());
+
     let mut entries = Entries { keys: keys.iter().map(private_key).collect(), ..Entries::default() };
     for bag in certs {
         let certificate = CertificateDer::from(bag.cert.as_der().to_vec());

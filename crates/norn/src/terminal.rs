@@ -25,6 +25,7 @@ pub fn ask_secret(prompt: &str) -> io::Result<Vec<u8>> {
     if unsafe { libc::tcgetattr(terminal.as_raw_fd(), &mut usual) } != 0 {
         return Err(io::Error::last_os_error());
     }
+
     // Ctrl-C ends the line instead of the process, which would leave the terminal without echo.
     let mut hidden = usual;
     hidden.c_lflag = (usual.c_lflag | libc::ICANON | libc::ECHONL) & !(libc::ECHO | libc::ISIG);

@@ -69,6 +69,7 @@ async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<St
             Err(error) => errors.push(error),
         }
     }
+
     let mut columns = Columns::new(&["TRANSACTIONAL-ID", "STATE", "PRODUCER", "COORDINATOR"]);
     for (id, (listed, broker)) in found {
         columns.values(json!([id, listed.transaction_state.as_str(), listed.producer_id.0, broker]));
@@ -86,6 +87,7 @@ async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result
             Err(error) => errors.push(error),
         }
     }
+
     let now_ms = clock::wall_ms();
     let json = || {
         described.iter().map(|(coordinator, state)| as_json(state, *coordinator, now_ms)).collect::<Value>()

@@ -37,6 +37,7 @@ pub async fn of_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettin
         return troubles;
     }
     troubles.lines.extend(lines(first));
+
     // Each node names itself as the controller.
     let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
     let answers =

@@ -41,6 +41,7 @@ pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String,
         let problem = format!("the cluster is at feature level {current}, and a level never falls");
         return Err(ClientError::Unhealthy { problems: vec![problem] });
     }
+
     let response = client.call(&request).await?;
     // The first clause of Kafka's message is for requests with several features.
     let message = response.error_message.as_deref();

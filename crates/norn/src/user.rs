@@ -144,6 +144,7 @@ async fn delete(
         let text = format!("user {} {lack}", printable(name));
         return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
     }
+
     let deletion = ScramCredentialDeletion::default().with_name(str_bytes(name));
     let deletions: Vec<_> =
         mechanisms.iter().map(|mechanism| deletion.clone().with_mechanism(mechanism.code())).collect();

@@ -51,6 +51,7 @@ pub fn encode_request<R: Request>(
         buf.put_u8(0); // no tagged fields
     }
     request.encode(&mut buf, version).map_err(|error| failed(error.to_string()))?;
+
     let size = i32::try_from(buf.len() - SIZE_LEN).map_err(|_| failed("larger than a frame".to_owned()))?;
     buf[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
     Ok(buf.freeze())
@@ -83,6 +84,7 @@ fn decode<R: Request>(
     if <R::Response as HeaderVersion>::header_version(version) >= 1 {
         reader.skip_tags()?;
     }
+
     let mut body = frame.slice(reader.position()..);
     check(&body).map_err(|error| ResponseError::Body(error.to_string()))?;
     let response =

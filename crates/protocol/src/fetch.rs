@@ -240,6 +240,7 @@ impl<F> Writer<F> {
         if self.version >= PREFERRED_REPLICA_FROM {
             self.buf.put_i32(partition.preferred_read_replica.0);
         }
+
         let len = partition.records_len();
         let len = i32::try_from(len).map_err(|_| format!("{len} bytes of records for one partition"))?;
         if self.flexible() {

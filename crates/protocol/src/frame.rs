@@ -80,6 +80,7 @@ impl FrameReader {
             return Ok(None);
         }
         self.buf.advance(SIZE_LEN);
+
         let frame = self.buf.split_to(len).freeze();
         if len > CHUNK {
             // The remaining bytes would keep the large frame's memory alive as long as the connection exists.
@@ -162,6 +163,7 @@ mod tests {
                 stream.put_i32(frame.len() as i32);
                 stream.put_slice(frame);
             }
+
             let mut input = &stream[..];
             let mut reader = FrameReader::new(1 << 20);
             let mut got = Vec::new();
@@ -212,6 +214,7 @@ mod tests {
         stream.put_bytes(7, 10 << 20);
         stream.put_i32(1);
         stream.put_u8(9);
+
         let mut input = &stream[..];
         let frame = loop {
             fill(&mut reader, &mut input, 300_000);

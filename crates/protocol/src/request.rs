@@ -69,6 +69,7 @@ impl RequestHead {
         let unknown = RequestError::UnknownApi { key, version };
         let api = ApiKey::try_from(key).map_err(|()| unknown.clone())?;
         versions::range(api).ok_or(unknown)?;
+
         let mut rest = || {
             let correlation = reader.i32()?;
             // The client id is never compact, so that every broker can read it (KIP-482).

@@ -54,6 +54,7 @@ pub fn encode_within(
             "it has {body_len} bytes, and the most is {bytes_max}: request less at once"
         )));
     }
+
     let mut buf = start(correlation, key, version, body_len);
     let body_at = buf.len();
     body.encode(&mut buf, codec_version).map_err(|error| failed(error.to_string()))?;
@@ -61,6 +62,7 @@ pub fn encode_within(
         let old = legacy::response(key, version, &buf.split_off(body_at).freeze());
         buf.extend_from_slice(&old.map_err(|error| failed(error.to_string()))?);
     }
+
     let size = i32::try_from(buf.len() - SIZE_LEN).map_err(|_| failed("larger than a frame".to_owned()))?;
     buf[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
     Ok(buf.freeze())

@@ -150,6 +150,7 @@ mod tests {
             partition.current_leader = LeaderIdAndEpoch::default().with_leader_epoch(3);
             response.node_endpoints = vec![NodeEndpoint::default().with_port(9092)];
         }
+
         let name = topic_name(if version < 13 { "topic" } else { "" });
         let topic =
             TopicProduceResponse::default().with_name(name).with_partition_responses(vec![partition; 3]);

@@ -33,10 +33,12 @@ pub(crate) async fn replay<S: StateMachine>(
         snapshot::promote_received(disk, dir, installed).await?;
     }
     snapshot::remove_unfinished(disk, dir).await?;
+
     let found = snapshot::load(disk, dir, &mut |chunk| machine.restore_chunk(chunk)).await?;
     if let Some(index) = found.as_ref().map(|snapshot| snapshot.index) {
         machine.restore_end().map_err(|reason| QuorumError::Restore { index, reason })?;
     }
+
     let replayed = replay.finish(found).map_err(replay_error(dir))?;
     if config.is_only_voter && replayed.members(&machine.members).voters().count() > 1 {
         // The cluster has grown since the settings were written, and its voters count on this log.
@@ -50,6 +52,7 @@ pub(crate) async fn replay<S: StateMachine>(
             "truncated the torn tail of the metadata WAL, which was never acknowledged"
         );
     }
+
     let segments = report.segments;
     let snapshot = replayed.snapshot.index;
     let entries = replayed.entries.len();

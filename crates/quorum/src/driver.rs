@@ -263,6 +263,7 @@ impl<S: StateMachine> Driver<S> {
         if self.core.has_left() {
             return Err(QuorumError::MembershipEnded);
         }
+
         // Published first, so that a caller with a response sees at least the status that belongs to it.
         self.publish();
         self.perform(actions);

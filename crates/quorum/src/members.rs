@@ -284,6 +284,7 @@ impl Members {
                 "the members of the quorum have format version {version}: start a newer Norn"
             )));
         }
+
         let all = MembersFields::decode(body).map_err(|_| unreadable())?;
         // The next change of the members, or the next snapshot, would drop them.
         if all.encoded_len() != body.len() {
@@ -291,6 +292,7 @@ impl Members {
                 "the members of the quorum have unknown fields: start a newer Norn".to_owned(),
             ));
         }
+
         let member = |fields: MemberFields| {
             let directory = Uuid::from_slice(&fields.directory).map_err(|_| unreadable())?;
             Ok((fields.raft_id, Member { node: fields.node, directory }))

@@ -45,6 +45,7 @@ impl<S: StateMachine> MetadataLog<S> {
         if config.had_log && !bootstrap::has_files(&disk, &config.dir).await? {
             return Err(missing());
         }
+
         let mut machine = Replicated::new(machine);
         let mut synced_end = SyncedEnd::read(&disk, config.directory_id).await;
         let (wal, replayed) = bootstrap::replay(&config, &disk, &synced_end, &mut machine).await?;

@@ -102,6 +102,7 @@ impl Replay {
             // beginning. A newer snapshot covers them, or the end of the replay fails.
             self.base = None;
         }
+
         let first = match (&self.base, self.entries.first()) {
             (Some(base), _) if index <= base.index => {
                 return Err(ReplayError { index, what: "an entry replaces what a snapshot covers" });
@@ -115,6 +116,7 @@ impl Replay {
             return Err(ReplayError { index, what: "entries are missing before it" });
         }
         self.entries.truncate(position);
+
         let before = self.entries.last().map(|entry| entry.term);
         let before = before.or(self.base.as_ref().map(|base| base.term));
         if before.is_some_and(|term| term > entry.term) {
@@ -144,6 +146,7 @@ impl Replay {
             let what = "the snapshot that the WAL continues is missing";
             return Err(ReplayError { index: self.recorded, what });
         }
+
         let base = self.join(&snapshot)?;
         let last = base.0 + self.entries.len() as u64;
         let mut hard_state = self.hard_state;
@@ -153,6 +156,7 @@ impl Replay {
         if self.entries.last().is_some_and(|entry| entry.term > hard_state.term) {
             return Err(ReplayError { index: last, what: "an entry has a later term than the hard state" });
         }
+
         // A crash between the snapshot's rename and its record leaves a hard state that is older than the snapshot.
         hard_state.commit = hard_state.commit.max(snapshot.index);
         if hard_state.term < snapshot.term {
@@ -175,6 +179,7 @@ impl Replay {
         if first.index > index + 1 || last.index < index {
             return Err(ReplayError { index, what: "the entries around the snapshot are missing" });
         }
+
         let first = (first.index, first.term);
         let term_at = |at: u64| match at.checked_sub(first.0) {
             Some(position) => self.entries.get(position as usize).map(|entry| entry.term),

@@ -117,6 +117,7 @@ proptest! {
             records.push(state(term, 1));
         }
         prop_assume!(model.len() >= at);
+
         let beside = at.checked_sub(1).map_or(FOUNDING, |last| model[last]);
         let found = replay(beside, &records).unwrap();
         prop_assert_eq!(found.base, (1, 1));

@@ -209,6 +209,7 @@ async fn write(
         sequence += 1;
         norn_env::sometimes!("chunk of a local snapshot written, before the next");
     }
+
     let mut end = BytesMut::new();
     end.put_u8(END);
     end.put_u64_le(count);

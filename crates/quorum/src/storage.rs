@@ -151,6 +151,7 @@ impl raft::Storage for Storage {
         let position = |index: u64| (index - self.base.0 - 1) as usize;
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
+
         // The first entry is returned whatever its size.
         let fits = |entry: &&Entry| {
             let first = size == 0;

@@ -46,10 +46,12 @@ impl StoredLog {
         if !has_files(disk, dir).await? {
             return Ok(None);
         }
+
         let mut replay = Replay::default();
         let mut replayed = Ok(());
         wal::read(disk, dir, &mut |record| replay_record(&mut replay, &mut replayed, &record)).await?;
         replayed.map_err(replay_error(dir))?;
+
         // The first chunk lists the members of the quorum, and is not the user's.
         let mut members = None;
         let mut restore = |chunk: &[u8]| match members {

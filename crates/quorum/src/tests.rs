@@ -91,6 +91,7 @@ fn proposals_return_their_result_and_survive_a_crash() {
             indexes.insert(u64::from_be_bytes(proposal.await.unwrap().as_ref().try_into().unwrap()));
         }
         assert_eq!(indexes.len(), 100, "each proposal has its own index");
+
         let before = log.commands();
         // As a kill does, this closes nothing.
         task.abort();
@@ -121,6 +122,7 @@ fn snapshots_bound_the_wal_and_are_restored() {
         quorum.close().await;
         drop(quorum);
         assert!(matches!(task.await, Ok(Ok(()))));
+
         let entries = Disk::open(dir.path()).unwrap().list(&small.dir).await.unwrap();
         let names: Vec<String> = entries.into_iter().map(|entry| entry.name).collect();
         let snapshots = names.iter().filter(|name| name.starts_with("snapshot-")).count();
@@ -169,6 +171,7 @@ fn metadata_go_on_while_the_disk_has_no_space_for_a_snapshot() {
         for n in 0..30u8 {
             quorum.propose(vec![n].into(), soon()).await.unwrap();
         }
+
         let files = || async {
             let entries = Disk::open(&path).unwrap().list(&small.dir).await.unwrap();
             entries.into_iter().map(|entry| entry.name).filter(|name| name.starts_with("snapshot")).collect()
@@ -261,12 +264,14 @@ fn a_corrupt_wal_is_rejected_and_not_changed() {
         }
         quorum.close().await;
         drop(task);
+
         let disk = Disk::open(dir.path()).unwrap();
         let path = format!("__cluster_metadata/{:020}.wal", 1);
         let file = disk.open_file(&path, Open::Write).await.unwrap();
         let length = file.len().await.unwrap();
         let byte = file.read_at(150, 1).await.unwrap()[0];
         file.write_at(150, vec![vec![byte ^ 1].into()]).await.unwrap();
+
         let rejected = start(config(), disk, Log::default()).await.err().unwrap().to_string();
         assert!(rejected.contains("00000000000000000001.wal is corrupt at byte"), "{rejected}");
         assert_eq!(file.len().await.unwrap(), length, "nothing is truncated");
@@ -286,6 +291,7 @@ fn a_log_is_read_while_its_node_runs() {
         for command in &commands {
             quorum.propose(Bytes::from(command.clone()), soon()).await.unwrap();
         }
+
         let mut found: Vec<Vec<u8>> = vec![];
         let mut keep = |chunk: &[u8]| {
             found.push(chunk.to_vec());

@@ -54,6 +54,7 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
         Disk::open(root).unwrap().create_dir_all(&node.to_string()).await.unwrap();
         disks.insert(node, Disk::open(&root.join(node.to_string())).unwrap());
     }
+
     let mut inboxes: BTreeMap<u64, (mpsc::Sender<Incoming>, mpsc::Receiver<Incoming>)> =
         nodes.iter().map(|node| (*node, mpsc::channel(100))).collect();
     let senders: BTreeMap<u64, mpsc::Sender<Incoming>> =
@@ -70,6 +71,7 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
             let carrier = carry(waiting, sender.clone(), between, config().dir);
             carriers.push(task::spawn("carrier", carrier));
         }
+
         // Two of three voters need one another, so a pause on a busy machine would depose the leader.
         let fetch_timeout = clock::Duration::from_secs(2);
         let config =
@@ -124,6 +126,7 @@ fn three_voters_agree_a_follower_reads_and_a_late_one_installs_a_snapshot() {
             assert!(member.quorum.read(soon()).await.unwrap() >= 61);
             assert_eq!(member.log.commands().len(), 60);
         }
+
         let term = leads.quorum.status().borrow().term;
         let late = leads.quorum.propose_in(term - 1, "late".into(), soon()).await;
         assert!(matches!(late, Err(ProposeError::NotLeader { .. })));
@@ -131,6 +134,7 @@ fn three_voters_agree_a_follower_reads_and_a_late_one_installs_a_snapshot() {
             member.quorum.close().await;
         }
         drop((members, carriers));
+
         let mut carriers = vec![];
         let members = start_some(root.path(), &[0, 1, 2], &mut carriers).await;
         leader(&members).await;

@@ -164,6 +164,7 @@ fn plan(args: &Args) -> Plan {
     plan.forwards_twice = args.kafka;
     keep_default_bounds(&mut plan);
     plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
+
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
     for client in &mut plan.clients {
         client.think_ms /= 5;

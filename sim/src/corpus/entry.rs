@@ -89,6 +89,7 @@ mod tests {
         entry.save(&path).unwrap();
         assert_eq!(Entry::load(&path).unwrap().finds, entry.finds);
         assert_eq!(serde_json::to_value(Tape::load(&path).unwrap()).unwrap(), json);
+
         let mut bad = entry;
         bad.tape["clients"]["topics"] = Value::Array(vec![]);
         bad.save(&path).unwrap();

@@ -170,6 +170,7 @@ impl Case {
                 return None;
             }
         }
+
         let Self { name, about, .. } = self;
         let wrong = format!("WRONG {name}: none of {SCHEDULES_MAX} schedules reaches the probe {probe:?}");
         Some((Verdict::Harness, format!("{wrong}\n  {about}\n  {OUTDATED}")))
@@ -187,12 +188,14 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     for name in &args.only {
         ensure!(entries.iter().any(|(_, path)| stem(path) == *name), "the corpus has no tape {name}");
     }
+
     let unhashed = entries.iter().find(|(entry, path)| args.same_hashes && known_hash(entry, path).is_none());
     if let Some(name) = unhashed.map(|(_, path)| stem(path)) {
         bail!(
             "no hash is stored for the tape {name}: run `corpus run --update` with the build to compare with"
         );
     }
+
     let case = |(entry, path): &(Entry, PathBuf)| Case::new(path, entry, &job);
     let mut cases: Vec<Case> = entries.iter().map(case).collect();
     if args.mutants {
@@ -202,6 +205,7 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
         let finding = entries.iter().filter_map(|entry| Some((entry, entry.0.finds.as_ref()?)));
         cases.extend(finding.map(|(entry, finds)| case(entry).with(finds, builds.of(&finds.mutant))));
     }
+
     let results = pool::each(jobs(args.jobs), cases.len(), |i| {
         let report = cases[i].run();
         (cases[i].evaluate(&report), report)
@@ -210,6 +214,7 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     for (_, lines) in verdicts.iter() {
         println!("{lines}");
     }
+
     let wrong = || verdicts.iter().map(|(verdict, _)| *verdict).filter(|verdict| *verdict != Verdict::Pass);
     let changed = compare_hashes(&entries, &reports, args.update)?;
     let tapes = entries.len();
@@ -252,21 +257,25 @@ fn add(args: &AddArgs) -> Result<Verdict> {
     if let Some(unknown) = args.probe.as_ref().filter(|probe| probes::names().all(|name| name != *probe)) {
         bail!("this build has no probe {unknown:?}: give the text of a `sometimes!` in the broker's code");
     }
+
     let job = Job::own(0, WALL_LIMIT_S, args.stall_limit)?;
     let tape = serde_json::to_value(args.which.tape()?).unwrap_or_default();
     let path = args.dir.join(format!("{}.json", args.name));
     let about = args.about.clone();
     let probe = args.probe.clone();
     let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, tape };
+
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = tempfile::NamedTempFile::with_prefix("norn-sim-corpus-")?;
     entry.save(tried.path())?;
     let hash = expect_what_comes(&mut entry, tried.path(), &job)?;
     entry.save(&path)?;
+
     // Only `--same-hashes` needs the hash, and says so if it is missing.
     if let Err(error) = Note::hash_of(&path).write(&hash) {
         eprintln!("norn-sim: {error}");
     }
+
     let finds = entry.finds.map_or(String::new(), |finds| format!(", with {} {}", finds.mutant, finds.by));
     println!("{}: {}{finds}", path.display(), entry.expect);
     if entry.probe.is_none() {

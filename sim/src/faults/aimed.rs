@@ -30,6 +30,7 @@ impl FaultInjector {
         if matches!(fault, Fault::AtUnsynced { .. }) {
             return self.aim_at_unsynced(&fault).await;
         }
+
         let Fault::AtProbe { ref probe, within_ms, after_us, strike, for_ms } = fault else {
             return Some(self.aim_at_uneven(fault).await);
         };
@@ -39,6 +40,7 @@ impl FaultInjector {
         let broker = self.brokers.iter().position(|host| host.key == node)?;
         clock::sleep(after).await;
         self.note(&fault);
+
         let error = |op| Fault::DiskError { broker, op, count: 1, for_ms, stays_ms: 0 };
         Some(match strike {
             Strike::Kill => Fault::Kill { broker, down_ms: for_ms },

@@ -146,6 +146,7 @@ impl FaultInjector {
         if self.needs_all_records() {
             return;
         }
+
         let key = self.brokers[broker].key;
         let is_cluster = self.brokers.len() > 1;
         let mut candidates = candidates(key);
@@ -156,6 +157,7 @@ impl FaultInjector {
         };
         let uneven = (within_ms > 0).then(|| self.uneven(broker, batch)).flatten();
         let Some((file, drawn)) = &uneven.or_else(any) else { return };
+
         // A start takes a wrong epoch in the last batch of a segment or epoch for an older copy of a file.
         let is_inner = |pair: &&[(usize, BatchHeader)]| {
             pair[0].1.leader_epoch == pair[1].1.leader_epoch && pair.iter().any(|(at, _)| *at == drawn.0)
@@ -170,6 +172,7 @@ impl FaultInjector {
         if is_cluster && self.valid_copies(broker, file, &[*header]) == 0 {
             return;
         }
+
         let covered = (header.total_len() - CRC_AT) as u64;
         let within = if inner.is_some() {
             EPOCH_AT[bit as usize / 8 % EPOCH_AT.len()]
@@ -199,6 +202,7 @@ impl FaultInjector {
         host.keep_stopped();
         host.kill();
         disks.sync_all(host.key);
+
         let topics = if of_offsets { &["__consumer_offsets"][..] } else { &["t0", COMPACTED_TOPIC] };
         let mut candidates = candidates(host.key);
         candidates.retain(|file| file.is_all_durable);
@@ -279,11 +283,13 @@ impl FaultInjector {
             };
             let mut segments = candidates(host.key);
             segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
+
             let batches: Vec<_> = segments.iter().flat_map(|segment| segment.batches(host.key)).collect();
             let valid = batches.iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
             for (_, header) in valid {
                 missing.remove(&(header.base_offset, header.crc));
             }
+
             let is_intact = !fault_log
                 .corrupted
                 .iter()

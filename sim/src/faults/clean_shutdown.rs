@@ -31,12 +31,14 @@ pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     if !host.served() || !closed || host.met_full_disk() || fault_log.any(&ANYWHERE) {
         return None;
     }
+
     // A log that has lost records opens only once a controller knows that. Until then a marker would hide the loss.
     let mut own = fault_log.periods.iter().filter(|period| period.fault.broker() == Some(host.index));
     let is_pending = |end| fault_log.aftermath.recovered_from(end) == Duration::MAX;
     if own.any(|it| ["segment-loss", "log-damage"].contains(&it.fault.kind()) && is_pending(*it.span.end())) {
         return None;
     }
+
     let without = unmarked(host);
     let failed = DiskCtl::current().failed(host.key);
     let is_below = |path: &str, dir: &str| {

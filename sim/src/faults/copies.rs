@@ -29,6 +29,7 @@ impl FaultInjector {
         if !self.comes_true(self.after_ms(for_ms), || self.is_calm()).await {
             return;
         }
+
         let stop = |host: &BrokerHost| {
             Box::pin(self.inject(Fault::GracefulStop { broker: host.index, down_ms: STOPPED_FOR_MS }))
         };
@@ -44,6 +45,7 @@ impl FaultInjector {
             originals.iter().map(of).collect::<Vec<_>>()
         };
         let (disks, _) = futures::join!(copy, join_all(self.brokers.iter().filter(|_| is_stopped).map(stop)));
+
         // A copy that starts while its original is down is that node, at a new address.
         let is_calm = self.comes_true(self.after_ms(for_ms), || self.is_calm()).await;
         let first = FIRST_HOST + self.log(|log| log.copies.len());
@@ -51,6 +53,7 @@ impl FaultInjector {
             return;
         }
         self.note(fault);
+
         let voters = (first..)
             .zip(&originals)
             .map(|(index, host)| format!("{}@broker-{}:5001", host.node(), index + 1));
@@ -64,6 +67,7 @@ impl FaultInjector {
                     listed.clone_from(&voters)
                 }
             });
+
             let Ok(host) =
                 BrokerHost::build(index, BrokerNode { config, ..BrokerNode::clone(&original.spec) })
             else {
@@ -73,12 +77,14 @@ impl FaultInjector {
                 DiskCtl::current().restore(host.key, &dir, copy);
             }
             self.log(|log| log.copies.push(host.key));
+
             // The manual demands this of each drill. Claims protect the store anyway if the originals have restarted since the copy.
             if !is_stopped {
                 tier::store().make_read_only(host.key);
             }
             hosts.push(host);
         }
+
         let mut tools = Tools::new(first as u64, "drill", addresses(&hosts));
         let until = self.after_ms(for_ms);
         let newest = self.log(|log| log.newest.clone());
@@ -100,6 +106,7 @@ impl FaultInjector {
         let drill = on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
             let _ = clock::timeout_at(until, produce).await;
         });
+
         // The manual demands that the originals run until their copies have started. If another fault ends one, its copy ends too.
         let guards = originals.iter().zip(&hosts).map(|(original, copy)| async move {
             original.ended().await;

@@ -57,6 +57,7 @@ impl FaultInjector {
         if !host.serves() || host.met_failing_disk() || host.met_full_disk() {
             return;
         }
+
         // Such a node does not wait for the operator's repair: that is the fault `metadata-damage`.
         if mistake.is_of_metadata() && (host.spec.can_lose_metadata() || !self.may_forget_votes(host)) {
             return;
@@ -64,6 +65,7 @@ impl FaultInjector {
         self.announce(fault);
         host.take_down();
         DiskCtl::current().sync_all(host.key);
+
         let Some(repair) = self.make(mistake, broker, choice) else { return host.allow_start() };
         self.count(fault);
         host.disk_fault_began();
@@ -166,6 +168,7 @@ impl FaultInjector {
         self.announce(fault);
         host.take_down();
         self.wait_ms(down_ms).await;
+
         // What another replica has may be corrupt there.
         let has_new_id = matches!(fault, Fault::DiskReplace { .. });
         let is_redundant = metadata_logs::is_redundant(&self.brokers, broker, has_new_id).await;

@@ -72,6 +72,7 @@ impl FaultInjector {
         let failure = Failure { op, path, when: When::Next(count), errno: libc::EIO };
         let rule = DiskCtl::current().fail(host.key, failure);
         self.wait_ms(for_ms).await;
+
         let hits = DiskCtl::current().end_failure(host.key, rule);
         host.disk_fault_ended();
         if hits > 0 {
@@ -99,6 +100,7 @@ impl FaultInjector {
         let no_space = || DiskCtl::current().stats(host.key).no_space;
         let no_space_before = no_space();
         host.disk_is_full();
+
         let limit = |dir: String| {
             let used = DiskCtl::current().used(host.key, &dir);
             DiskCtl::current().limit(host.key, &dir, used + room_bytes)

@@ -53,11 +53,13 @@ impl FaultInjector {
         }
         self.announce(fault);
         host.keep_stopped();
+
         let losses = self.fault_log().losses.len();
         if kind == FileKind::CleanShutdownMarker && host.tell_to_stop() {
             let _ = clock::timeout_at(self.end, host.ended()).await;
         }
         host.kill();
+
         // After a loss of power or a failed write, the journal may have the only copy of records. A corrupt batch can be told from a
         // torn one only by the flushed offset, which journal and marker record.
         let fault_log = self.fault_log();
@@ -66,6 +68,7 @@ impl FaultInjector {
         disks.sync_all(host.key);
         let mut files = disks.files(host.key);
         files.retain(|file| kind.is_redundant(&file.path) && protected_len(host.key, file) > 0);
+
         // Only a snapshot has the producers of records that were left to the store.
         let has_all_batches =
             fault_log.newest.image().topic_by_name("t0").is_none_or(|topic| !topic.is_tiered());

@@ -292,6 +292,7 @@ impl FaultInjector {
         if is_absent && !fault.kind().starts_with("peer-") {
             return;
         }
+
         let began = sim::world().elapsed();
         let lasts = Duration::from_millis(fault.lasts_ms());
         let ends = began + lasts.min(self.end.saturating_duration_since(clock::now()));
@@ -299,6 +300,7 @@ impl FaultInjector {
             log.periods.push(FaultPeriod { fault: fault.clone(), span: began..=ends });
             log.periods.len() - 1
         });
+
         // A stall ends on its own, after the call.
         let is_stall =
             matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });

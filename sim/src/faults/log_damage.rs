@@ -106,6 +106,7 @@ impl FaultInjector {
         }
         host.kill();
         self.wait_ms(down_ms).await;
+
         let images = metadata_logs::images_of_others(&self.brokers, broker).await;
         if let Some(images) = images.filter(|_| self.keeps_evidence(broker) && !host.is_running()) {
             DiskCtl::current().sync_all(host.key);
@@ -115,6 +116,7 @@ impl FaultInjector {
             let logs =
                 logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
             let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
+
             // A loss is easiest to see in the topics that keep all records, or the last of each key.
             let is_kept =
                 |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
@@ -151,6 +153,7 @@ impl FaultInjector {
             Some(mode) => mode == "sync",
             None => self.brokers.iter().all(is_sync_by_default),
         };
+
         // A replica that leaves the ISR stays electable only if too few are left.
         let keeps_two = match topic.configs.get("min.insync.replicas") {
             Some(count) => count != "1",

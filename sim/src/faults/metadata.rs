@@ -65,6 +65,7 @@ impl FaultInjector {
         }
         self.announce(fault);
         host.take_down();
+
         let identity = meta_properties(host);
         let mut is_loss = false;
         // The end of all faults may have started the node meanwhile.
@@ -97,6 +98,7 @@ impl FaultInjector {
         }
         self.announce(fault);
         follower.take_down();
+
         let needed_from = log_end(leader).unwrap_or(0) + QUEUED_ENTRIES_MAX;
         let index = |file: DiskFile| file.path.rsplit('-').next()?.parse::<u64>().ok();
         let is_needed = || snapshots(leader).pop().and_then(index) > Some(needed_from);
@@ -126,6 +128,7 @@ impl FaultInjector {
             if last.is_none() && is_struck {
                 return false;
             }
+
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "a bit of the leader's {} is flipped", file.path);
@@ -140,6 +143,7 @@ impl FaultInjector {
             clock::sleep_until(until.min(clock::now() + POLL_INTERVAL)).await;
         }
         clock::sleep_until(until).await;
+
         let Some((file, flipped)) = last else { return false };
         // A snapshot that nobody has read stays corrupt, which the checks of the disks would report.
         if content(&file) == flipped && flip(&file) && host.is_running() && !host.served() {

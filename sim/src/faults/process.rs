@@ -62,6 +62,7 @@ impl FaultInjector {
         let host = &self.brokers[broker];
         let mut usual = host.spec.config.clone();
         usual.retain(|name, _| name.ends_with("listeners"));
+
         // The addresses of the founding voters are in the settings of other nodes.
         let peer_port = if host.spec.is_voter() { ":5001" } else { ":5002" };
         let mut moved = usual.clone();
@@ -69,6 +70,7 @@ impl FaultInjector {
             *value = value.replace(":9092", ":9093").replace(":5001", peer_port);
         }
         self.note(fault);
+
         let restart = Fault::Restart { broker };
         host.change_settings(&moved);
         self.kill(&restart, broker, 0).await;

@@ -332,6 +332,7 @@ fn stopped_after(fault: impl Fn(u64) + Send + 'static) -> (Option<String>, Strin
         let key = broker.key;
         assert_ne!(produce_to(1, move || fault(key)).await, 0);
         let injector = injector_of(&broker, 300);
+
         // No new process may remove the markers.
         broker.keep_stopped();
         injector.run(vec![Timed::new(0, Fault::GracefulStop { broker: 0, down_ms: 0 })]).await;

@@ -54,6 +54,7 @@ impl DerivedCheck {
                         format!("offset {offset} was written in epoch {epoch}\n  the replica has {epochs:?}")
                     })?;
                 }
+
                 let known_from = runs.first().map_or(last.end, |run| run[0].0.base_offset);
                 let from = known_from.max(*dense_from).max(self.incomplete_below);
                 let mut replayed = ProducerTable::new();

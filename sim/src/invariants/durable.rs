@@ -250,6 +250,7 @@ mod tests {
                 let checked = check.lock().observe(node::current(), value);
                 shared.lock().extend(checked.err().map(|finding| finding.detail));
             });
+
             let journal = JournalConfig { files: 2, file_bytes: 64 << 10 };
             let disk = Disk::open(Path::new("/data")).unwrap();
             let (dir, _task) =

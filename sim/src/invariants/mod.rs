@@ -236,6 +236,7 @@ impl Cluster {
             if is_certain {
                 norn_env::sometimes!("a leader begins without committed records");
             }
+
             // The store keeps its records, whatever the leader lacks.
             let tier =
                 self.image.topic(log.topic_id).and_then(|topic| topic.tier(PartitionIndex(log.partition)));

@@ -21,6 +21,7 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
     if next.partition_epoch.0 != former.partition_epoch.0 + 1 {
         return Ok(());
     }
+
     let original = former.reassignment.as_ref().map_or(&former.replicas, |moving| &moving.original);
     let has_counted = removed.iter().any(|node| original.contains(node) || former.is_electable(*node));
     if next.reassignment.is_some() {
@@ -28,6 +29,7 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
             format!("{removed:?} go before the end of the move of {former:?}")
         });
     }
+
     let lagging = next.replicas.iter().find(|node| !original.contains(node) && !next.isr.contains(node));
     ensure(lagging.is_none(), CHECKER, || format!("a move ends as {next:?}, without {lagging:?} in sync"))?;
     // The change that completes the move may also have taken originals from the ISR, unless it is a leader's request for a larger one.

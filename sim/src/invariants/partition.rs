@@ -89,6 +89,7 @@ impl PartitionCheck {
                 if matches!(self.unclean, Some((_, true))) {
                     replica.kept = replica.kept.min(state.flushed);
                 }
+
                 let in_order = replica.advance(process.node, state);
                 let in_epoch = self.check_epochs(process, state);
                 let kept = former.map_or(Ok(()), |former| self.check_restart(process.node, &former, state));
@@ -145,6 +146,7 @@ impl PartitionCheck {
         let has_all = state.last.end >= committed
             && (state.last.epoch == LeaderEpoch::NONE || Some(state.last.epoch) >= newest);
         let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept);
+
         // What the replica had on a sound disk must remain, whatever its log says now.
         let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
         let first = if has_all { committed } else { remaining };
@@ -179,12 +181,14 @@ impl PartitionCheck {
         if next.last_unclean_epoch > self.unclean.map_or(LeaderEpoch::NONE, |(epoch, _)| epoch) {
             self.unclean = Some((next.last_unclean_epoch, false));
         }
+
         // What a replica has flushed goes with it.
         let moved_away = self.replicas.iter_mut().filter(|(node, _)| !next.replicas.contains(node));
         for (_, replica) in moved_away {
             replica.state = None;
             replica.kept = Offset::ZERO;
         }
+
         let is_next_of_leader = |former: &Arc<Partition>| {
             // The end of a move begins an epoch without an election.
             let has_moved = former.leader == next.leader && former.replicas.len() > next.replicas.len();
@@ -245,6 +249,7 @@ impl PartitionCheck {
                 )
             })?;
         }
+
         let written = self.epochs.get(&last.epoch).map(|epoch| epoch.start.0..epoch.end.0);
         let is_written = written.as_ref().is_some_and(|written| written.contains(&(last.end.0 - 1)));
         ensure(is_written || last.epoch == LeaderEpoch::NONE || state.is_repairing, "log-matching", || {
@@ -273,6 +278,7 @@ impl PartitionCheck {
         ensure(state.leads_in.is_some(), "committed-prefix", || {
             format!("node {node} follows with the high watermark {high_watermark}, and no leader has one above {committed}")
         })?;
+
         let own_epoch = state
             .leads_in
             .filter(|own| self.epochs.get(own).is_some_and(|epoch| epoch.start < high_watermark));

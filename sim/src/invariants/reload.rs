@@ -85,12 +85,14 @@ impl ReloadCheck {
         if *credit <= log.len() || is_damaged(topic, seat.2) {
             return Ok(());
         }
+
         let groups = core.downcast_ref::<group::Coordinator>().map(|it| ("group-reload", it as &dyn Reload));
         let ids = core.downcast_ref::<txn::Coordinator>().map(|it| ("txn-reload", it as _));
         let shares = core.downcast_ref::<share_state::Coordinator>().map(|it| ("share-reload", it as _));
         let (check, core) = groups.or(ids).or(shares).expect("a core follows");
         *log = compacted(log, 0..log.len().saturating_sub(RECENT_RECORDS));
         *credit = 0;
+
         let start = if self.rng.chance(0.3) { 0 } else { self.rng.below(log.len() as u64 + 1) };
         let range = start as usize..self.rng.range(start..log.len() as u64 + 1) as usize;
         let compared = core.compare_with_log(&compacted(log, range), clock::now());

@@ -75,6 +75,7 @@ impl RestartCheck {
         );
         self.replicas
             .insert(id, Replica { incarnation, state: *state, kept: kept.min(has).min(state.flushed) });
+
         let Some(former) = former.filter(|former| former.incarnation + 1 == incarnation) else {
             return Ok(());
         };

@@ -248,12 +248,14 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
         coordinator_epoch: LeaderEpoch(0),
     };
     let mut check = DerivedCheck::default();
+
     // The second leader lacks the last batch of the first.
     for (epoch, after, id) in [(0, end(-1, 0), 1), (0, end(0, 1), 2), (1, end(0, 1), 3)] {
         let epoch = LeaderEpoch(epoch);
         let batches = vec![(marker(id).batch(0), after.end)];
         check.observe(&Appends { epoch, after, batches, log_append_time: None }).unwrap();
     }
+
     let mut holds = |ids: [i64; 2], second_epoch_at| {
         let mut producers = norn_core::producer::ProducerTable::new();
         let mut epochs = EpochCache::default();
@@ -263,6 +265,7 @@ fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues(
         }
         epochs.assign(LeaderEpoch(0), Offset(0));
         epochs.assign(LeaderEpoch(1), Offset(second_epoch_at));
+
         let start = Offset(0);
         let dense_from = Offset(0);
         let epochs = Arc::new(epochs);

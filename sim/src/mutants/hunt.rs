@@ -75,12 +75,14 @@ impl Hunter {
         if !self.passes_without(mutant, id) {
             return Outcome::FailsAnyway;
         }
+
         let Some(check) = check(mutant, report) else {
             return Outcome::Unlisted { check: report.signature() };
         };
         if !mutant.at_boot && !self.passes_calm(mutant, id.seed) {
             return Outcome::Blunt { check };
         }
+
         let listed = report.findings.iter().find(|finding| mutant.lists(&finding.checker));
         let line = listed.or(report.findings.first()).and_then(|finding| finding.detail.lines().next());
         Outcome::Detected { check, finding: line.unwrap_or_default().to_owned() }
@@ -102,6 +104,7 @@ impl Hunter {
         };
         let is_known = passed().contains(&mutant.id);
         let mut seeds = calm_seeds(mutant, seed);
+
         // Any of them suffices, so the cheapest comes first.
         seeds.sort_by_cached_key(|seed| {
             self.control(&(*seed).into()).map_or(u64::MAX, |control| control.events)

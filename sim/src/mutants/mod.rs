@@ -101,6 +101,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     if let Some((first, second)) = args.table.split_first() {
         return print_table(first, second.first());
     }
+
     let all = load_all(args.only.iter().map(String::as_str))?;
     let mut wanted = if args.quick { quick(&all, COMMIT) } else { all.iter().collect() };
     wanted.retain(|mutant| is_selected(args, mutant));
@@ -124,6 +125,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
         println!("all compile");
         return Ok(Verdict::Pass);
     }
+
     let (hunter, searches) = prepare(args, builds, &wanted)?;
     let searches = search_all(args, &hunter, searches)?;
     print_board(&hunter, &searches);
@@ -133,6 +135,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
             Note::seed_of(&search.mutant.id).write(&run.seed.to_string())?;
         }
     }
+
     let passes = |search: &Search<'_>| match search.status() {
         Status::Undecided => is_too_rare(args, search.mutant),
         status => status == Status::Found,
@@ -192,6 +195,7 @@ fn prepare<'a>(
         None => vec![],
     };
     earlier.retain(|trial| trial.build == build);
+
     let search = |mutant: &'a Mutant, first_seed: u64| {
         let runs = runs(controls.as_deref().unwrap_or_default(), first_seed);
         let trials = earlier.iter().filter(|trial| trial.mutant == mutant.id).cloned().collect();
@@ -202,6 +206,7 @@ fn prepare<'a>(
         searches.extend(args.first_seed.is_empty().then(|| search(mutant, 0)));
         searches.extend(args.first_seed.iter().map(|first| search(mutant, *first).counted_only()));
     }
+
     let detected = earlier.iter().filter(|trial| trial.detection().is_some());
     let job = Job::new(exe, 0, args.wall_limit, args.stall_limit);
     let hunter = Hunter {

@@ -78,6 +78,7 @@ impl Mutant {
         if changed > CHANGED_MAX {
             return Err(format!("it changes {changed} lines; a mutant has {CHANGED_MAX} at most"));
         }
+
         let mut mutant = Self { budget: BUDGET, path: path.to_owned(), ..Self::default() };
         for line in header.lines().filter(|line| !line.trim().is_empty()) {
             let (key, value) = line.split_once(':').ok_or_else(|| format!("not `key: value`: {line}"))?;

@@ -109,6 +109,7 @@ impl Tree {
         for mutant in mutants {
             apply(&stage, mutant, &[])?;
         }
+
         let tree = self.dir.join("tree");
         mirror(&stage, &tree)?;
         let target = self.dir.join("build");
@@ -117,6 +118,7 @@ impl Tree {
         let mut cargo = Command::new("bash");
         cargo.current_dir(&tree).args(["sim/cargo.sh", "build", "--offline", "--quiet"]);
         cargo.args(["--profile", profile, "--target-dir"]).arg(&target).args(self.options);
+
         let ids = mutants.iter().map(|mutant| mutant.id.as_str()).collect::<Vec<_>>().join(", ");
         run(&mut cargo, &format!("the tree with {ids} does not compile"))?;
         let built = built.join("norn-sim");
@@ -151,6 +153,7 @@ impl Tree {
                 copy_with_time(&self.root.join(&name), &clean.join(&name))?;
             }
         }
+
         let macro_dir = clean.join("crates/mutant");
         write(&macro_dir.join("Cargo.toml"), MACRO_MANIFEST)?;
         write(&macro_dir.join("src/lib.rs"), MACRO_CRATE)?;

@@ -153,6 +153,7 @@ impl Narrator<'_> {
             let what = format!("{who} reads {content}, leader epoch {epoch}, high watermark {hw}");
             self.line(span.done, &format!("{what}{}{}", sent(*span), id(tp)));
         }
+
         let first = records.first().map(|seen| seen.offset);
         let last = records.last().map(|seen| seen.offset);
         let past = position <= offset && last.is_some_and(|last| last > offset);

@@ -67,6 +67,7 @@ pub fn replay(args: &ReplayArgs) -> Result<Verdict> {
         "brokers: {}",
         tape.world.brokers.iter().map(|broker| format!("{:?}", broker.config)).collect::<String>()
     );
+
     let report = run(tape, args.run_options());
     print_findings(&report);
     for line in &report.history {

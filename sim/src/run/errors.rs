@@ -187,6 +187,7 @@ mod tests {
         assert_eq!([9, 10, 25, 26].map(explained), [false, true, true, false]);
         assert!(unexplained(&error(12, ""), &FaultLog::default()).is_some());
         assert!(unexplained(&error(12, ""), &FaultLog { host_keys: vec![2], ..fault_log.clone() }).is_some());
+
         let aftermath =
             crate::world::Aftermath::with_recoveries(vec![Duration::from_secs(16)..=Duration::from_secs(17)]);
         let recovered = FaultLog { aftermath, ..fault_log };

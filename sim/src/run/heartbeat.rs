@@ -30,6 +30,7 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
         for due in reseeds.extract_if(.., |reseed| reseed.at_ms <= now_ms) {
             sim::reseed(due.salt);
         }
+
         let before = chaos_ms.contains(&now_ms).then(sim::probes);
         clock::sleep(BEAT).await;
         let lines = logs::errors(judged);
@@ -38,6 +39,7 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
         for finding in found.iter() {
             sim::probes::observe(finding);
         }
+
         let Some(before) = before else { continue };
         let mut moments = moments.lock();
         for (probe, hits) in sim::probes() {

@@ -25,11 +25,13 @@ fn healthy(seed: u64) -> Tape {
     });
     broker.config.insert("log.dirs".to_owned(), "/data/0,/data/1".to_owned());
     broker.config.insert("offsets.topic.num.partitions".to_owned(), "1".to_owned());
+
     let read_us = 20..300;
     let write_us = 4..40;
     let sync_us = 50..2_000;
     let meta_us = 10..200;
     broker.disk = DiskSpeed { read_us, write_us, sync_us, meta_us, slow: 0.0, cold_reads: 0.0 };
+
     // Rare slow packets are as frequent as the percentile that is compared, which would then depend on chance.
     tape.world.net = NetConfig { spike_probability: 0.0, ..NetConfig::default() };
     tape.world.phases.chaos_ms = CHAOS_MS;
@@ -44,6 +46,7 @@ fn healthy(seed: u64) -> Tape {
     tape.clients.topics = (0..TOPICS)
         .map(|n| norn_clients::workload::TopicPlan { name: format!("t{n}"), ..topic.clone() })
         .collect();
+
     let style = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 30_000 };
     let client = |role| ClientPlan { number: 0, style: style.clone(), think_ms: 10, idle_ms: vec![], role };
     tape.clients.clients = (0..TOPICS)

@@ -84,6 +84,7 @@ pub fn install(filter: Option<&str>, records: bool) {
         let _is_second_run = tracing_subscriber::registry().with(Keep).with(Search).with(judged).try_init();
         return;
     }
+
     let keep = Keep.and_then(Search).with_filter(judged);
     let printed = filter.map(|filter| {
         // madsim's span would name the node a second time. A later directive of the user replaces this one.

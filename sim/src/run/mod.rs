@@ -73,6 +73,7 @@ pub fn run(tape: Tape, run_options: RunOptions) -> Report {
     let began = Instant::now();
     let seed = tape.seed;
     panics::record();
+
     // The filter of a replay creates hash maps. They must not influence the hash seeds of the simulation's thread.
     logs::install(run_options.trace.as_deref(), run_options.records);
     let shared = SharedWorld::default();

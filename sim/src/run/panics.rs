@@ -23,6 +23,7 @@ pub fn record() {
         if !std::thread::current().name().is_some_and(|name| name.starts_with(super::THREAD)) {
             return before(info);
         }
+
         let message = info.payload_as_str().unwrap_or("(no message)");
         let location = info.location().map(ToString::to_string).unwrap_or_default();
         let location = without_registry(&location).to_owned();

@@ -50,6 +50,7 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
     for topic in tape.clients.topics.iter_mut() {
         topic.configs.remove("min.insync.replicas");
     }
+
     let kill = |broker| Timed::new(0, Fault::Kill { broker, down_ms: 60_000 });
     let judged = |down| passes(Tape { faults: (0..down).map(kill).collect(), ..tape.clone() }).judged_percent;
     let one = judged(1);
@@ -164,6 +165,7 @@ fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
     let mut no_client = whole.clone();
     no_fault.faults.clear();
     no_client.clients = whole.clients.with_clients(&[1]);
+
     let streams = ["client/1/0", "setup", "disk/1", "node/1"];
     let whole = draws(&whole, streams);
     for reduced in [no_fault, no_client] {

@@ -102,6 +102,7 @@ fn chains(waits: &[TaskWait]) -> Vec<String> {
     let mut edges: Vec<Edge> = edges.filter(|edge| edge.to != edge.wait.node).collect();
     // A chain begins best at a client, for which nobody waits.
     edges.sort_by_key(|edge| (edge.wait.node.starts_with("broker-"), Reverse(edge.wait.age)));
+
     let mut lines = vec![];
     let mut shown = BTreeSet::new();
     for first in &edges {

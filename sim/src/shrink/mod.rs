@@ -64,6 +64,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
     };
     println!("{}", finding(&first, &symptom));
     search.ends_early = true;
+
     let early = search.run(&tape);
     if symptom.shows_in(&early) {
         println!(
@@ -74,6 +75,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
         println!("each run goes through all phases, since another finding comes before this one");
         search.ends_early = false;
     }
+
     let small = search.shrink(tape.clone(), &symptom, first.findings[0].at_ms.unwrap_or(u64::MAX))?;
     // After Ctrl-C no tape is run.
     let last = if interrupt::asked() { first } else { search.run(&small) };
@@ -93,6 +95,7 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     for part in Part::ALL {
         println!("  {:<20} {:>4} of {:<4} left", part.name(), part.count(small), part.count(before));
     }
+
     let chaos_s = |tape: &Tape| tape.world.phases.chaos_ms as f64 / 1e3;
     println!("  {:<20} {:.1} s of {:.1} s", "chaos", chaos_s(small), chaos_s(before));
     println!("removed: {}", removed(before, small));
@@ -126,6 +129,7 @@ fn removed(before: &Tape, small: &Tape) -> String {
     {
         *kinds.entry(timed.fault.kind().to_owned()).or_default() += 1;
     }
+
     let mut all: Vec<String> = kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")).collect();
     let kept = |number| small.clients.clients.iter().any(|client| client.number == number);
     let clients = before.clients.clients.iter().map(|client| client.number).filter(|number| !kept(*number));

@@ -71,6 +71,7 @@ impl Search {
         if symptom.verdict == Verdict::Hang {
             self.job.stall_limit = self.job.stall_limit.min(KNOWN_HANG_AFTER);
         }
+
         let best = self.shorten(tape, symptom, found_ms)?;
         let mut best = self.simplify(Simplification::large(&best), best, symptom, OTHER_SCHEDULES)?;
         for round in 0.. {
@@ -85,6 +86,7 @@ impl Search {
                 break;
             }
         }
+
         let best = self.simplify(Simplification::all(&best), best, symptom, 0)?;
         // Last, since a tape with few operations seldom fails after any other change.
         let best = self.without(Part::Operations, best, symptom, 0)?;
@@ -173,6 +175,7 @@ impl Search {
         if self.is_over() {
             return false;
         }
+
         let shows = symptom.shows_in(&self.run(tape));
         // An interrupted run proves nothing.
         if interrupt::asked() {

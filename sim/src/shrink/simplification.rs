@@ -72,6 +72,7 @@ impl Simplification {
         let without =
             |name: String| step(format!("no topic {name}"), move |tape| tape.remove_mirrored(&name));
         all.extend(tape.mirrored_topics().map(|topic| without(topic.name.clone())));
+
         let with_brokers = |count| step(format!("{count} brokers"), move |tape| keep_brokers(tape, count));
         all.extend((fewest..brokers.len()).map(with_brokers));
         all
@@ -106,6 +107,7 @@ impl Simplification {
                 tape.faults = faults.filter(|timed| tape.missing_partition(timed).is_none()).collect();
             })
         }));
+
         let settings = brokers[0].config.keys().chain(topics.iter().flat_map(|topic| topic.configs.keys()));
         // The timeouts of share groups are valid only together with their bounds. With the default times of a store, no run would see it tidy.
         let is_needed = |name: &str| {

@@ -172,6 +172,7 @@ impl Job {
             command.env(MUTANT_VAR, mutant);
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
         let aslr = self.aslr;
         // SAFETY: the closure calls system calls only and allocates nothing.
         unsafe {
@@ -266,6 +267,7 @@ mod tests {
         let script = format!("#!/bin/sh\necho run >> {}\necho '{REPORT_MARK}{json}'\n", runs.display());
         std::fs::write(&exe, script).expect("there is space for a script");
         std::fs::set_permissions(&exe, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+
         let job = Job { mutant: None, ..Job::new(exe, 7, 10, 10) };
         for expected in [2, 3, 4] {
             assert_eq!(job.clone().run_confirmed().verdict, Verdict::Hang);

@@ -35,12 +35,14 @@ pub fn write(
         case.set_time(Duration::from_secs_f64(report.wall_s.max(0.0)));
         suite.add_test_case(case);
     }
+
     let status = if summary.harness.is_empty() {
         TestCaseStatus::success()
     } else {
         failed(Verdict::Harness, "the sweep proves too little".to_owned(), summary.harness.join("\n"))
     };
     suite.add_test_case(TestCase::new("harness", status));
+
     let mut junit = Junit::new("norn-sim");
     junit.add_test_suite(suite);
     junit.serialize(File::create(path)?).map_err(io::Error::other)

@@ -138,6 +138,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
         options.create(true).write(true).append(args.resume).truncate(!args.resume);
         json = Some((path, options.open(path).map_err(in_file(path))?));
     }
+
     let until = args.minutes.map(|minutes| began + Duration::from_secs(minutes * 60));
     let mut twice = 0;
     let total = (args.minutes.is_none() && !args.guided).then(|| args.count_in(&seeds));
@@ -156,12 +157,14 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
             println!("{}\n  {}\n  {}", report.line(), report.first_finding(), again(&report));
         }
         done.push(report);
+
         let elapsed = progress.elapsed_s();
         progress.show(|| line(&done, total, elapsed));
         Ok(())
     })?;
     progress.clear();
     done.sort_by_key(Report::id);
+
     let (idle, idle_again) = idle_world(own);
     let mut summary = Summary::of(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
@@ -314,6 +317,7 @@ mod tests {
         ];
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         std::fs::write(&path, lines.join("\n")).expect("there is space for a few lines");
+
         let (done, aside) = resumed(&path, &(1..5), "this");
         assert_eq!(done.iter().map(|report| report.seed).collect::<Vec<_>>(), [1]);
         assert_eq!(aside, 3);

@@ -114,6 +114,7 @@ fn summary_of(files: &[PathBuf]) -> Result<Summary> {
         let why = "its sweep has not ended, or was one of an older norn-sim";
         ends.push(end.with_context(|| format!("{} has no summary: {why}", path.display()))?);
     }
+
     let commit = &ends[0].commit;
     if let Some(End { commit: other, .. }) = ends.iter().find(|end| end.commit != *commit) {
         bail!("the sweeps were of two commits, {commit} and {other}: run the seeds again with one of them");
@@ -123,6 +124,7 @@ fn summary_of(files: &[PathBuf]) -> Result<Summary> {
             "no file has the share {index}/{count}: sweep it with --shard {index}/{count}, and merge again"
         );
     }
+
     let reports: Vec<Report> = reports.into_values().collect();
     let own = Job::own(0, 0, 0)?;
     let again = |report: &Report| {

@@ -135,9 +135,11 @@ impl Summary {
                 groups.entry(report.signature()).or_default().push(report);
             }
         }
+
         let groups = groups.into_iter().filter_map(|(signature, reports)| group(signature, reports, &again));
         let mut failures: Vec<Group> = groups.collect();
         failures.sort_by_key(|group| std::cmp::Reverse(group.seeds.len()));
+
         // Seeds that ended early do not count for the medians. Nor do forks, which may have a light load on purpose.
         let is_whole = |report: &&Report| report.virtual_s > 0.0 && !cut_short(report.verdict);
         let whole = || reports.iter().filter(is_whole).filter(|report| report.fork.is_none());
@@ -196,10 +198,12 @@ impl Summary {
             missing
                 .push(format!("the median seed acknowledges {acked_median} records, not {ACKED_MEDIAN_MIN}"));
         }
+
         let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
         if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
             missing.push(format!("the median seed has {faults_median} faults, not {FAULTS_MEDIAN_MIN}"));
         }
+
         let judged: Vec<_> = unforked.iter().map(|report| report.judged_percent).collect();
         if requirements::is_median_below(&judged, JUDGED_MEDIAN_MIN) {
             missing.push(format!(
@@ -243,6 +247,7 @@ impl Summary {
         if self.aslr_forced > 0 {
             println!("address randomisation could not be switched off in {} runs", self.aslr_forced);
         }
+
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
         println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
         println!("median seed: {} % judged, {:.2} CPU s", self.judged_median, self.cpu_median);
@@ -256,6 +261,7 @@ impl Summary {
             let speed = virtual_s / cpu_s.max(1e-9);
             println!("  {kind}: {seeds} seeds, {each:.2} CPU s each, {speed:.0} virtual s per CPU s");
         }
+
         let Idle { virtual_s, cpu_s, virtual_per_cpu } = self.idle;
         println!(
             "idle: {virtual_s:.0} virtual s in {cpu_s:.2} CPU s: {virtual_per_cpu:.0} virtual s per CPU s"
@@ -268,6 +274,7 @@ impl Summary {
         for (name, hits) in &self.probes {
             println!("  {hits:>9}  {name}");
         }
+
         let unreached = self.unreached();
         if !unreached.is_empty() {
             println!("never applied or met: {}", unreached.join("; "));

@@ -30,6 +30,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     if !may_lack_level {
         mechanisms.extend([*rng.pick(&[Mechanism::ScramSha256, Mechanism::ScramSha512]); 2]);
     }
+
     // A broker that starts during an outage has no keys.
     mechanisms.extend(provider.outages_ms.is_empty().then_some(Mechanism::Oauthbearer));
     // Older clients do not learn that their sessions end.

@@ -85,6 +85,7 @@ impl Shape {
         for topic in tape.clients.topics.iter_mut().filter(|topic| !topic.auto) {
             topic.configs.extend(ALL_THROTTLED.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
+
         let mut changes = vec![];
         let mut at_ms = if self.is_old { levels::roll(rng, &mut tape.world, &mut changes) } else { 0 };
         let end = tape.world.phases.chaos_ms - CALM_MS;
@@ -123,6 +124,7 @@ impl Shape {
                     cancel_after_ms: rng.range(1..1_500),
                 });
             }
+
             // Only sometimes does the quorum shrink.
             if !self.replaces_founders
                 && (!rng.chance(0.8) || (hosts[former].is_voter() && !votes && rng.chance(0.6)))

@@ -22,11 +22,13 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
+
     let count = tape.world.brokers.len();
     let for_ms = tape.world.phases.chaos_ms;
     if !has_faults || count == 1 || !rng.chance(UNEVEN) {
         return;
     }
+
     let prompt = rng.below(count as u64) as usize;
     for broker in (0..count).filter(|broker| *broker != prompt) {
         let point = LATE_SWAP.to_owned();
@@ -65,6 +67,7 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: String| settings.insert(format!("log.cleaner.{name}"), value);
     set("backoff.ms", rng.range(400..3_000).to_string());
+
     // With both limits, a cleaner would never catch up.
     if rng.chance(0.3) {
         set("dedupe.buffer.size", (1_u64 << rng.range(10..12)).to_string());
@@ -77,6 +80,7 @@ fn settings(rng: &Stream) -> BTreeMap<String, String> {
     if rng.chance(0.5) {
         set("min.cleanable.ratio", "0.1".to_owned());
     }
+
     // Internal topics have no small segments, and roll by time.
     if rng.chance(0.5) {
         settings.insert("log.roll.ms".to_owned(), rng.range(3_000..12_000).to_string());

@@ -102,6 +102,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     if has_listener {
         super::changes::set_listeners(&mut config, index, true);
     }
+
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
     set("controller.quorum.voters", voters.join(","));
     if voters.len() <= 2 {
@@ -150,6 +151,7 @@ pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
     if rng.chance(0.2) {
         set("flush.mode", "async".to_owned());
     }
+
     // Each unusual value is rare, so that few of them occur together.
     let odd = |rng: &Stream| rng.chance(0.35);
     // A journal file that no world fills because of the time needed; or a short one, which is reused cyclically.

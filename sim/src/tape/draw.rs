@@ -51,6 +51,7 @@ impl Tape {
         };
         let mut clients = clients(seed, &world, count);
         class.reduce(&stream("tape/roles"), &mut clients);
+
         let mut tape = Self {
             seed,
             focus: None,
@@ -222,6 +223,7 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
     }
     changes.complete(&stream("tape/spares"), &mut brokers, host);
     super::racks::draw_selector(&stream("tape/rack-aware"), &mut brokers);
+
     let limits = config::distant_limits(&stream("tape/distant-limits"));
     for broker in brokers.iter_mut() {
         broker.config.extend(limits.clone());
@@ -289,6 +291,7 @@ fn net(rng: &Stream, is_fast: bool) -> NetConfig {
     if rng.chance(0.2) {
         net.bandwidth = Some(rng.range(2..50) << 20);
     }
+
     // With high latency, a small window would be too slow for the clients' time limits.
     if rng.chance(0.3) && net.latency.end <= Duration::from_millis(2) {
         net.window = 4 << 10..16 << 10;

@@ -84,6 +84,7 @@ impl Fork {
             Some(Aim::More(more)) => more.apply(&rng, tape, span_ms),
         }
         tape.faults.sort_by_key(|timed| timed.at_ms);
+
         // The pauses between bursts were drawn for the former faults.
         for client in tape.clients.clients.iter_mut().filter(|_| self.aim.is_some()) {
             client.idle_ms.retain(|ms| ms.start < self.reseed.at_ms);
@@ -112,6 +113,7 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
             at_ms += rng.below(MORE_EVERY_MS / 4);
             continue;
         }
+
         let mut fault = subject.fault(kind, rng, tape, target);
         // Each second jump undoes the one before. Many would add up to an hour, and a broker then rightly refuses the clients' timestamps.
         if let Fault::ClockJump { broker, by_ms } = &mut fault {

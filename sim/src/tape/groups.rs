@@ -25,6 +25,7 @@ fn settings(rng: &Stream, session_ms: u64) -> BTreeMap<String, String> {
     if rng.chance(0.3) {
         set("assignors", "range,uniform".to_owned());
     }
+
     // Such a group stays a consumer group, also with classic members alone.
     if rng.chance(0.15) {
         set("migration.policy", "upgrade".to_owned());

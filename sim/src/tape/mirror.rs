@@ -223,6 +223,7 @@ fn topic(rng: &Stream, tape: &Tape, kind: &str) -> MirroredTopic {
     if rng.chance(0.25) {
         configs.insert("retention.bytes".to_owned(), "4000".to_owned());
     }
+
     let name = format!("{PREFIX}{kind}");
     let partitions = rng.range(1..3) as i32;
     MirroredTopic {
@@ -259,6 +260,7 @@ fn hosts(rng: &Stream, tape: &Tape, count: usize) -> Vec<BrokerNode> {
         ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
         ("super.users", "User:ANONYMOUS;User:mirror"),
     ]));
+
     let host = |index: usize| {
         let ip = source_ip(index);
         let mut config = common.clone();

@@ -167,6 +167,7 @@ impl Step {
                 steps.push(step);
                 continue;
             }
+
             let next = if step.kind == "graceful-stop" { Next::AtOnce } else { Next::During };
             let kind = *rng.pick(&["kill", "power-loss", "power-loss"]);
             let other = *rng.pick(&[Target::Leader, Target::Controller, Target::All]);
@@ -290,6 +291,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
         subject.prepare(rng, tape);
         sequences.push((Step::sequence(rng, tape, &subject), subject));
     }
+
     let mut at_ms = rng.below(2_000);
     let mut busy_ms = 0;
     for (steps, subject) in sequences.iter().cycle() {

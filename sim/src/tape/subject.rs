@@ -62,6 +62,7 @@ impl Subject {
         let mut tiered: Vec<_> =
             clients.topics.iter().map(|topic| topic.name.as_str()).chain(txn_plan::TOPICS).collect();
         tiered.retain(|topic| tape.tiers(topic));
+
         let of_tiers = [(Feature::Tiers, &tiered[..], true); 3];
         let present = candidates.iter().chain(&of_tiers).filter(|(.., is_present)| *is_present);
         let (feature, topic) = *rng.pick(

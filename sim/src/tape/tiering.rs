@@ -125,6 +125,7 @@ fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>
         rng,
         Role::Idempotent { topics: vec![last], window: 2, acks: -1, records_max: 6, padding_max: 300 },
     );
+
     let max_wait_ms = *rng.pick(&[0, 100, 500]);
     let max_bytes = *rng.pick(&[1, 2_000, 6_000, 1 << 20]);
     let sessions = rng.chance(0.6);
@@ -179,6 +180,7 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
     let rates =
         ["remote.log.manager.copy.max.bytes.per.second", "remote.log.manager.fetch.max.bytes.per.second"];
     numbers.extend(rates.into_iter().filter(|_| rng.chance(0.15)).map(|name| (name, 1 << 20)));
+
     let others = [
         (STORE_URL.0, STORE_URL.1.to_owned()),
         ("follower.fetch.last.tiered.offset.enable", rng.chance(0.5).to_string()),

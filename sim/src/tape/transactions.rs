@@ -15,6 +15,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     for client in tape.clients.clients.iter_mut() {
         client.think_ms *= 2;
     }
+
     let is_offsets_async = !tape.clients.offsets_sync;
     let plan = tape.clients.add_transactions(rng);
     plan.sync = !rng.chance(ASYNC);
@@ -43,6 +44,7 @@ fn settings(rng: &Stream, ids_expire: bool, may_lose_markers: bool) -> BTreeMap<
     if ids_expire {
         set("transactional.id.expiration.ms", rng.range(3_000..20_000));
     }
+
     // After this time a leader looks for the coordinator of an open transaction. With the default, one that hangs outlasts the run.
     if may_lose_markers || rng.chance(0.25) {
         set("transaction.max.timeout.ms", TIMEOUT_MS_MAX);

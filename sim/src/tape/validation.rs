@@ -63,6 +63,7 @@ impl Tape {
             let missing = client.role.topics().into_iter().filter(|topic| *topic >= topics.len());
             found.extend(missing.map(|topic| format!("{at}: there is no topic {topic}")));
         }
+
         let mut names = BTreeSet::new();
         let doubled = topics.iter().filter(|topic| !names.insert(&topic.name));
         found.extend(doubled.map(|topic| format!("clients.topics: {} is there twice", topic.name)));
@@ -123,6 +124,7 @@ impl Tape {
                 }
                 None => {}
             }
+
             // The clients of a source are the brokers that mirror it.
             let missing =
                 timed.fault.client().filter(|client| !clients.contains(client) && !self.world.is_source());
@@ -198,6 +200,7 @@ mod tests {
         ];
         tape.clients.clients[1].number = 0;
         tape.clients.topics.clear();
+
         let problems = problems(&tape, |_| {});
         for what in [
             "faults[0]: there is no broker 7",

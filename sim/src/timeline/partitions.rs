@@ -69,6 +69,7 @@ mod tests {
         let mut newest = BTreeMap::new();
         assert_eq!(steps(&line("high watermark advanced"), 4, &mut newest), [expected]);
         assert_eq!(steps(&line("segment created"), 4, &mut newest), []);
+
         let mut counts = |epoch: &str| {
             let mut line = line("partition state changed");
             line.fields.extend([("partition_epoch", epoch.to_owned()), ("isr", "1,2".to_owned())]);

@@ -36,6 +36,7 @@ impl Timeline {
                 });
             }
         }
+
         let faults =
             self.faults.iter().chain(&self.losses).filter(|(from, to, ..)| from <= done && sent <= to);
         lines.extend(faults.map(|(from, _, _, fault)| (*from, format!("simulator: {fault}"))));

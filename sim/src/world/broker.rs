@@ -123,6 +123,7 @@ impl BrokerHost {
             state.process = Process::Running;
             state.incarnation = 1;
         }
+
         let state = Arc::new(Mutex::new(state));
         let changed = Arc::new(watch::Sender::new(0));
         let process = {
@@ -137,6 +138,7 @@ impl BrokerHost {
         let built = Handle::current().create_node().name(&name).init(process).build();
         let key = node::key(built.id());
         node::register(built.id(), &name, IpAddr::V4(ip));
+
         let clocks = ClockCtl::current();
         clocks.set_offset(key, spec.clock_offset_ms);
         clocks.set_drift(key, spec.clock_drift_ppm);

@@ -130,6 +130,7 @@ impl Moved {
         self.create(&first).await;
         self.aim_at(&second, false).await;
         self.until_moved().await;
+
         let Some(spare) = spare else { return Ok(()) };
         spare.set_presence(Presence::Member);
         while spare.monitor().is_none() {

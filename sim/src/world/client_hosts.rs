@@ -49,10 +49,12 @@ pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
     if is_secured {
         auth::admit_clients(Some(plan.clone()), &brokers).await;
     }
+
     let finished = FinishedClients::default();
     for client in &plan.clients {
         start(client.clone(), workload.clone(), finished.clone());
     }
+
     let mut former_files = gauges::FormerFiles::default();
     while *phase.borrow_and_update() < Phase::Heal {
         gauges::record(&plan, &brokers, &history, &mut former_files);
@@ -62,6 +64,7 @@ pub async fn drive(workload: Workload, brokers: Arc<Vec<BrokerHost>>) {
         }
     }
     history.record(Event::Healed { at: history.now() });
+
     let bound = clock::now() + HEAL_MAX;
     while finished.lock().len() < plan.clients.len() {
         if clock::now() > bound {

@@ -96,6 +96,7 @@ fn judge(
     if let Some(detail) = different {
         return Some(Finding::new("compaction", detail));
     }
+
     let plan = plan?;
     let has_all = !fault_log.may_have_lost(&plan.name, plan.sync);
     let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
@@ -173,6 +174,7 @@ fn unfinished(
     if !is_eager || !fault_log.newest.image().has_level(FeatureLevel::EXACTLY_ONCE) {
         return None;
     }
+
     let retention_ms = setting("delete.retention.ms").and_then(|ms| ms.parse::<u128>().ok());
     // A clock that has jumped back delays the expiry by minutes.
     let expires =

@@ -205,6 +205,7 @@ fn costs_the_others_nothing(strike: fn(&BrokerHost, (u64, u64))) {
             strike(peer, (peer.key, other));
             strike(peer, (other, peer.key));
         }
+
         let struck = world.measure().await;
         for (what, at) in [("Raft commits", 0), ("a partition without it", 1)] {
             let healthy = healthy[at].p99();
@@ -247,6 +248,7 @@ fn partitions_leave_a_slow_disk(is_controller: bool) {
         let healthy = measure(10).await;
         let host = &world.brokers[slow];
         DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
+
         let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(1);
         for (healthy, struck) in healthy.iter().zip(measure(60).await) {
             let healthy = healthy.longest();

@@ -42,6 +42,7 @@ pub async fn record_logs(brokers: &[BrokerHost], history: &History, began: Durat
             }
         }
     });
+
     let Some(deleted) = deleted else { return };
     let removed_after = brokers.iter().map(removed_after).max().unwrap_or_default();
     let restarts = brokers.iter().flat_map(BrokerHost::restarts).map(|at| at.saturating_sub(began));

@@ -128,6 +128,7 @@ pub async fn check(
     if !can_lose_one(tape, bootstrap.len(), fault_log) {
         return vec![];
     }
+
     let rng = Stream::detached(tape.seed, "failover");
     let loss = LOSSES[rng.below(LOSSES.len() as u64) as usize];
     let index = without_vote(brokers, fault_log).unwrap_or(draw_lost(brokers, loss, &rng));
@@ -140,6 +141,7 @@ pub async fn check(
             return vec![fenced_early];
         }
     }
+
     let (stage, mut stages) = watch::channel(Stage::Prepare);
     let longest = LongestGap::default();
     let producers = longest.clone().measure(tape.seed, bootstrap, stage.clone(), loss == Loss::Hung);
@@ -161,10 +163,12 @@ pub async fn check(
     let ended = in_time(measured, waits).await;
     let is_changed = changes_metadata(tape.seed, brokers, lost).await;
     release(lost, loss);
+
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
         return vec![Finding::new("failover", "all replicas of a new partition are in one of two racks")];
     }
+
     let when = occasion(lost, loss, lost_at);
     let (gap, partition) = longest.so_far();
     let detail = match ended {
@@ -222,6 +226,7 @@ async fn go_on(
     if !matches!(loss, Loss::Killed | Loss::Stopped) {
         return Ok(());
     }
+
     let brokers = super::brokers(hosts);
     let failed = |detail: String| Finding::new("failover", detail);
     if lost.is_broker() {
@@ -314,6 +319,7 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
         }
     }
     clock::sleep(outage).await;
+
     let session = brokers.iter().map(BrokerHost::silence_timeout).min()?;
     let is_early =
         outage + latency + SESSION_MARGIN < session && stability::fenced_brokers(brokers) > fenced_before;
@@ -321,6 +327,7 @@ async fn part(brokers: &[BrokerHost], index: usize, rng: &Stream, latency: Durat
         net.heal_both(own, other);
     }
     clock::sleep(OUTAGE_AGO).await;
+
     let detail =
         format!("a broker is fenced after {outage:?} without network, and a session lasts {session:?}");
     is_early.then(|| Finding::new("stable", detail))

@@ -47,6 +47,7 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     let clients = plan.clients.len() as u64;
     let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
     gauge("connections", NetCtl::current().connections() as u64, connections_max);
+
     let tasks_max = (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count;
     gauge("tasks", wait_report::task_count() as u64, tasks_max);
     // A broker may be given the data directory of another one, with that one's journal.
@@ -74,6 +75,7 @@ fn of_disks(
     let recent = former.0.insert(broker.key, files.len()).unwrap_or_default().max(files.len());
     let open_files = disks.open_files(broker.key);
     gauge("open files", open_files, HANDLES_PER_FILE * recent as u64 + HANDLES_UNDER_WAY);
+
     let cached_max = broker.largest_setting(OPEN_FILES_MAX, 0);
     if cached_max > 0 {
         let is_segment = |path: &str| path.ends_with(".log") && !path.starts_with("__cluster_metadata");
@@ -81,6 +83,7 @@ fn of_disks(
         gauge("open segments", open_segments, cached_max + SEGMENTS_UNDER_WAY);
     }
     gauge("bytes of journals", with("/.journal/").map(|file| file.len).sum(), journal_bytes * dirs);
+
     // Each file has one writer, which waits for its write.
     let writes = disks.queued_writes(broker.key);
     gauge("writes in the queues of disks", writes.len() as u64, open_files + ABANDONED_WRITES);
@@ -101,6 +104,7 @@ fn of_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u
             history.record(Event::TooLarge { what, bytes, limit, at: history.now() });
         }
     }
+
     let used = used_budgets(&metrics);
     // `buggify!` gives some brokers far smaller budgets than the tape does. Only small requests and responses may exceed theirs.
     for ((labels, bytes), (_, limit)) in used.iter().zip(budget_limits(&metrics)) {
@@ -108,11 +112,13 @@ fn of_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u
             gauge(&format!("bytes of the budget {labels}"), *bytes as u64, limit as u64);
         }
     }
+
     let limit = broker.largest_setting("queued.max.request.bytes", REQUEST_BYTES);
     let of = |class: &str| {
         used.iter().filter(|(labels, _)| labels.contains(class)).map(|(_, bytes)| *bytes as u64).sum()
     };
     gauge("bytes of requests", of("requests\""), limit / 2);
+
     // The default gives each of three directories a quarter.
     gauge("bytes of records that wait for a write or a sync", of("\"data\""), limit * 3 / 4);
     gauge("bytes of responses", of("\"responses\""), limit);

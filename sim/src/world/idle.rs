@@ -59,6 +59,7 @@ pub async fn check(
     for client in clients.keys() {
         NetCtl::current().reset_connections(client, None);
     }
+
     // The search for records that no replica has never ends, and nor does the wait of a follower for them.
     let is_of_corrupt_log = |table: &Table| {
         let mut logs = fault_log.corrupted.iter().map(|it| format!("{}-{}", it.topic, it.partition));

@@ -57,6 +57,7 @@ pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Fi
         if let Some(contradiction) = contradiction(&logs) {
             return vec![Finding::new("raft-safety", contradiction)];
         }
+
         let different =
             unread.or_else(|| difference(&logs)).map(|detail| Finding::new("image-equal", detail));
         let lagging = || Some(Finding::new("under-replicated", under_replicated(&logs, fault_log)?));

@@ -101,6 +101,7 @@ pub async fn execute(
     let log = || fault_log.lock();
     shares::watch(&tape.clients, brokers.clone(), history.clone(), log().newest.clone());
     tier::watch(&tape, brokers.clone(), history.clone(), log().tiers.clone());
+
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &brokers, &history, &mut managers);
     let watcher = recovery::Watcher::new(&tape, brokers.clone(), fault_log.clone());
@@ -109,9 +110,11 @@ pub async fn execute(
     for broker in brokers.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
+
     let run = run_phases(&tape, brokers.clone(), history, fault_log.clone(), began, ending);
     let mut outcome = ending.run(run, &invariants, &fault_log).await;
     drop(managers);
+
     // A broken invariant is nearer to the cause than what clients have seen of it.
     outcome.findings.splice(..0, invariants.findings());
     outcome.terms = invariants.terms();
@@ -127,6 +130,7 @@ fn start_cluster(
     for (index, spec) in tape.world.brokers.iter().enumerate() {
         brokers.push(BrokerHost::build(index, spec.clone())?);
     }
+
     let brokers = Arc::new(brokers);
     let log = || fault_log.lock();
     log().async_txn_topics = tape.clients.async_txn_topics();
@@ -274,11 +278,13 @@ async fn conclude(
     if !violations.is_empty() {
         waits = waits_at_failure(history, waits).await;
     }
+
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
     if !ending.at_first_finding || findings.is_empty() {
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }
+
     let exits = brokers.iter().flat_map(BrokerHost::exits);
     findings.extend(exits.filter(|exit| !is_explained(exit, &fault_log)).map(|exit| unexplained(&exit)));
     findings.extend(Secured::current().leaks());
@@ -319,6 +325,7 @@ async fn inspect(
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);
     findings.extend(metadata_logs::differences(nodes, fault_log).await);
+
     let mut baseline = None;
     let runs = |experiment| tape.lists(experiment).unwrap_or(true);
     // Scenarios need healthy brokers.
@@ -348,6 +355,7 @@ async fn inspect(
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
         findings.extend(slow_network::check(tape, brokers, addresses(brokers)).await);
     }
+
     let mut waits = vec![];
     if runs(Experiment::Failover) {
         findings.extend(failover::check(tape, hosts, fault_log, &mut waits).await);
@@ -436,6 +444,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         }
         isolations.extend(fault.isolated().into_iter().map(|broker| (broker, during(span))));
     }
+
     // At the end of all faults, brokers that had disk faults are restarted.
     fault_spans.push(FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) });
     CheckContext {

@@ -245,6 +245,7 @@ impl Watcher {
         if clock::now() < attempt.drained_by {
             return Some(attempt);
         }
+
         let busy = attempt.busy.get_or_insert_with(|| {
             Busy::now(|table| {
                 // Work on the store holds up no client of the disks.
@@ -254,6 +255,7 @@ impl Watcher {
             })
         });
         busy.look_again();
+
         let images = self.images.lock();
         let mut applied = self
             .brokers

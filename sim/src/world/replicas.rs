@@ -61,6 +61,7 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
         for (_, log) in replicas.iter_mut() {
             log.batches.retain(|(header, _)| !is_flipped(header.crc));
         }
+
         let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
         let was_corrupted = |offset| fault_log.corrupted_at(topic, partition, offset).next().is_some();
         // A replica may have copied what one has cleaned that has moved away since.
@@ -113,6 +114,7 @@ fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
     {
         return Some(format!("offset {offset} has two leader epochs"));
     }
+
     let theirs = other.records();
     let mut ours = one.records().into_iter();
     let (offset, record) = ours.find(|(offset, record)| theirs.get(offset).is_some_and(|it| it != record))?;

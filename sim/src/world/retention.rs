@@ -53,6 +53,7 @@ fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLo
         if !has_limits {
             return None;
         }
+
         let prefix = format!("{dir}/");
         let is_segment = |file: &&DiskFile| file.path.starts_with(&prefix) && file.path.ends_with(".log");
         let segments: Vec<DiskFile> = files.iter().filter(is_segment).cloned().collect();
@@ -91,6 +92,7 @@ impl RetainedLog<'_> {
                 "{path} stays, although {after} bytes follow it, with retention.bytes={kept}"
             ));
         }
+
         let kept = self.setting("retention.ms")? as i64;
         let bytes = DiskCtl::current().read_cached(self.broker.key, path, 0, *len as usize);
         let newest =

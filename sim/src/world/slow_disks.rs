@@ -43,6 +43,7 @@ pub async fn check(
     {
         return None;
     }
+
     let index = brokers.iter().position(BrokerHost::is_controller)?;
     let lost = &brokers[index];
     let name = brokers[index].name();
@@ -54,6 +55,7 @@ pub async fn check(
         DiskCtl::current().set_latency(broker.key, latency);
     }
     lost.take_down();
+
     let others = addresses(brokers.iter().filter(|host| host.is_broker() && host.key != lost.key));
     let limit =
         |broker: &BrokerHost| broker.stall_timeout().min(broker.duration("replica.lag.time.max.ms", 30_000));
@@ -66,11 +68,13 @@ pub async fn check(
     }
     tracing::info!(target: logs::LOSSES, "the lost broker is started again");
     lost.heal();
+
     let deadline = clock::now() + LASTS_MAX;
     while failure.is_none() && !lost.served() {
         clock::sleep(Duration::from_millis(100)).await;
         failure = (clock::now() >= deadline).then_some("the former controller does not return");
     }
+
     let detail =
         format!("{} within {LASTS_MAX:?} when {name} was Killed, and all syncs took {sync:?}", failure?);
     Some(Finding::new("failover", detail))

@@ -45,6 +45,7 @@ pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAdd
     if brokers.len() < 2 || !tape.lists(Experiment::SlowNetwork).unwrap_or(rng.chance(CHECKED)) {
         return None;
     }
+
     let slowness = match rng.below(4) {
         0 => Slowness::Lookups(Duration::from_millis(rng.range(LOOKUP_MS))),
         1 => Slowness::DeadFirstAddresses,
@@ -53,6 +54,7 @@ pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAdd
     let leader = rng.below(brokers.len() as u64) as usize;
     let replicas = [leader, (leader + 1) % brokers.len()];
     tracing::info!(target: "norn_sim::slow_network", "the check `slow-network` begins with {slowness:?}");
+
     let deadline = clock::now() + COPIED_WITHIN;
     let copied =
         clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, (slowness, deadline))).await;
@@ -60,6 +62,7 @@ pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAdd
     NetCtl::current().unthrottle(leader, follower);
     slow_down_names(brokers, slowness, clock::now());
     clock::sleep(RECOVERS_FOR).await;
+
     let [leader, follower] = replicas.map(|index| brokers[index].name());
     let detail =
         format!("{follower} has not copied a batch of {leader} within {COPIED_WITHIN:?}, with {slowness:?}");
@@ -84,6 +87,7 @@ async fn copy(
     };
     slow_down_names(brokers, slowness, until);
     NetCtl::current().reset_connections(leader.key, Some(follower.key));
+
     let ids = [leader, follower].map(|host| host.node().0);
     client_hosts::on_host(TOPIC, 8, produce_batch(seed, bootstrap, ids, bytes)).await;
     // A leader that resigns for its slow disk loses a batch that only it has.

@@ -130,6 +130,7 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
     if tape.clients.idle_partitions > 0 || tape.clients.clients.is_empty() {
         return;
     }
+
     let latency = tape.world.latency_max();
     let shared = fault_log.clone();
     super::observe(&hosts, move |value| match value.downcast_ref() {
@@ -163,6 +164,7 @@ pub async fn run(tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<F
         }
         _ => {}
     });
+
     let (image, outages, counts, alone) = Default::default();
     let mut sampler = Sampler { tape, hosts, latency, image, outages, counts, alone };
     loop {
@@ -348,6 +350,7 @@ impl Sampler {
                         (now, next.leader.map(|it| it.0 as usize - 1)),
                     ]);
                 }
+
                 let has_only_grown = |it: &Arc<Partition>| {
                     has_epoch
                         && (next.partition_epoch.0 - it.partition_epoch.0) as isize
@@ -356,6 +359,7 @@ impl Sampler {
                 let is_planned =
                     former.is_none() || (!has_epoch && next.leader == next.replicas.first().copied());
                 let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
+
                 // After a recovery, only the store knows which offsets are taken.
                 let is_stuck = is_stuck || topic.tier(index).is_some_and(|tier| tier.is_outdated);
                 if is_planned || (troubles.is_rough && (is_stuck || !former.is_some_and(has_only_grown))) {
@@ -404,6 +408,7 @@ impl Sampler {
         };
         let has_majority =
             2 * voters.iter().filter(|voter| sample.of_node(**voter) != OUTAGE).count() > voters.len();
+
         // Without a controller, leaders lose their sessions.
         let of_all =
             if (has_majority && members.iter().any(decides)) || overdue.is_some() || !log.troubles.is_rough {
@@ -454,6 +459,7 @@ impl Sampler {
             }
             _ => (Duration::MAX, None),
         };
+
         let host = &self.hosts[self.alone.1?];
         let can_spare = voters.len() > 2 || !voters.contains(&host.node());
         let limit =

@@ -79,6 +79,7 @@ mod tests {
             "",
         ];
         const SEPARATORS: &[&str] = &[" = ", "=", ":", " ", "\\\n"];
+
         let line =
             (prop::sample::select(NAMES), prop::sample::select(SEPARATORS), prop::sample::select(VALUES));
         let line = line.prop_map(|(name, separator, value)| format!("{name}{separator}{value}\n"));

@@ -26,6 +26,7 @@ pub fn group_record(input: &[u8]) {
     let Ok(Some(record)) = decoded else { return };
     let (key, value) = record.encode();
     assert_eq!(Record::decode(&key, value.as_deref()), Ok(Some(record)));
+
     let mut loader = Loader::new(GroupConfig::default());
     loader.apply_record(&key, value.as_deref()).expect("decoded above");
     assert_eq!(replies_to_a_join(loader), 1);

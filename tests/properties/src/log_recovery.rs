@@ -25,6 +25,7 @@ fn segment(file: &[u8], first: Offset) {
         next = header.next_offset();
     }
     assert_eq!(next, end, "the log ends after the last recovered batch");
+
     let rest = &file[kept..];
     let validity = validate(rest, rest.len() as u64, end, Check::Crc);
     assert!(!matches!(validity, Validity::Valid(_)), "no valid batch is truncated");

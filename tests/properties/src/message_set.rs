@@ -33,6 +33,7 @@ pub fn message_set(input: &[u8]) {
             );
         }
     }
+
     let Ok(header) = BatchHeader::parse(&input) else { return };
     let fetched = down_convert(&input, Format::V0, header.base_offset, BYTES_MAX);
     assert!(fetched.messages.len() <= BYTES_MAX, "the limit holds");

@@ -53,6 +53,7 @@ mod tests {
                 ),
             }
         }
+
         let sealed = table.encode();
         let (checked, crc) = sealed.split_last_chunk::<4>().unwrap();
         assert_eq!((&checked[..2], crc32c(checked)), (&VERSION[..], u32::from_be_bytes(*crc)));

@@ -24,6 +24,7 @@ pub fn record_batch(input: &[u8]) {
     for batch in cut {
         let _ = verify_crc(batch);
     }
+
     let bytes = Bytes::copy_from_slice(input);
     if let Ok(batches) = Batch::split_all(bytes.clone()) {
         batches.iter().for_each(check_records);
@@ -63,6 +64,7 @@ fn check_records(batch: &Batch) {
             "a marker is written as it is read"
         );
     }
+
     let Ok(mut records) = decode_records(&batch.bytes) else { return };
     let mut scanned = Vec::new();
     let scan = scan_records(&batch.header, &batch.bytes, DECOMPRESSED_MAX, |record| {

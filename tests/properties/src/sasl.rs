@@ -26,6 +26,7 @@ pub fn sasl(input: &[u8]) {
         9 => {}
         number => frames.insert(0, handshake((number / 4) as u8, Mechanism::ALL[number % 4])),
     }
+
     let mechanisms = Mechanism::ALL.map(|mechanism| (mechanism, None)).to_vec();
     let mut login = Login::new(Arc::new(SaslRules { mechanisms, request_bytes_max: 1 << 16 }));
     for frame in frames {

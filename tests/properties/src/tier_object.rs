@@ -14,12 +14,14 @@ pub fn tier_object(input: &[u8]) {
     if let Some(name) = ObjectName::parse(&String::from_utf8_lossy(input)) {
         assert!(input.starts_with(format!("{}/{}.", name.prefix.folder(), name.id).as_bytes()));
     }
+
     let mut sealed = [input, &(input.len() as u32 + 8).to_be_bytes()].concat();
     sealed.extend(crc32c::crc32c(&sealed).to_be_bytes());
     if let Ok(manifest) = Manifest::decode(&sealed) {
         assert!(manifest.objects.iter().all(|object| manifest.object_at(object.first) == Some(object)));
         assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
+
     let entry = object().entry;
     if let Ok(footer) = Footer::decode(&sealed, &entry) {
         assert!(footer.chunks.iter().all(|chunk| chunk.range().end <= entry.bytes));

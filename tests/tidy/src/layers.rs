@@ -146,11 +146,13 @@ fn read_tree<'a>(code: &'a str, mut path: Path<'a>, leaves: &mut Vec<(&'a str, P
             }
         }
     }
+
     let (segment, rest) = read_word(code);
     path.push(segment);
     if let Some(rest) = rest.strip_prefix("::") {
         return read_tree(rest, path, leaves);
     }
+
     let (name, rest) = rest.strip_prefix(" as ").map_or((segment, rest), read_word);
     leaves.push((name, path));
     rest

@@ -48,6 +48,7 @@ fn functions(code: &str) -> impl Iterator<Item = (&str, usize)> {
         if name.is_empty() || open.1 == ';' {
             return None;
         }
+
         let body = &rest[open.0..];
         let close = closing_bracket(body)?;
         (!is_flat_match(&body[1..close])).then(|| (name, lines(&rest[..open.0 + close])))

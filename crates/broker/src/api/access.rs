@@ -329,6 +329,7 @@ impl Restricted {
         if self.is_granted_in(&image, need) {
             return Ok(());
         }
+
         let is_enforced = need.is_strict || self.is_enforced(&image);
         let api = ApiKey::try_from(self.key).map_or_else(|_| "Norn".to_owned(), |key| format!("{key:?}"));
         self.authorizer.audit.denial(&Denial {

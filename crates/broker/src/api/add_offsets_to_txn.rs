@@ -36,6 +36,7 @@ pub(super) async fn handle(
             return Reply::Ready(encode(Err(error)));
         }
     }
+
     let Some(count) = controller.image().topic_by_name(OFFSETS_TOPIC).map(|topic| topic.partition_count())
     else {
         return Reply::Ready(encode(Err(ErrorCode::CoordinatorNotAvailable)));

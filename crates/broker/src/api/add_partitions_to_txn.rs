@@ -62,12 +62,14 @@ pub(super) async fn handle(
             responder.respond(&response.with_results_by_transaction(results))
         }));
     }
+
     let topics = request.v3_and_below_topics;
     let id = Resource::transactional_id(&request.v3_and_below_transactional_id);
     if let Err(error) = call.access.check(Operation::Write, id).await {
         return call
             .ready(&response.with_results_by_topic_v3_and_below(results(&topics, |_, _| error.code())));
     }
+
     let denied =
         call.access.denied(&topics, |it| Need::new(Operation::Write, Resource::topic(&it.name))).await;
     // As in Kafka, no client may add an internal topic. AddOffsetsToTxn adds a group's partition.
@@ -101,6 +103,7 @@ async fn add_or_verify(
             ask(transactions, id, Request::Add { producer, partitions, is_version_2: false }, deadline).await;
         return results(&asked.topics, |_, _| code);
     }
+
     let mut codes = BTreeMap::new();
     for partition in partitions {
         let verify = Request::Verify { producer, partition: partition.clone() };

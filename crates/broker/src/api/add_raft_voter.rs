@@ -52,6 +52,7 @@ async fn add(
             message: format!("Node {node} votes already."),
         });
     }
+
     let learner = members.of_node(node).max();
     if learner.is_some_and(|learner| !key.names(learner, &members, &controller.image())) {
         let message = format!("Node {node} follows the metadata log with another data directory than {key}.");

@@ -35,12 +35,14 @@ pub(super) async fn handle(
         yielder.tick().await;
         parsed.push(parse(entry));
     }
+
     let repeated = duplicates(parsed.iter().flatten().map(|change| change.entity.clone()));
     for change in &mut parsed {
         if let Some(entity) = change.as_ref().ok().and_then(|change| repeated.get(&change.entity)) {
             *change = Err(QuotaError::DuplicateEntity(entity.clone()));
         }
     }
+
     let changes = parsed.iter().flatten().cloned().collect();
     let altered = alter(controller, changes, request.validate_only, call.received + REQUEST_TIMEOUT).await;
     let mut results = altered.unwrap_or_else(|error| ItemResults::AllFailed(error.into()));

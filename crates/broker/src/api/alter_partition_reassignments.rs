@@ -32,6 +32,7 @@ pub(super) async fn handle(
             return call.ready(&response.with_error_message(Some(str_bytes(&error.to_string()))));
         }
     };
+
     // The places of the results that the controller decides on, and its moves.
     let mut places = vec![];
     let mut moves = vec![];

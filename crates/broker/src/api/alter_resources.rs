@@ -55,6 +55,7 @@ pub(super) async fn alter_resources(
     if resources.iter().any(|resource| resource.kind == GROUP) {
         controller.refresh().await;
     }
+
     let key = |resource: &Resource| (resource.kind, resource.name.clone());
     let duplicates: BTreeSet<(i8, String)> = duplicates(resources.iter().map(key));
     let mut checked: Vec<Result<(i8, Option<String>), Failure>> = Vec::with_capacity(resources.len());
@@ -88,6 +89,7 @@ pub(super) async fn alter_resources(
     if edits.is_empty() {
         return checked.into_iter().map(|checked| checked.map(drop)).collect();
     }
+
     let request = Request::AlterConfigs { resources: edits, validate_only };
     let response = controller.request(request, call.received + REQUEST_TIMEOUT).await;
     let mut results = ItemResults::from(response);

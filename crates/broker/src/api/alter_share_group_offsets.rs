@@ -49,6 +49,7 @@ pub(super) async fn handle(
     if let Err(refusal) = require_level(&call, controller).await {
         return Reply::Ready(encode(responder, vec![], Err(refusal)));
     }
+
     // The client may have created a topic just now, through another broker.
     let image = controller.catch_up().await;
     let (offsets, results) = admit(&call, request.topics, &image).await;
@@ -61,6 +62,7 @@ pub(super) async fn handle(
             return Reply::Ready(encode(responder, results, Err(refusal)));
         }
     }
+
     let group = shared_str(&group_id);
     let event = move |slot: Slot| ShareEvent::AlterOffsets { slot, group, offsets };
     change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome))

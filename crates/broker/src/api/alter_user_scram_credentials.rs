@@ -39,6 +39,7 @@ pub(super) async fn handle(
             Err(error) => results.push(result(user, Err(error.into()))),
         }
     }
+
     let responder = call.responder();
     let client = call.client.clone();
     let deadline = call.received + REQUEST_TIMEOUT;

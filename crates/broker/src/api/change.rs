@@ -177,6 +177,7 @@ mod tests {
             for _ in 0..3 {
                 change.add("€".repeat(TEXT_BYTES_MAX));
             }
+
             let text = &change.text.0;
             assert!(text.starts_with("alter, set retention.ms=7, ") && !text.contains("hunter2"), "{text}");
             assert!(text.ends_with("€ ...") && text.len() <= TEXT_BYTES_MAX + 4);

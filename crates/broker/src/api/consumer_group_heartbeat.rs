@@ -99,11 +99,13 @@ async fn admit(
     if let Some(problem) = invalid_field(request, call.version) {
         return Err(Refusal::new(ErrorCode::InvalidRequest, problem));
     }
+
     let assignor = request.server_assignor.as_ref().map(|name| assignor(name, protocols)).transpose()?;
     if let Some(pattern) = &request.subscribed_topic_regex {
         task::compute(true, || Pattern::compile(pattern))
             .map_err(|error| Refusal::new(ErrorCode::InvalidRegularExpression, error.to_string()))?;
     }
+
     let mut owned = Assignment::new();
     for topic in request.topic_partitions.iter().flatten() {
         for index in &topic.partitions {
@@ -111,6 +113,7 @@ async fn admit(
             owned.entry(TopicId(topic.topic_id)).or_default().insert(PartitionIndex(*index));
         }
     }
+
     let access = call.access.lasting();
     Ok(ConsumerHeartbeat {
         group_id: shared_str(&request.group_id),

@@ -33,6 +33,7 @@ async fn create(call: &Call, creations: &[AclCreation], authorizer: &Authorizer)
         yielder.tick().await;
         read.push(acl_of(creation));
     }
+
     let acls: Vec<Acl> = read.iter().flatten().cloned().collect();
     let failure = if acls.is_empty() {
         None

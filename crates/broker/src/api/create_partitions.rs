@@ -39,6 +39,7 @@ pub(super) async fn handle(
         yielder.tick().await;
         topics.extend((!denied.contains(&topic.name)).then(|| partitions_to_create(topic)));
     }
+
     let change = |PartitionsToCreate { name, total, .. }: &PartitionsToCreate| {
         Change::new(&call.client, format_args!("grow topic {} to {total} partitions", word(name)))
     };
@@ -69,6 +70,7 @@ pub(super) async fn handle(
             creator.wait_until_created(topic.name.as_str(), deadline).await;
         }
     }
+
     let results = request.topics.iter().zip(results).map(|(topic, result)| {
         let response = CreatePartitionsTopicResult::default().with_name(topic.name.clone());
         match result {

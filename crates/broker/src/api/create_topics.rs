@@ -49,6 +49,7 @@ pub(super) async fn handle(
     if request.topics.iter().any(needs_store) {
         store_failure = tier::probe_store(controller, deadline).await.err();
     }
+
     let lacks_store = |topic: &CreatableTopic| store_failure.clone().filter(|_| needs_store(topic));
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut changes = vec![];
@@ -60,6 +61,7 @@ pub(super) async fn handle(
             changes.extend((!request.validate_only).then(|| change(&call, topic)));
         }
     }
+
     let mut changes = changes.into_iter();
     let options = CreateOptions { validate_only: request.validate_only, is_on_demand: false, deadline };
     let mut item_results =

@@ -44,6 +44,7 @@ async fn delete(
     if filters.len() > ITEMS_MAX {
         return Err(ControllerError::TooManyItems { items: filters.len() }.into());
     }
+
     let controller = &authorizer.controller;
     let deadline = call.received + REQUEST_TIMEOUT;
     let image = controller.current_image(deadline).await?;
@@ -85,6 +86,7 @@ async fn select(
         if clock::now() >= deadline {
             return Err(RequestError::DeadlineExceeded.into());
         }
+
         let fields = FilterFields {
             resource_type: filter.resource_type_filter,
             pattern: filter.pattern_type_filter,

@@ -55,6 +55,7 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
         }
         topics.push((topic.name, partitions));
     }
+
     let responder = call.responder();
     Reply::Pending(Box::pin(async move {
         let mut results = Vec::with_capacity(topics.len());

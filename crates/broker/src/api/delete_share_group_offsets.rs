@@ -40,6 +40,7 @@ pub(super) async fn handle(
     if let Err(refusal) = require_level(&call, controller).await {
         return Reply::Ready(encode(responder, vec![], Err(refusal)));
     }
+
     let image = controller.image();
     let mut topics = BTreeSet::new();
     let mut results = vec![];
@@ -63,6 +64,7 @@ pub(super) async fn handle(
     if results.iter().all(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code()) {
         return Reply::Ready(encode(responder, results, Ok(Failures::new())));
     }
+
     let group = shared_str(&group_id);
     let event = move |slot: Slot| ShareEvent::DeleteOffsets { slot, group, topics };
     change_offsets(&call, coordinators, &group_id, event, move |outcome| encode(responder, results, outcome))

@@ -50,6 +50,7 @@ pub(super) async fn handle(
     let (keys, denied) = authorize(&call, &image, keys).await;
     let (keys, mut responses) = validate(keys, |name| image.topic_by_name(name).map(|topic| topic.id));
     responses.extend(denied);
+
     let topics: Vec<Option<Arc<Topic>>> = keys
         .iter()
         .map(|(name, id)| match name {
@@ -106,6 +107,7 @@ async fn authorize(
         if let (Ok(()), Some(name)) = (checked, existing) {
             checked = call.access.require(need(Operation::Delete, name)).await;
         }
+
         let Err(error) = checked else {
             allowed.push((name, id));
             continue;
@@ -153,6 +155,7 @@ fn validate(
     for key in keys.iter() {
         *counts.entry(key).or_default() += 1;
     }
+
     let mut invalid = BTreeMap::new();
     let mut also_named = BTreeSet::new();
     for key @ (name, id) in &keys {
@@ -175,6 +178,7 @@ fn validate(
         };
         invalid.insert(key.clone(), (id, message));
     }
+
     let response = |((name, _), (id, message)): (&TopicKey, &(TopicId, &str))| {
         DeletableTopicResult::default()
             .with_name(name.clone())
@@ -239,6 +243,7 @@ mod tests {
             _ => None,
         });
         assert_eq!(valid, [(None, id(1)), (name("valid"), TopicId::NONE), (None, id(4))]);
+
         let mut responses: Vec<_> = invalid
             .iter()
             .map(|r| {

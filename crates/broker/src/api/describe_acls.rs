@@ -25,6 +25,7 @@ pub(super) async fn handle(call: Call, request: DescribeAclsRequest, authorizer:
     if !authorizer.is_on() {
         return call.ready(&failed(ErrorCode::SecurityDisabled, "No Authorizer is configured on the broker"));
     }
+
     let fields = FilterFields {
         resource_type: request.resource_type_filter,
         pattern: request.pattern_type_filter,

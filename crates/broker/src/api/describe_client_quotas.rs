@@ -28,6 +28,7 @@ pub(super) async fn handle(
         })
     };
     let response = DescribeClientQuotasResponse::default();
+
     // Needs no yields: the check ends with the first duplicate, and there are three types of entities.
     if let Err(error) = check_quota_filter(filter()) {
         let message = Some(str_bytes(&error.to_string()));
@@ -35,6 +36,7 @@ pub(super) async fn handle(
             &response.with_entries(None).with_error_code(error.code().code()).with_error_message(message),
         );
     }
+
     // Another broker may just have acknowledged a change.
     controller.refresh().await;
     let image = controller.image();

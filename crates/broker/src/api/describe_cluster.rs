@@ -39,6 +39,7 @@ pub(super) async fn handle(
             .with_endpoint_type(BROKERS);
         return call.ready(&response);
     }
+
     // As in Kafka, each client may see the brokers. Troubles name topics and paths.
     if request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
         if let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await {
@@ -46,6 +47,7 @@ pub(super) async fn handle(
             return call.ready(&response.with_error_message(Some(str_bytes(&failure(error).message))));
         }
     }
+
     let image = controller.image();
     let included = image.brokers().filter(|broker| !broker.fenced || request.include_fenced_brokers);
     let brokers = included.filter_map(|broker| {

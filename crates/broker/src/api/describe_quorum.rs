@@ -42,6 +42,7 @@ pub(super) async fn handle(
     if requested != Some((METADATA_TOPIC, METADATA_PARTITION)) {
         return call.ready(&unknown_partitions(&request));
     }
+
     let responder = call.responder();
     let controller = controller.clone();
     let data_dirs = data_dirs.clone();

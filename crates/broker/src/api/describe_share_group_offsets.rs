@@ -163,6 +163,7 @@ async fn fill(
             }
         }
     }
+
     let summarize = |&(topic_id, partition): &PartitionKey| {
         (ShareKey { group: group.clone(), topic_id, partition }, Request::Summarize)
     };
@@ -208,6 +209,7 @@ async fn fill_lags(
             }
         }
     }
+
     let keys: Vec<_> = started.keys().copied().collect();
     let mut readable = readable_offsets(controller, &keys, deadline.min(clock::now() + LAG_TIMEOUT)).await;
     // Only the whole state says which records behind the start offset are finished.
@@ -220,6 +222,7 @@ async fn fill_lags(
             None => {}
         }
     }
+
     let deadline = deadline.min(clock::now() + READ_TIMEOUT);
     for chunk in behind.chunks_mut(STATES_AT_ONCE) {
         let mut requests = Vec::with_capacity(chunk.len());

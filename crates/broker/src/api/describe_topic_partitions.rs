@@ -68,6 +68,7 @@ pub(super) async fn handle(
             });
         }
     }
+
     let next = pager.next().map(|(name, index)| {
         Cursor::default().with_topic_name(TopicName(str_bytes(&name))).with_partition_index(index as i32)
     });

@@ -44,6 +44,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
     };
     let known = topics.iter().filter_map(|(_, id, partitions)| Some((*id.as_ref()?, partitions)));
     let partitions = known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index))));
+
     // The controller gets no more partitions than exist.
     let exists =
         |(id, index): &PartitionId| image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some());
@@ -64,6 +65,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         };
         elected.extend(partitions.iter().map(|_| end_next(&mut changes, results.next())));
     }
+
     let mut elected = elected.into_iter();
     let mut messages = Messages::default();
     let results = topics.into_iter().map(|(topic, id, partitions)| {

@@ -51,6 +51,7 @@ pub(super) async fn handle(
         prepare_topic(&call, request.key_type, controller, creator).await
     };
     controller.await_elections().await;
+
     let topic = topic.map(|name| (board.for_clients(controller.image()), name));
     let mut coordinators = coordinators(keys, topic, &call.client.listener).await;
     let message = StrBytes::from_string(denial.message);
@@ -60,6 +61,7 @@ pub(super) async fn handle(
     if call.version >= 4 {
         return call.ready(&FindCoordinatorResponse::default().with_coordinators(coordinators));
     }
+
     let response = FindCoordinatorResponse::default();
     call.ready(&match coordinators.into_iter().next() {
         Some(coordinator) => response

@@ -127,6 +127,7 @@ impl<T> Chunks<T> {
         }
         self.partitions += 1;
         self.bytes += bytes;
+
         let chunk = self.chunks.last_mut()?;
         if std::mem::take(&mut self.is_new_topic) {
             chunk.push(new_topic());

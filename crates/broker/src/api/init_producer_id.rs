@@ -46,6 +46,7 @@ pub(super) async fn handle(
     if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
         return Reply::Ready(encode(Err(ErrorCode::InvalidRequest)));
     }
+
     let Some(id) = &request.transactional_id else {
         // A producer that already has an id gets a new one, since only transactions increment the epoch (KIP-360).
         let id = producer_ids.next(call.received + BLOCK_TIMEOUT).await;

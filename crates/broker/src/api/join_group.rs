@@ -41,6 +41,7 @@ pub(super) async fn handle(
         knows_skip_assignment: call.version >= 9,
         fresh_id: Uuid::from_bytes(rand::uuid_bytes()),
     };
+
     // The response waits for the initial delay, and for the other members up to their rebalance timeouts.
     let rebalance_ms = request.rebalance_timeout_ms.max(request.session_timeout_ms).max(0) as u64;
     let timeout =

@@ -33,6 +33,7 @@ pub(super) fn admit(key: ApiKey, head: &RequestHead) -> Result<bool, String> {
     if head.body.len() <= Size::HARMLESS_BYTES {
         return Ok(false);
     }
+
     // The bytes of a Produce are records, which are skipped.
     let is_long = key != ApiKey::Produce && head.body.len() > BYTES_AT_ONCE;
     let size = task::compute(is_long, || layout::measure(key, head.version, &head.body));

@@ -21,6 +21,7 @@ pub(super) async fn handle(
         }
     };
     controller.refresh().await;
+
     let image = controller.image();
     let mut resources = vec![];
     let mut yielder = Yielder::default();

@@ -45,6 +45,7 @@ pub(super) async fn handle(
             yielder.tick().await;
             states.add(state.as_str());
         }
+
         let states = Arc::new(states);
         let mut groups = vec![];
         let mut failed = None;
@@ -56,10 +57,12 @@ pub(super) async fn handle(
                 Err(error) => failed = Some(error),
             }
         }
+
         // Groups without a coordinator must not seem deleted. Those of other partitions are listed by their leaders.
         if coordinators.is_any_missing() {
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }
+
         let mut listed = Vec::with_capacity(groups.len());
         let sees_all = access.permits(Operation::Describe, Resource::CLUSTER);
         for group in groups {
@@ -74,6 +77,7 @@ pub(super) async fn handle(
                 .with_group_type(str_bytes(group.kind.name()));
             listed.push(response);
         }
+
         let response = ListGroupsResponse::default();
         responder.respond(&match failed {
             Some(error) => response.with_error_code(error.code()),

@@ -32,6 +32,7 @@ pub(super) async fn handle(
             wanted.extend(topic.partition(index).map(|_| (topic.id, index)));
         }
     }
+
     let mut by_topic: BTreeMap<&str, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for (topic, index, partition) in image.reassignments() {
         yielder.tick().await;
@@ -39,6 +40,7 @@ pub(super) async fn handle(
             by_topic.entry(&topic.name).or_default().push(ongoing(index, partition));
         }
     }
+
     let topics = by_topic.into_iter().map(|(name, partitions)| {
         OngoingTopicReassignment::default().with_name(TopicName(str_bytes(name))).with_partitions(partitions)
     });

@@ -95,6 +95,7 @@ impl Loggers {
         if validate_only || wanted.is_empty() {
             return Ok(());
         }
+
         let mut change = Change::new(&call.client, "alter the log levels");
         let mut present = self.present.lock();
         for (name, level) in &wanted {
@@ -106,6 +107,7 @@ impl Loggers {
                 level.map_or_else(|| format!("delete {name}"), |(level, _)| format!("set {name}={level}")),
             );
         }
+
         let directives = present.iter().map(|(target, (_, filter))| match target.as_str() {
             "" => filter.to_string(),
             _ => format!("{target}={filter}"),

@@ -65,6 +65,7 @@ pub(super) async fn handle(
                 .await,
         );
     }
+
     let image = board.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let with_operations = |topic: MetadataResponseTopic| {
@@ -76,6 +77,7 @@ pub(super) async fn handle(
             call.access.operations(request.include_topic_authorized_operations, Resource::topic(name));
         topic.with_topic_authorized_operations(operations)
     };
+
     // The limit of the metadata bounds this response. A client could not work with a part of it.
     let mut topics = Listing::new(call.responder(), budgets);
     let mut yielder = Yielder::default();
@@ -98,6 +100,7 @@ pub(super) async fn handle(
             topics.add_beyond(topic).await;
         }
     }
+
     let of_cluster = call.access.operations(request.include_cluster_authorized_operations, Resource::CLUSTER);
     let response = MetadataResponse::default()
         .with_brokers(brokers(controller, &image, &call.client.listener))

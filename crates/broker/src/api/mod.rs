@@ -271,6 +271,7 @@ pub(crate) async fn dispatch(
     if norn_protocol::private::is_request(&frame) {
         return private::handle(&frame, client, ctx).await;
     }
+
     let head = match RequestHead::parse(frame) {
         Ok(head) => head,
         Err(error) => return Reply::Close(error.to_string()),

@@ -149,6 +149,7 @@ pub(super) async fn chunks(
             if topic.partition(partition).is_none() {
                 continue;
             }
+
             let metadata = strings::nullable_shared_str(&requested.committed_metadata);
             let bytes = name.len() + request.group_id.len() + metadata.as_ref().map_or(0, |text| text.len());
             let commit = PartitionCommit {
@@ -163,6 +164,7 @@ pub(super) async fn chunks(
             }
         }
     }
+
     let mut chunks = chunks.finish();
     if chunks.is_empty() && request.topics.is_empty() {
         chunks.push(vec![]);

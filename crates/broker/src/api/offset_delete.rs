@@ -34,6 +34,7 @@ pub(super) async fn handle(
         return call
             .ready(&OffsetDeleteResponse::default().with_error_code(ErrorCode::InvalidGroupId.code()));
     }
+
     let responder = call.responder();
     let deadline = call.received + group::COORDINATOR_TIMEOUT;
     let denied =
@@ -100,6 +101,7 @@ async fn chunks(
             }
         }
     }
+
     let mut chunks = chunks.finish();
     chunks.resize(chunks.len().max(1), vec![]);
     chunks

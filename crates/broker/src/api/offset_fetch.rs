@@ -72,6 +72,7 @@ pub(super) async fn handle(
             }
         }));
     }
+
     let require_stable = request.require_stable;
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
@@ -87,6 +88,7 @@ pub(super) async fn handle(
             if let Some((topics, image)) = topics.as_mut().zip(image.as_ref()) {
                 unknown = resolve_names(topics, image).await;
             }
+
             let remaining = match topics {
                 Some(topics) => Remaining::Named(chunks(topics.iter().map(of_topics).collect()).await),
                 None => Remaining::All { after: None, ended: false },
@@ -165,10 +167,12 @@ async fn chunks(topics: Vec<(&TopicName, &[i32])>) -> VecDeque<Partitions> {
                 left_in_chunk = CHUNK_PARTITIONS_MAX;
                 chunks.push_back(vec![]);
             }
+
             let (some, after) = rest.split_at(rest.len().min(left_in_chunk));
             if let Some(chunk) = chunks.back_mut() {
                 chunk.push((name.clone(), some.iter().copied().map(PartitionIndex).collect()));
             }
+
             // A topic without partitions counts as one.
             left_in_chunk -= some.len().clamp(1, left_in_chunk);
             rest = after;
@@ -368,6 +372,7 @@ async fn group_topics(fetched: Vec<FetchedTopic>, image: Option<&Image>) -> Vec<
                 .with_error_code(error_code(p.error));
             partitions.push(response);
         }
+
         let name = TopicName(str_bytes(&topic.topic));
         let id = image.and_then(|image| image.topic_by_name(&topic.topic)).map_or(TopicId::NONE, |it| it.id);
         topics.push(

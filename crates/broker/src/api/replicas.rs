@@ -55,6 +55,7 @@ impl Replicas {
         if assigned.leader != Some(self.controller.node()) {
             return false;
         }
+
         let mut tables = self.tables.clone();
         let mut stopping = self.stopping.clone();
         let mut images = self.controller.images();

@@ -141,6 +141,7 @@ impl<S: Kind> Sessions<S> {
         let identity = Arc::new(());
         let (state, recalled, returning) = State::lent();
         let expiry = Self::expire(Arc::downgrade(self), key.clone(), identity.clone());
+
         // The task must not look for its entry before that exists.
         let mut entries = self.lock();
         let entry = Entry {
@@ -199,6 +200,7 @@ impl<S: Kind> Sessions<S> {
             recall.signal();
             return Some(Err(returned.clone()));
         }
+
         let (lent, recalled, returning) = State::lent();
         let State::Idle(mut session) = std::mem::replace(&mut entry.state, lent) else {
             unreachable!("the session is not lent")

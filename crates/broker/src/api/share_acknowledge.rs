@@ -57,6 +57,7 @@ pub(super) async fn handle(
             acks.push(((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), parsed));
         }
     }
+
     let responder = call.responder();
     let epoch = body.share_session_epoch;
     Reply::Pending(Box::pin(async move {
@@ -73,12 +74,14 @@ async fn acknowledge(
         let message = "Only a ShareFetch can open a share session.".to_owned();
         return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
     }
+
     let mut session = sessions::take(request, epoch).await?;
     let mut answers = Answers::default();
     acknowledge_all(request, &mut session, acks, &mut answers).await;
     if epoch == FINAL_EPOCH {
         session.close();
     }
+
     let (topics, endpoints) = answers.finish(request);
     let topics = topics.into_iter().map(|(id, partitions)| {
         let partitions = partitions.into_iter().map(partition_data).collect();

@@ -84,6 +84,7 @@ pub(super) async fn handle(
     if let Err(failure) = check_modes(&body).and_then(|()| check_unknown(&added, replicas)) {
         return Reply::Ready(encode(responder, failed(failure)));
     }
+
     let forgotten = body.forgotten_topics_data.iter();
     let forgotten = forgotten.flat_map(|topic| {
         topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
@@ -174,6 +175,7 @@ impl Fetch {
             let poll = LongPoll::new(request, &mut answers, &session, self.want, self.deadline);
             poll.run(&mut session, self.quota.as_ref()).await;
         }
+
         let (topics, endpoints) = answers.finish(request);
         let partition = |(index, answer): (i32, Answer)| {
             if answer.error.is_some() {

@@ -23,6 +23,7 @@ pub(super) async fn handle(
         let error = error_code(Some(ErrorCode::InconsistentGroupProtocol));
         return Reply::Ready(responder.respond(&SyncGroupResponse::default().with_error_code(error)));
     }
+
     let sync = SyncRequest {
         group_id: strings::shared_str(&request.group_id.0),
         member_id: strings::shared_str(&request.member_id),
@@ -37,6 +38,7 @@ pub(super) async fn handle(
             .collect(),
     };
     let group_id = sync.group_id.clone();
+
     // The response waits for the group leader's assignment. The coordinator enforces the exact rebalance timeout.
     let timeout = config.groups.max_session_timeout + group::COORDINATOR_TIMEOUT;
     let recheck = group::recheck(&call, &group_id);

@@ -118,6 +118,7 @@ impl TopicCreator {
             };
             results.push((name, created));
         }
+
         let mut failed = vec![];
         for (name, created) in results {
             match created {
@@ -251,6 +252,7 @@ impl TopicCreator {
         if topics.is_empty() {
             return Ok(vec![]);
         }
+
         let CreateOptions { validate_only, is_on_demand, deadline } = options;
         self.wait_for_starting_brokers(deadline).await;
         let request = Request::CreateTopics { topics, validate_only, protect_internal: !is_on_demand };
@@ -310,6 +312,7 @@ impl TopicCreator {
                 here.all(|(index, _)| table.is_open_or_offline(topic.id, index.0))
             })
         });
+
         // A topic that is deleted soon enough never changes the table.
         let mut images = self.controller.images();
         let deleted = images.wait_for(|image| image.topic_by_name(name).is_none());

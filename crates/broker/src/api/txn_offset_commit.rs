@@ -109,6 +109,7 @@ async fn verify(
     if request.group_id.0.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
+
     let image = controller.image();
     let topic = image.topic_by_name(OFFSETS_TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let partition = partition_for(request.group_id.0.as_str(), topic.partition_count());

@@ -82,6 +82,7 @@ async fn update(
     let current = image.feature_level();
     let invalid = |message| Failure { code: ErrorCode::InvalidUpdateVersion, message };
     check_updates(controller.node(), &features(highest, current), &updates).map_err(invalid)?;
+
     let Some(level) = wanted.map(i16::unsigned_abs).filter(|level| *level > current.0) else { return Ok(()) };
     let members = controller.members();
     let voters = members
@@ -90,6 +91,7 @@ async fn update(
         .map(|node| NodeId(node as i32))
         .collect();
     let upgrade = Upgrade { level, voters, exempt: exempt(request)?, validate_only: request.validate_only };
+
     // The controller checks again. But one of an older build does not know the request.
     let checked = upgrade.check(&image);
     checked.map_err(|error| {

@@ -44,6 +44,7 @@ pub(super) async fn handle(
     if let Some(denial) = refuse_without(&call, &request, need).await {
         return denial;
     }
+
     let responder = call.responder();
     let replicas = replicas.clone();
     let coordinators = coordinators.clone();
@@ -112,6 +113,7 @@ impl Aborts {
         if clock::now() >= self.deadline {
             return Err(ErrorCode::RequestTimedOut);
         }
+
         let partition = PartitionLookup::new(&self.replicas).resolve(Some(topic), TopicId::NONE, index)?;
         let producer = marker.producer_id.0;
         let change = Change::new(

@@ -237,6 +237,7 @@ mod tests {
             budgets.charge(1, Bytes::from(vec![0; share])).await;
             let mut next = Box::pin(budgets.charge(0, Bytes::from_static(b"x")));
             assert!(futures::poll!(&mut next).is_pending());
+
             // One remaining slice keeps the permit.
             let slice = held.slice(7..8);
             drop(held);

@@ -121,6 +121,7 @@ impl Cleaner {
                 Box::pin(self.clean(&partition, settings.backoff)).await;
                 continue;
             }
+
             let next = async {
                 select! {
                     () = self.inbox.changed() => {}
@@ -157,6 +158,7 @@ impl Cleaner {
             status.logs.retain(|log, _| is_open(log.partition_id()));
             status.ran_at = Some(clock::now());
         });
+
         let id = self.id;
         let own: Vec<_> = table.iter().filter(|it| (it.dir(), it.is_internal()) == id).cloned().collect();
         for some in own.chunks(CHECKS_AT_ONCE) {
@@ -172,6 +174,7 @@ impl Cleaner {
         let id = partition.id();
         let log = log_id(partition);
         self.due.remove(id);
+
         // Records with old timestamps are overdue when they arrive. Each roll causes a check, which must not cause the next roll.
         let rolls_for_lag = occasion == Occasion::Interval && !self.failed.contains_key(&id);
         let Some(job) = Job::check(partition, rolls_for_lag).await else {
@@ -190,6 +193,7 @@ impl Cleaner {
         if survey.plan.is_none() {
             self.failed.remove(&id);
         }
+
         let failed = self.failed.get(&id);
         let status = LogStatus {
             dirty_ratio: survey.dirty_ratio,
@@ -201,6 +205,7 @@ impl Cleaner {
         self.node.setup.metrics.cleaner.update(self.id, |all| {
             all.logs.insert(log, status);
         });
+
         let plan =
             survey.plan.as_ref().filter(|_| failed.is_none_or(|failed| failed.retry_at <= clock::now()))?;
         self.due.insert(id, plan.urgency(), partition.clone());
@@ -253,6 +258,7 @@ impl Cleaner {
         } else {
             info!(%log, %cleaned, bytes_read, bytes_written, records_removed, "compacted in {time:?}");
         }
+
         let metrics = &self.node.setup.metrics.cleaner;
         metrics.passes.inc();
         metrics.removed_records.inc_by(records_removed);

@@ -33,6 +33,7 @@ impl Settings {
             valid.expect("the default is valid")
         };
         let size = |name| usize::try_from(number(name)).unwrap_or(usize::MAX);
+
         // The conversion saturates.
         let rate = fraction("log.cleaner.io.max.bytes.per.second") as u64;
         Settings {

@@ -79,6 +79,7 @@ impl Channel {
         if let Some(tls) = tls {
             stream = start_tls(stream, tls, address).await?;
         }
+
         let (reader, writer) = stream.split();
         let mut channel = Channel {
             address: address.to_owned(),

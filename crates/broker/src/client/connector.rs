@@ -61,6 +61,7 @@ impl Connector {
                 "PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL",
             ));
         }
+
         let tls = if protocol.ends_with("SSL") { Some(tls(&properties, platform).await?) } else { None };
         let login = protocol.starts_with("SASL").then(|| login_settings::login(&properties, platform));
         let connector = Connector {
@@ -99,6 +100,7 @@ async fn tls(properties: &Properties, platform: Platform) -> Result<ClientTls, C
             "true; name the broker's authority in ssl.ca.location",
         ));
     }
+
     let host_check = properties.stated("ssl.endpoint.identification.algorithm").map(str::to_ascii_lowercase);
     let verifies_host = match host_check.as_deref() {
         None | Some("https") => true,

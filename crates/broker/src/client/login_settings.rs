@@ -39,6 +39,7 @@ pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login
             ));
         }
     }
+
     let modules = properties.get("sasl.jaas.config").map(|text| jaas::parse_modules(&text)).transpose()?;
     let options = modules.into_iter().flatten().next().map(|module| module.options).unwrap_or_default();
     let name = properties.get("sasl.mechanism").unwrap_or_default().to_ascii_uppercase();
@@ -51,6 +52,7 @@ pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login
             "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER",
         ));
     }
+
     let user = value(properties, "sasl.username", &options, "username");
     let password = value(properties, "sasl.password", &options, "password");
     let Some((user, password)) = user.zip(password.map(Secret::new)) else {
@@ -95,6 +97,7 @@ fn oauth(
             "set with its secret, or clientId and clientSecret in sasl.jaas.config",
         ));
     }
+
     // As in Java, the provider's authority is among the module's options, and the client's trust store is for the brokers.
     let trust_store = TrustStore::from_settings(|name| {
         let of_librdkafka =

@@ -134,6 +134,7 @@ async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>,
         }
         Some(_) => return Err(failed(LoginError::NoSasl)),
     }
+
     let (mut exchange, mut message) = login.begin().await.map_err(failed)?;
     loop {
         let sent_at = clock::now();

@@ -69,6 +69,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
         let text = "names are compared exactly, so an entry is void unless it is User:NAME, without blanks and with ; before the next";
         warnings.push(note(values, SUPER_USERS, text));
     }
+
     let denies = values.is_stated(ALLOW_IF_NO_ACL) && !settings.allow_if_no_acl;
     if !settings.enabled && (denies || !settings.super_users.is_empty()) {
         let text = format!("each client may do everything, since {CLASS} is not set");

@@ -32,6 +32,7 @@ pub(super) fn listeners(
     if !has_role(values, "broker") {
         return check_none_for_clients(values, &stated, &controller_names).map(|()| Vec::new());
     }
+
     let mut errors = Vec::new();
     let mut open = Vec::new();
     for listener in &stated {

@@ -33,10 +33,12 @@ impl HttpTls {
                 Ok(None)
             };
         }
+
         // The system's authorities would admit the certificate of any web site.
         if needs_certificate && !is_set(TRUST_STORE) {
             return missing(TRUST_STORE, "http.ssl.client.auth is required");
         }
+
         let mut view = values.clone();
         let is_of_stores = |name: &&str| name.starts_with("ssl.key") || name.starts_with("ssl.truststore.");
         for name in settings().map(|setting| setting.name).filter(is_of_stores) {

@@ -51,6 +51,7 @@ pub(super) fn settings(values: &Values, listener: &str) -> Result<OauthListener,
             &format!("a list of the names that tokens for this cluster have in their claim {audience_claim}"),
         ));
     }
+
     let (trust_store, lists) = trust(values, &endpoint)?;
     let settings = OauthSettings {
         listener: listener.to_owned(),

@@ -65,10 +65,12 @@ pub(crate) fn peer_tls(
         // Releases without TLS ran with these settings. The start decides by the node's data.
         return Ok(None);
     }
+
     let protocol = values.protocol_of(name).unwrap_or(SecurityProtocol::Plaintext);
     if !protocol.has_tls() {
         return check_without_tls(values, name, protocol).map(|()| None);
     }
+
     let own = values.of_listener(name);
     let missing = |setting| {
         let allowed = format!(
@@ -81,6 +83,7 @@ pub(crate) fn peer_tls(
         return Err(missing(TRUST_STORE));
     }
     settings.client_auth = ClientAuth::Required;
+
     let stated = stated_principals(values);
     let listed = stated.or(values.value("super.users")).unwrap_or_default();
     let rules = PeerRules {

@@ -67,10 +67,12 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
             return Err(Box::new(invalid(values, VOTERS, allowed)));
         }
     }
+
     let bootstrap_servers = bootstrap_servers(values)?;
     if voters.is_empty() && bootstrap_servers.is_empty() {
         return Ok(None);
     }
+
     let node = node_id(values);
     let listener =
         controller_listener(values, &voters, node).or_else(|| Some(of_voter(values, voters.get(&node)?)));
@@ -81,6 +83,7 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     if listener.is_none() && voters.is_empty() && is_combined && is_kafkas {
         return Ok(None);
     }
+
     // A node that is not among the stated voters, and does not say that it is only a broker, more likely has a wrong id.
     let may_choose = voters.is_empty() || !has_role(values, "controller");
     let listener = listener.or_else(|| may_choose.then(|| on_any_port(values)));
@@ -155,6 +158,7 @@ fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: 
         // The other voters would find no other port.
         bind.port = own.port;
     }
+
     let stated =
         parse("advertised.listeners").into_iter().find(|other| other.name == name).map(|it| it.endpoint);
     let advertised = match (stated, own.filter(|own| is_for_others(own, &bind, voters))) {

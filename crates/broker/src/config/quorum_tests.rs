@@ -107,9 +107,11 @@ fn kafkas_files_give_a_controller_and_a_broker_that_share_no_port() {
         with_servers("localhost:9093", "process.roles=broker listeners=PLAINTEXT://localhost:9092").unwrap();
     assert!(!controller.is_broker() && broker.is_broker() && controller.http_port != broker.http_port);
     assert!(controller.quorum.unwrap().voters.contains_key(&1));
+
     let quorum = broker.quorum.unwrap();
     assert!(quorum.voters.is_empty() && quorum.takes_any_port);
     assert_eq!(quorum.listener.advertised.to_string(), "localhost:0");
+
     // The file for a single node, with other listeners.
     let single = with_servers("localhost:9093", "process.roles=broker,controller listeners=PLAINTEXT://:0");
     assert_eq!(single.unwrap().quorum, None);

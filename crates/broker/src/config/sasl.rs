@@ -127,6 +127,7 @@ pub(crate) fn listener(values: &Values, name: &str) -> Result<Option<SaslListene
     if !values.protocol_of(name).is_some_and(|protocol| protocol.has_sasl()) {
         return Ok(None);
     }
+
     let own = values.of_listener(name);
     let mut mechanisms = vec![];
     let mut plain_users = None;
@@ -164,6 +165,7 @@ pub(super) fn check(
     for Listener { name, .. } in listeners {
         errors.extend(listener(values, name).err().map(|error| *error));
     }
+
     let has_sasl = |listener: &Listener| values.protocol_of(&listener.name).is_some_and(|it| it.has_sasl());
     if !listeners.is_empty() && !listeners.iter().any(has_sasl) {
         let is_meant = |name: &&str| text(values, name).is_some_and(|value| value != "GSSAPI");
@@ -264,6 +266,7 @@ pub(crate) fn users_in_file(content: &[u8], listener: &str) -> Result<Option<Pla
     if let Some(other) = sections.keys().find(|name| **name != own && name.eq_ignore_ascii_case(&own)) {
         return Err(format!("the section {other} must be named {own}"));
     }
+
     let Some(modules) = sections.get(&own).or_else(|| sections.get("KafkaServer")) else { return Ok(None) };
     let users = users_of(modules)?;
     // Taken literally, the name of the property would be the password.

@@ -51,12 +51,14 @@ impl Scope {
         };
         let mut found: Vec<_> = listeners.iter().flat_map(of_one).collect();
         found.retain(|scope| with_dots(&scope.prefix()) == with_dots(prefix));
+
         let Some(first) = found.first().cloned() else {
             return Err("no listener in listeners or listener.security.protocol.map has this name, or no SASL mechanism".to_owned());
         };
         found.retain(|scope| {
             scope.mechanism.is_none() || OF_MECHANISMS.iter().any(|start| name.starts_with(start))
         });
+
         let is_exact = |scope: &Scope| scope.prefix().eq_ignore_ascii_case(prefix);
         if !is_variable && found.iter().any(is_exact) {
             found.retain(is_exact);

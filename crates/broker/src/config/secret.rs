@@ -166,6 +166,7 @@ mod tests {
                 }
             }
         }
+
         let flag = Layer::new(
             Source::Flag { arg: format!("ssl.key.password={SECRET}") },
             "ssl.key.password",

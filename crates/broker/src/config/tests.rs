@@ -240,6 +240,7 @@ log.retention.check.interval.ms=300000
     assert_eq!(config.listeners[0].bind.socket_addr(), Some("0.0.0.0:9092".parse().unwrap()));
     assert_eq!(config.listeners[0].advertised.to_string(), "localhost:9092");
     assert_eq!(config.storage.log_dirs, [std::path::PathBuf::from("/tmp/kraft-combined-logs")]);
+
     let warnings = warnings(text);
     assert!(config.quorum.unwrap().voters.into_keys().eq([1]), "other nodes may join it");
     assert_eq!(warnings, [""; 0]);
@@ -307,6 +308,7 @@ fn a_voter_listens_where_the_others_connect() {
     let by_ip = quorum("node.id=8\ncontroller.quorum.voters=7@h:9093,8@[::1]:9094");
     assert_eq!(by_ip.listener.bind.to_string(), "[::1]:9094");
     assert_eq!(by_ip.voters.keys().copied().collect::<Vec<_>>(), [7, 8]);
+
     let others = "controller.quorum.voters=7@h:9093,8@i:9094\nnode.id=9";
     let listeners = "listeners=PLAINTEXT://1.2.3.4:9092,C://1.2.3.4:9095\ncontroller.listener.names=c";
     assert_eq!(quorum(&format!("{others}\n{listeners}")).listener.advertised.port, 9095);
@@ -393,6 +395,7 @@ fn described_settings_have_their_source_synonyms_and_dynamic_values() {
     assert_eq!(retention.value.as_deref(), Some("9"));
     assert_eq!(retention.source, ConfigSource::DynamicDefaultBroker);
     assert!(!retention.read_only);
+
     let order: Vec<_> = retention.synonyms.iter().map(|one| (one.name, one.source)).collect();
     assert_eq!(
         order,
@@ -427,6 +430,7 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     assert_eq!(found("node.id=7", "broker.id"), is("7", stated));
     assert_eq!(found("", "broker.id"), is("1", fixed));
     assert_eq!(found("", "advertised.listeners"), is("PLAINTEXT://127.0.0.1:9092", fixed));
+
     let stated_both = "listeners=PLAINTEXT://0.0.0.0:1\nadvertised.listeners=PLAINTEXT://a.example:2";
     assert_eq!(found(stated_both, "advertised.listeners"), is("PLAINTEXT://a.example:2", stated));
     let all = describe(&Config::default(), &Overrides::default(), 3);

@@ -65,6 +65,7 @@ impl TlsSettings {
         let client_auth = client_auth(values)?;
         let verifies_host = verifies_host(values)?;
         check_built_in(values)?;
+
         let interval_ms = values.number("internal.ssl.reload.interval.ms").unwrap_or_default();
         Ok(key_store.map(|key_store| TlsSettings {
             key_store,
@@ -186,6 +187,7 @@ pub(super) fn check(
     }
     notes.extend(unused_lists(values, of_peers));
     found.extend(without_tls(values, listeners, of_peers).into_iter().map(Box::new));
+
     // Listeners share most settings, and so most findings.
     for error in found {
         if !errors.contains(&*error) {

@@ -198,6 +198,7 @@ impl Config {
         if !has_role(&values, "broker") {
             values.set_default("http.port", CONTROLLER_HTTP_PORT);
         }
+
         let quorum = quorum::quorum(&values).unwrap_or_else(|error| {
             errors.push(*error);
             None
@@ -211,6 +212,7 @@ impl Config {
         };
         cluster::check(&values, quorum.as_ref(), &mut warnings, &mut errors);
         super::sasl::check(&values, &listeners, &mut warnings, &mut errors);
+
         let of_peers = quorum.as_ref().map(|quorum| &quorum.listener);
         tls::check(&values, &listeners, of_peers, &mut warnings, &mut errors);
         peer_port::check(&values, &mut errors);
@@ -219,6 +221,7 @@ impl Config {
         group_protocols::check(&values, &mut warnings);
         super::http::check(&values, &mut errors);
         super::tier::check(&values, &mut warnings, &mut errors);
+
         let is_secured = |listener: &Listener| {
             values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
         };

@@ -68,6 +68,7 @@ impl Values {
                 Validated::Error(error) => errors.push(error),
             }
         }
+
         let listeners = values.listener_names();
         for (prefix, setting, layer) in for_listeners {
             match Scope::named(&prefix, setting.name, &listeners, matches!(layer.source, Source::Env { .. }))
@@ -319,6 +320,7 @@ fn validate(layer: &Layer) -> Validated {
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
     }
+
     // A setting for security counts the same if it is limited to a listener.
     let for_security =
         |inner: &&str| inner.starts_with("sasl.") || unsupported(inner).is_some_and(|found| found.is_error);
@@ -347,6 +349,7 @@ fn validate(layer: &Layer) -> Validated {
     if let Some(broker) = TOPIC_CONFIGS.get(&name).ok().and_then(|topic| topic.synonyms.first()) {
         return Validated::Error(ConfigError::TopicSetting { at, name, broker_name: broker.name.to_owned() });
     }
+
     let nearest = nearest(&name).map(|known| match at {
         Source::Env { .. } => env_of_property(known),
         _ => known.to_owned(),

@@ -224,12 +224,14 @@ impl ControllerActor {
             debug!(term, "not the controller: {error}");
             return false;
         }
+
         let state = self.state.borrow().clone();
         norn_env::sometimes!("controller elected");
         info!(term, applied = state.image().applied(), "this node is the controller");
         norn_env::observe!(crate::Observation::ControllerElected { term, applied: state.image().applied() });
         self.next_committed = 0;
         while self.reports.try_recv().is_ok() {}
+
         // The sessions' time-outs count from now.
         self.next_tick = clock::now();
         self.step(Event::Elected { term, state });

@@ -53,6 +53,7 @@ impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
                 return (items.len() - 1, batch.clone());
             }
         }
+
         let gathered: Gathered<T> = Arc::new(Mutex::new(Some(vec![item])));
         let own = gathered.clone();
         let sending: Sending<O> = Box::pin(async move {

@@ -116,6 +116,7 @@ impl Controller {
         if !registered {
             return Err(RequestError::Stopped);
         }
+
         let in_flight_max = norn_env::limit!("requests to the controller", OUTCOMES_MAX / 2, 16..32);
         let in_flight =
             Budget::of_pending_work("this broker's requests to the controller", in_flight_max as u64);
@@ -227,6 +228,7 @@ impl Controller {
             let image = self.current_image(deadline).await?;
             image.require_level(request.level(), "This request").map_err(Failure::from)?;
         }
+
         let inner = &*self.inner;
         let permit = clock::timeout_at(deadline, inner.in_flight.acquire(1)).await;
         let _permit = permit.map_err(|_| RequestError::DeadlineExceeded)?;

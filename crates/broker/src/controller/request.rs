@@ -146,6 +146,7 @@ impl RequestSender {
             if clock::now() >= deadline {
                 return Err(RequestError::DeadlineExceeded);
             }
+
             let forwarded = Forwarded { header, capacity: None, request: request.clone() };
             let reply = match self.remote.as_ref().and_then(|remote| Some((remote, remote.leader()?))) {
                 Some((remote, leader)) => remote.forward(leader, &forwarded, deadline).await,

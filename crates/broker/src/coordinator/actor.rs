@@ -106,6 +106,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
             break CoordinatorEnd::EpochOver(epoch);
         }
         actor.show_if_idle();
+
         let deadline = actor.state.as_ref().and_then(M::deadline);
         let is_due = deadline.is_some_and(|at| at <= clock::now());
         let deadline_is_next = actor.deadline_order.deadline_is_next(is_due, actor.setup.queue.len());
@@ -352,6 +353,7 @@ impl<M: Machine> Actor<M> {
         // Dropping the queued requests closes their reply channels, so their handlers report at once that there is no
         // coordinator.
         while self.setup.queue.try_recv().is_ok() {}
+
         let Setup { partition, epoch, controller, .. } = &self.setup;
         if !matches!(end, CoordinatorEnd::Shutdown) {
             warn!(

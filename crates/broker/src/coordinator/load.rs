@@ -48,6 +48,7 @@ pub(super) async fn load<M: Machine>(
         task::wait(name, moved.changed()).await;
         moved.take();
     }
+
     let new_loader = || {
         observe(&partition, || CoordinatorObservation::Loads(M::TOPIC));
         new_loader()

@@ -137,11 +137,13 @@ impl<M: Machine> CoordinatorManager<M> {
             if watched.is_none_or(|watched| watched.as_ptr() != Arc::as_ptr(partition)) {
                 partition.watch(&self.moved, index as u32);
             }
+
             let view = partition.view();
             let ready = view.unavailable.is_none() && !self.not_before.contains_key(&index);
             if !ready || self.running.contains_key(&index) {
                 continue;
             }
+
             let (tx, queue) = mpsc::channel(norn_env::limit!("a coordinator's queue", QUEUE_LEN, 1..4));
             let (loaded, is_loaded) = watch::channel(false);
             self.started += 1;

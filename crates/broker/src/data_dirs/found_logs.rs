@@ -62,6 +62,7 @@ pub(crate) async fn find_logs(
             warn!("two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}");
         }
     }
+
     let image = image.borrow().clone();
     let unidentified = identify_logs(&image, node, &mut identified, unidentified);
     discard_unfinished(dirs, unfinished).await;

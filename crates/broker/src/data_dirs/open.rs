@@ -104,6 +104,7 @@ async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
             with_metadata.push((index, path.display().to_string()));
         }
     }
+
     let expected = config.storage.log_dirs.first().map(|path| path.display().to_string()).unwrap_or_default();
     match with_metadata.as_slice() {
         [] | [(0, _)] => Ok(used),

@@ -44,6 +44,7 @@ impl Collector for Gauges {
                 Subject::StalledShares => shares = trouble.count,
             }
         }
+
         let image = self.images.borrow().clone();
         let gauges = [
             (

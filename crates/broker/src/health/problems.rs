@@ -93,6 +93,7 @@ impl Problems {
         reasons.extend(self.metrics.copying.troubles());
         reasons.extend(self.board.mirrors.borrow().values().flat_map(|mirror| mirror.problems.clone()));
         reasons.extend(self.metrics.remote_reads.trouble());
+
         let awaiting = self.board.awaiting_repair();
         if awaiting.count > 0 {
             reasons.push(format!(

@@ -60,6 +60,7 @@ pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<(
         images: watched.controller.images(),
         factors: watched.factors.clone(),
     });
+
     let (questions, asked) = Questions::new();
     let run = async move {
         let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);
@@ -114,6 +115,7 @@ async fn watch_single_node(watched: &Watched) {
         };
         let report = Report { troubles: step(&mut troubles, &facts, now), ..Report::default() };
         watched.board.publish(report);
+
         let next = async {
             clock::sleep(TICK).await;
             select! {
@@ -192,6 +194,7 @@ impl Watched {
         // The controller has heard this node after `quorum_at`, so it elects no other leaders before that timeout.
         let is_isolated = quorum_at + self.silence_timeout.max(ISOLATED_AFTER_MIN) <= now;
         isolation.set(is_isolated.then(|| reachability.refusing()), &table);
+
         let (isolated, redirected) = isolation.effects(&table, &image);
         let unready = if is_isolated && (isolated.count > 0 || !reachability.has_replication()) {
             Some("isolated from the cluster")

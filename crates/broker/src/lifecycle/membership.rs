@@ -91,6 +91,7 @@ async fn register(
         let allowed = image.borrow().require_level(FeatureLevel::NODE_CHANGES, "process.roles=controller");
         allowed.map_err(|error| BrokerError::Register(error.to_string()))?;
     }
+
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
     let registration = registration(config, incarnation, &open.dirs, endpoint);
     let registering = async {
@@ -111,6 +112,7 @@ async fn register(
     let node = controller.node();
     let unavailable = &mut open.unavailable;
     data_dirs::find_missing_dirs(&controller.image(), node, &logs.identified, &open.dirs, unavailable);
+
     let (can_serve, serving) = watch::channel(false);
     let session = controller_session::run(controller.clone(), config.sessions.heartbeat_interval, serving);
     let session = task::spawn("session with the controller", session);

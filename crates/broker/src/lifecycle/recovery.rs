@@ -78,6 +78,7 @@ pub(super) async fn recover(
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
     config.set_founders(quorum.members().borrow().first_founders());
+
     let node = NodeId(config.node_id);
     let context = peers.as_ref().map(|peers| peers.context.clone());
     let calls = Calls::new(node, incarnation, context.clone());
@@ -95,6 +96,7 @@ pub(super) async fn recover(
     let services = sender.serve();
     let founders = peers.as_ref().map(|peers| peers.context.levels.of_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
+
     // Below that level, a dedicated controller could not even stay up for the upgrade.
     let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
     let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
@@ -152,6 +154,7 @@ impl QuorumStart<'_> {
                 peers::renew_log(settings, self.transport, own, &mut dirs[0], loss),
             )
             .await?;
+
         let current = self.run(&mut Some(port), dirs).await?;
         for peers in current.peers.iter() {
             peers.context.repairs.count_replaced_log();
@@ -194,6 +197,7 @@ impl QuorumStart<'_> {
             }
         };
         dirs[0].note_metadata_log().await?;
+
         let (quorum, mut quorum_task, peers) = start_quorum(log, joined)?;
         let current =
             progress.step(StartStep::JoinQuorum, wait_until_current(&quorum, &mut quorum_task)).await;

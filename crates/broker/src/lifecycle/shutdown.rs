@@ -52,6 +52,7 @@ impl Broker {
             let table = self.oversight.table.borrow().clone();
             handover::drain_for_shutdown(&self.oversight.board, &table).await;
         }
+
         let deadline = clock::now() + MOVE_LEADERSHIP_TIMEOUT;
         let moved = select! {
             moved = self.membership.controller.begin_shutdown(deadline) => moved.map_err(|error| error.to_string()),
@@ -61,6 +62,7 @@ impl Broker {
             norn_env::sometimes!("controlled shutdown fails");
             warn!("this broker's partitions get new leaders only after its end: {error}");
         }
+
         let mut servers = pin!(maybe_done(self.servers.end()));
         let _ = clock::timeout_at(clock::now() + FENCE_DELAY_MAX, &mut servers).await;
         let fenced = async {

@@ -239,6 +239,7 @@ async fn start_partitions(
         shutdown,
     };
     let (mut manager, table) = PartitionManager::new(setup, logs.identified);
+
     // The next start continues what a shutdown signal interrupts.
     let image = controller.image();
     let cleaned_up = manager.clean_up(&image, logs.unidentified);
@@ -345,6 +346,7 @@ fn start_oversight(
     tasks.extend(interval.map(balance));
     tasks.push(task::spawn("blocked removals", blocked));
     tasks.push(task::spawn("changes of nodes", nodes::supervise(controller.clone(), ctx.meter.clone())));
+
     let tables = partitions.table.clone();
     let groups = ctx.coordinators.clone();
     let copying = ctx.mirrors.copying.clone();
@@ -394,6 +396,7 @@ fn context(
         Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
     partitions.metrics.register_collector(authorizer.metrics());
     partitions.metrics.register_collector(TlsMetrics(tls.clone()));
+
     let effective = partitions.effective_config.clone();
     let metrics = &partitions.metrics;
     let remote = RemoteCache::new(&config.tier(), controller.images(), effective, metrics.clone());

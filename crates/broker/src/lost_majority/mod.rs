@@ -95,6 +95,7 @@ impl Survivor {
             if reports.iter().all(|report| report.node != now.node) {
                 reports.push(now.clone());
             }
+
             let later = running.iter().map(|(_, recovery)| *recovery).filter(|it| *it > now.recovery());
             let heard_of = later.fold(now.heard_of, u32::max);
             let last =
@@ -106,6 +107,7 @@ impl Survivor {
                     own.metadata.clone_from(&now.metadata);
                 }
             }
+
             let plan = Plan::new(&reports, is_forced)?;
             if plan.is_done(now) {
                 return Ok(plan);
@@ -135,6 +137,7 @@ impl Survivor {
                 others.push(endpoint.clone());
             }
         }
+
         let incarnation = Uuid::from_bytes(rand::uuid_bytes());
         let cluster_id = Some(report.cluster_id.clone());
         let from =
@@ -172,6 +175,7 @@ impl Survivor {
                     self.open.dirs[*dir].rename_log(&log, RenameReason::Stray).await?;
                 }
             }
+
             let founders =
                 u8::try_from(members.as_ref().map_or(0, Members::first_founders)).unwrap_or(u8::MAX);
             let id = Lineage { recovery: plan.recovery, founders }.draw_id();
@@ -184,6 +188,7 @@ impl Survivor {
                 let chunks = founding.state.snapshot(CHUNK_BYTES);
                 recovery::begin_log(&config, &first.disk().clone().private(), last, chunks).await?;
             }
+
             let former = first.switch_metadata_log(id, founding.is_some()).await?;
             let former_log = former.map(|name| first.disk().root().join(name).display().to_string());
             Ok(Some(CarriedOut { former_log }))

@@ -58,6 +58,7 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
     if image.broker(node).is_some_and(|own| own.directories.iter().any(|id| !ids.contains(id))) {
         problems.push("a data directory that it had is missing: check log.dirs and the mounts".to_owned());
     }
+
     let found = std::mem::take(&mut open.logs);
     let images = watch::channel(image.clone()).1;
     let dirs_of_logs = data_dirs::find_logs(&mut open.dirs, found, &images, node).await.identified;
@@ -92,6 +93,7 @@ async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, S
     if state.image().cluster_id().is_none() {
         return Ok(None);
     }
+
     let voters = members.voters().filter_map(|raft_id| members.get(raft_id));
     let copy = MetadataCopy {
         recovery: members.recovery(),

@@ -79,6 +79,7 @@ impl CleanerMetrics {
         );
         let help = "Passes of compaction that ended at corrupt records, a full disk or an I/O error";
         registry.register("norn_cleaner_failed_passes", help, self.failed_passes.clone());
+
         let help = "Records that compaction has removed";
         registry.register("norn_cleaner_removed_records", help, self.removed_records.clone());
         registry.register(

@@ -170,6 +170,7 @@ impl Metrics {
             "Open connections",
             self.connections.clone(),
         );
+
         let replicas = "kafka_server_replicamanager_";
         r.register(format!("{replicas}partitioncount"), "Partitions on this broker", self.partitions.clone());
         r.register(
@@ -200,6 +201,7 @@ impl Metrics {
         self.groups.register(r);
         self.txn_coordinators.register(r);
         self.share_coordinators.register(r);
+
         let controller = "kafka_controller_kafkacontroller_activecontrollercount";
         r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics";

@@ -25,6 +25,7 @@ pub(crate) fn encode_nodes(
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
     ];
     encode_family(encoder, "norn_node_info", "1, with the identity of this node", [(identity, 1)])?;
+
     let nodes = image.registrations().map(|node| (labels(node, image, voters), 1));
     encode_family(
         encoder,
@@ -32,6 +33,7 @@ pub(crate) fn encode_nodes(
         "1 for each registered node, as this node knows it",
         nodes,
     )?;
+
     let replicas = image
         .registrations()
         .map(|it| (vec![("node_id", it.node.0.to_string())], image.replicas_on(it.node).all as i64));
@@ -41,6 +43,7 @@ pub(crate) fn encode_nodes(
         "Replicas that are assigned to each node",
         replicas,
     )?;
+
     let partitions = image.partition_totals();
     let totals = [
         ("norn_cluster_topics", "Topics of the cluster, as this node knows them", image.topic_count() as i64),

@@ -31,6 +31,7 @@ impl RemoteReadMetrics {
             self.requests.clone(),
         );
         registry.register("norn_tier_read_bytes", "Bytes that those reads have returned", self.bytes.clone());
+
         let help = "Reads from the object store that failed, or returned corrupt bytes";
         registry.register("norn_tier_read_errors", help, self.errors.clone());
         let help = "Reads from the object store that wait for memory, for the byte rate or for other reads";
@@ -40,6 +41,7 @@ impl RemoteReadMetrics {
             "Memory limit for tiered records, in bytes",
             self.cache_bytes.clone(),
         );
+
         let help = "Memory in use for tiered records, in bytes";
         registry.register("norn_tier_cache_used_bytes", help, self.cache_used_bytes.clone());
         let help = "Chunks that were loaded again because the cache was too small to keep them until their readers came";

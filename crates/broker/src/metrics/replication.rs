@@ -43,18 +43,21 @@ impl ReplicationMetrics {
         r.register(format!("{topics}replicationbytesin"), received, self.bytes_in.clone());
         let sent = "Bytes of record batches for followers";
         r.register(format!("{topics}replicationbytesout"), sent, self.bytes_out.clone());
+
         let [memory, send_file, log] = self.bytes_from.clone();
         r.register("norn_replication_memory_bytes", "Bytes sent to followers from memory", memory);
         r.register("norn_replication_sendfile_bytes", "Bytes sent to followers by sendfile", send_file);
         r.register("norn_replication_read_bytes", "Bytes read from logs and verified for followers", log);
         let few = "Partitions led here with a replica that is not in sync";
         r.register(format!("{replicas}underreplicatedpartitions"), few, self.under_replicated.clone());
+
         let too_few = "Partitions led here with fewer replicas in sync than min.insync.replicas";
         r.register(format!("{replicas}underminisrpartitioncount"), too_few, self.under_min_isr.clone());
         let shrinks = "Times that a replica has left the ISR of a partition led here";
         r.register(format!("{replicas}isrshrinks"), shrinks, self.isr_shrinks.clone());
         let expands = "Times that a replica has joined the ISR of a partition led here";
         r.register(format!("{replicas}isrexpands"), expands, self.isr_expands.clone());
+
         let elections = "Times that this broker has become a partition's leader";
         r.register("norn_leader_elections", elections, self.elections.clone());
         let unclean =
@@ -64,12 +67,14 @@ impl ReplicationMetrics {
             unclean,
             self.unclean_elections.clone(),
         );
+
         let lag = "Records of partitions led here that followers have not acknowledged";
         r.register("norn_replication_lag_records", lag, self.lag.clone());
         let moving = "Partitions led here that are being reassigned";
         r.register(format!("{replicas}reassigningpartitions"), moving, self.moving.clone());
         let left = "Records of partitions led here that the replicas which reassignments add still lack";
         r.register("norn_reassignment_lag_records", left, self.move_lag.clone());
+
         let moved = "Bytes sent to the replicas that reassignments add, until those have caught up";
         r.register(format!("{topics}reassignmentbytesout"), moved, self.move_bytes_out.clone());
         let throttled = "Bytes sent to followers under a throttle";
@@ -81,6 +86,7 @@ impl ReplicationMetrics {
         if before == now {
             return;
         }
+
         let difference =
             |of: fn(&Replication) -> i64| now.as_ref().map_or(0, of) - before.as_ref().map_or(0, of);
         self.lag.inc_by(difference(|it| it.lag));

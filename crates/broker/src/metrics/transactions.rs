@@ -24,6 +24,7 @@ impl TransactionMetrics {
         let name = "kafka_server_replicamanager_partitionswithlatetransactionscount";
         let help = "Led partitions with a transaction that is open for five minutes beyond transaction.max.timeout.ms";
         registry.register(name, help, self.late_partitions.clone());
+
         let help = "Transactions that this broker has aborted since no coordinator knew them";
         registry.register("norn_hanging_transactions_aborted", help, self.hanging_aborted.clone());
         let help =

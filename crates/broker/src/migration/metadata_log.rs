@@ -31,6 +31,7 @@ pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), Migr
         quorum.close().await;
         task.await
     };
+
     // The error that has ended the quorum tells more than that of a proposal.
     match clock::timeout_at(clock::now() + STEP_TIMEOUT, closed).await {
         Ok(Ok(Ok(()))) => written.map_err(|cause| MigrationError::stopped(disk, cause)),
@@ -45,6 +46,7 @@ async fn write(quorum: &Quorum, mut records: &[Record]) -> Result<(), String> {
     if !matches!(clock::timeout_at(clock::now() + STEP_TIMEOUT, elected).await, Ok(true)) {
         return Err("the new metadata log has no leader".to_owned());
     }
+
     let mut count = ENTRY_RECORDS_MAX;
     while !records.is_empty() {
         let (first, rest) = records.split_at(count.min(records.len()));

@@ -55,12 +55,14 @@ pub(crate) async fn migrate(config: &Config, used: &[UsedDir]) -> Result<(), Bro
         let dir = config.storage.log_dirs.first().map(|path| path.display().to_string()).unwrap_or_default();
         return Err(MigrationError::MetadataMissing { dir }.into());
     }
+
     let mut dirs: Vec<(OlderDir, bool)> = vec![];
     for dir in used {
         if dir.needs_migration() {
             dirs.extend(OlderDir::lock(dir.disk.clone(), config.node_id).await?.zip(Some(dir.is_first)));
         }
     }
+
     let mut plans = vec![];
     for (dir, is_first) in &dirs {
         info!("{}: migrating the data directory from format 1", dir.disk().root().display());
@@ -96,6 +98,7 @@ async fn plan(dir: &OlderDir, is_first: bool, used: &[UsedDir]) -> Result<Plan, 
     if !is_first {
         return Ok(Plan { logs, metadata: None });
     }
+
     let metadata = old_files::read_metadata(disk, matches!(logs, OlderLogs::Closed { .. })).await?;
     let found = find_logs(used).await?;
     let dir = disk.root().display().to_string();
@@ -114,6 +117,7 @@ async fn plan(dir: &OlderDir, is_first: bool, used: &[UsedDir]) -> Result<Plan, 
         }
         _ => {}
     }
+
     let directories: Vec<_> = used.iter().map(|dir| dir.meta.directory_id).collect();
     let node = Node { id: NodeId(meta.node_id), cluster_id, directories: &directories };
     let directory_of = |topic: &str, topic_id: TopicId, index: PartitionIndex| {

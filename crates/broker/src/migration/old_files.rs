@@ -37,6 +37,7 @@ pub(super) async fn read_metadata(disk: &Disk, was_closed: bool) -> Result<Metad
     if files.is_empty() {
         return Ok(Metadata::default());
     }
+
     let mut snapshot = None;
     if let Some(file) =
         files.iter().rfind(|file| numbered_name::parse(SNAPSHOT_PREFIX, &file.name, "").is_some())
@@ -46,6 +47,7 @@ pub(super) async fn read_metadata(disk: &Disk, was_closed: bool) -> Result<Metad
         snapshot =
             Some(payload.ok_or_else(|| MigrationError::corrupt(disk, &path, "its checksum does not match"))?);
     }
+
     let mut records = vec![];
     let found = wal::read(disk, METADATA_DIR, &mut |record| records.push(record.payload)).await;
     let invalid =

@@ -101,6 +101,7 @@ async fn find_cluster(
         if left.len() == 1 || cluster.is_none() {
             return Ok(client);
         }
+
         let response = client.metadata(&request).await?;
         let answering = client.any().await?.address().to_owned();
         let index = left.iter().position(|address| *address == answering);

@@ -29,6 +29,7 @@ pub(crate) async fn execute(
     if !matches!(command, Command::List {}) {
         image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
     }
+
     let mut warnings = vec![];
     match command {
         Command::List {} | Command::PlanBalance {} => {}
@@ -46,6 +47,7 @@ pub(crate) async fn execute(
         Command::Balance {} => record(controller, NodeRequest::Balance, deadline).await?,
         Command::CancelBalance {} => record(controller, NodeRequest::CancelBalance, deadline).await?,
     }
+
     // Before the reports, for which a node that has just removed itself may not live.
     let image = controller.image();
     let roster = roster(controller);
@@ -106,6 +108,7 @@ async fn remove(
     if image.is_leaving(node) || (!is_present && image.node_changes().departures.contains_key(&node)) {
         return Ok(vec![]);
     }
+
     let mut warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;
     // A dedicated controller has a default of its own, which it lowers to the number of brokers.
     let is_dedicated = roster.controller.is_some_and(|leader| !image.is_broker(leader));
@@ -128,10 +131,12 @@ pub(crate) async fn unregister(
         return Err(NodeError::Votes { node }.into());
     }
     record(controller, NodeRequest::RemoveEmpty { node }, deadline).await?;
+
     // This broker would have to close the connection first.
     if node == controller.node() {
         return Ok(());
     }
+
     let mut images = controller.images();
     let gone = async { images.wait_for(|image| !image.is_leaving(node)).await.is_ok() };
     match task::wait(|| format!("node {node} to leave"), clock::timeout_at(deadline, gone)).await {

@@ -82,6 +82,7 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
             obstacles.set(nodes::obstacles(&image, &plan));
             mover.set_plan(plan, &image, clock::now());
         }
+
         let image = images.borrow_and_update().clone();
         let Some(request) = mover.next_request(&image, clock::now()) else {
             next_image(&mut images).await;
@@ -97,6 +98,7 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
             }
             _ => {}
         }
+
         let failure = ask(controller, request).await.err();
         failures
             .retry_after(

@@ -163,6 +163,7 @@ impl Actor {
         if let Some(reason) = self.state.availability.stop_reason(self.state.leadership.is_resigning()) {
             return Some(reason);
         }
+
         // It arrived while the log was truncated or repaired. Nothing else may happen for minutes.
         if self.state.leadership.has_deferred() {
             return None;
@@ -171,6 +172,7 @@ impl Actor {
             Box::pin(append_verified(&mut self.log, &mut self.state)).await;
             return None;
         }
+
         // Retention and snapshots come before the queue, which may never be empty.
         if self.retention.has_changed().unwrap_or(false) {
             let producer_ttl = *self.retention.borrow_and_update();
@@ -184,6 +186,7 @@ impl Actor {
             Box::pin(self.store_producer_snapshot()).await;
             return None;
         }
+
         let message = select! {
             () = serve_next(&mut self.state) => return None,
             message = task::idle(|| "a message to the partition".into(), self.queue.recv()) => message,
@@ -202,6 +205,7 @@ impl Actor {
             }
             None => return Some(StopReason::Shutdown),
         };
+
         // Submits the written records to a sync before the next operation on the log.
         update_log(&mut self.log, &mut self.state).await;
         Box::pin(self.handle(next)).await;
@@ -302,6 +306,7 @@ impl Actor {
         if self.state.availability.is_offline() {
             return Err(CloseError::Offline);
         }
+
         let failed = |cause: &dyn std::fmt::Display| CloseError::Failed(cause.to_string());
         while self.state.log.sync_count() > 0 {
             let synced = self.state.log.next_synced().await;
@@ -310,6 +315,7 @@ impl Actor {
         if self.state.availability.is_offline() {
             return Err(failed(&"its last sync failed"));
         }
+
         let last = self.state.log.submit_all(&mut self.log);
         self.state.step(Event::FlushStarted);
         match task::wait(|| "the last group commit of the log".into(), last).await {
@@ -318,6 +324,7 @@ impl Actor {
         }
         update_log(&mut self.log, &mut self.state).await;
         self.state.show_derived(&self.log);
+
         let is_skipped = is_late && self.log.has_short_tail();
         if !is_skipped && !self.log.is_snapshot_current() && !self.state.repairs.blocks_producers() {
             self.log

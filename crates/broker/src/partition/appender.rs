@@ -154,6 +154,7 @@ impl Appender {
             let verdict = admission.marker_verdict(&ending, epoch, producers, &self.markers);
             return self.assign_marker(producers, request, (ending, verdict), write);
         }
+
         let Produce { batch, acks, deadline, reply, .. } = request;
         let log_append_time = write.log_append_time;
         let verdict = admission.verdict(&batch, producers, &mut self.rejections);

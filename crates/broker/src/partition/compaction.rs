@@ -59,12 +59,14 @@ impl Compaction {
         if !config.cleanup_policy.compact && self.shown.rules.is_none() && self.shown.cleaned == cleaned {
             return false;
         }
+
         let rules = Rules {
             min_dirty_ratio: config.min_cleanable_dirty_ratio,
             min_lag_ms: config.min_compaction_lag_ms,
             max_lag_ms: config.max_compaction_lag_ms,
             delete_retention_ms: config.delete_retention_ms,
         };
+
         // A log that still copies those records would be rewritten after each segment.
         let targets = [Some(replica.cleaning_target()), self.wanted_for_repair].into_iter().flatten();
         let wanted = targets.filter(|target| *target <= replica.bounds().high_watermark).max();

@@ -62,6 +62,7 @@ impl ReadState {
         for (to, (_, message)) in self.repeats.extract_if(.., |_, (at, _)| *at <= clock::now()) {
             links.send(to, ToReplica { partition, message, records: None, pace: None });
         }
+
         let following = replica.following().filter(|Following { leader, .. }| {
             self.leader_link.take_if(|(known, _)| *known != *leader);
             let (_, is_open) =

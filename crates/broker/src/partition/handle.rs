@@ -192,6 +192,7 @@ impl Partition {
         if !is_stale() {
             return Ok(());
         }
+
         let changes = Arc::new(ReadySet::default());
         self.watch(&changes, 0);
         while is_stale() {

@@ -47,6 +47,7 @@ pub(crate) async fn readable_offsets(
         }
     });
     by_leader.retain(|leader, _| *leader == controller.node() || image.has_level(FeatureLevel::SECURITY));
+
     let mut calls = Vec::with_capacity(by_leader.len());
     for (leader, partitions) in by_leader {
         let partitions = partitions.into_iter().map(|id| PartitionValue::new(id, 0)).collect();

@@ -142,6 +142,7 @@ impl Searcher {
             if is_cleaning {
                 deadline += CLEANING_TIMEOUT;
             }
+
             let is_overdue = clock::now() >= deadline;
             if leader_has_others || (is_overdue && leader.is_some_and(|leader| unanswered.contains(&leader)))
             {
@@ -171,6 +172,7 @@ impl Searcher {
         if read.batches.is_empty() {
             return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
         }
+
         let is_long = read.batches.len() > VALIDATED_AT_ONCE;
         // Only batches that no cleaner has touched, here or there, are those from which this replica has derived its state.
         let is_original = range.first >= self.sparse_end.max(Offset(read.sparse_end));
@@ -215,6 +217,7 @@ impl Searcher {
             sparse_end = sparse_end.max(Offset(read.sparse_end));
             is_dirty |= read.is_less_cleaned;
         }
+
         let rewrite = Rewrite {
             offset,
             first: range.first,

@@ -86,6 +86,7 @@ impl Replication {
                 append.high_watermark = append.log_start;
             }
         }
+
         let has_records = matches!(&message.body, Body::Append(append) if append.end > append.prev.end);
         let pace = has_records.then(|| self.paces.pace_for(context, replica, to)).flatten();
         let records = match &message.body {
@@ -121,6 +122,7 @@ impl Replication {
             partition_epoch,
             isr: isr.clone(),
         });
+
         let (topic, partition) = context.id.partition_id();
         let change = IsrChange { topic, partition, leader_epoch, partition_epoch, isr };
         let controller = context.controller.clone();

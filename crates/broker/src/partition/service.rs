@@ -90,6 +90,7 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     if view.high_watermark <= offset {
         return None;
     }
+
     let sparse_end = view.compaction.cleaned.sparse_end.0;
     let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
     let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
@@ -106,6 +107,7 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
         let is_cleaning = !view.compaction.is_paused && !view.is_offline();
         return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
     }
+
     let limit =
         view.committed_limit(offset).await.inspect_err(|cause| partition.log_read_error(cause)).ok()?;
     let records = Records { log: view.log.clone(), limit, chunks: vec![] };

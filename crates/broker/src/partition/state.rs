@@ -125,6 +125,7 @@ impl PartitionState {
             // Only a log at rest can be compared with the tier.
             return self.leadership.defer(partition);
         }
+
         let accepted = self.leadership.accept(&self.context, &self.replica, &self.availability, partition);
         let Some(partition) = accepted else { return };
         let previous = self.replica.leads_in();
@@ -378,6 +379,7 @@ impl PartitionState {
         if self.repairs.begin_replay() {
             self.log.order(LogOrder::Replay);
         }
+
         let awaited = self.repairs.awaited();
         let restored = self.repairs.search(&self.context, &self.replica, &self.log.snapshot().view);
         self.publisher.invalidate_if(self.repairs.awaited() != awaited);
@@ -426,6 +428,7 @@ impl PartitionState {
             }
         }
         self.standing.continue_drains(replica);
+
         let is_isolated = self.standing.is_isolated();
         let is_stopping = self.availability.is_stopping();
         self.publisher.invalidate_if(self.replication.update_reads(
@@ -439,10 +442,12 @@ impl PartitionState {
             return;
         }
         self.leadership.resign_at_fail_point(context, replica);
+
         let view = self.view();
         if view.is_abandoned {
             self.acks.clear();
         }
+
         let milestone = Compaction::milestone(context, &view);
         let has_suspects = view.has_suspects;
         self.publisher.publish(view, replica);
@@ -465,6 +470,7 @@ impl PartitionState {
         let stable = transactions.last_stable(bounds.high_watermark);
         let log_start = self.tiering.log_start(bounds.start).min(bounds.high_watermark);
         let last_stable = before_repair.unwrap_or(stable).min(stable).max(bounds.start).max(log_start);
+
         // The bounds move to the tiered end before the log has begun anew there. Readers must not get the old log meanwhile.
         let is_restarting = self.tiering.is_on() && log.view.start < bounds.start;
         View {

@@ -188,6 +188,7 @@ mod tests {
                 table.remove(&log(old));
                 assert!(table.resolve(Some("t"), TopicId::NONE, old as i32).is_err());
                 table.insert(partitions[new].clone());
+
                 // The manager removes a partition again when its task ends.
                 table.remove(&log(old));
                 let changed: Vec<_> =

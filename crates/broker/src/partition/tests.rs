@@ -66,6 +66,7 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
     let (quorum, task) = norn_quorum::start(config, dir.disk().clone(), machine).await.unwrap();
     let mut status = quorum.status();
     status.wait_for(|status| status.leader.is_some()).await.unwrap();
+
     let config = ControllerConfig {
         node: NODE,
         num_partitions: 1,
@@ -92,12 +93,14 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
     });
     let form = Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 1 };
     sender.request(None, form, soon()).await.unwrap();
+
     let features = FeatureRange { min: 1, max: 1 };
     let registration = Registration { node: NODE, incarnation, features, ..Registration::default() };
     let calls = Calls::new(NODE, incarnation, None);
     let controller = Controller::register(quorum, sender, calls, image, registration).await.unwrap();
     let serve = Request::UnfenceBroker { node: NODE, broker_epoch: controller.broker_epoch() };
     controller.request(serve, soon()).await.unwrap();
+
     let topic = CreatableTopic {
         name: "t".to_owned(),
         id,
@@ -147,6 +150,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         log.append(&[(batch(), at)], LeaderEpoch(0), None).await.unwrap();
     }
     log.sync().await.unwrap();
+
     let rules = norn_core::record_rules::RecordRules::of(&norn_core::metadata::TopicConfig::default());
     let published = Arc::new(PublishedView::new(View::before_start(&log, rules)));
     let (queue, receiver) = mpsc::channel(QUEUE_LEN);
@@ -241,6 +245,7 @@ fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself(
         assert_eq!(unknown, Err(ErrorCode::NotLeaderOrFollower), "the coordinator has not announced itself");
         assert_eq!(announce(first).await.unwrap(), Ok(Offset(0)));
         assert_eq!(append(first).await, Ok(Offset(0)));
+
         // A queued append of the first coordinator is below the end that the second one gets, or rejected.
         let queued = append(first);
         let end = announce(second);
@@ -271,11 +276,13 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
             state.assign_offsets(produce, &mut write);
             answers.push(answer);
         }
+
         let Ok([timed_out, mut waiting]) = <[Answer; 2]>::try_from(answers) else { unreachable!() };
         let served = async {
             let end = senders.partition.announce(epoch, CoordinatorIncarnation(1)).await.unwrap();
             assert_eq!(end, Ok(Offset(4)), "the end includes the write in progress");
             assert_eq!(timed_out.await.unwrap().unwrap_err(), ErrorCode::RequestTimedOut);
+
             // The start offset of a new leader epoch is unknown until the write ends.
             let mut next = (*assignment).clone();
             next.leader_epoch = LeaderEpoch(epoch.0 + 1);
@@ -304,6 +311,7 @@ fn retention_is_enforced_while_the_queue_is_full() {
         let (senders, task) = start(root.path(), 5).await;
         assert_eq!(senders.published.view().log_start, Offset(0));
         senders.retention.send_replace(Duration::MAX);
+
         // The task may handle the first message before it checks retention.
         let mut starts = vec![];
         let delete = || {
@@ -313,6 +321,7 @@ fn retention_is_enforced_while_the_queue_is_full() {
         while let Some(start) = delete() {
             starts.push(start);
         }
+
         let start = starts.swap_remove(1).await.unwrap().unwrap();
         assert!(start > Offset(0), "retention waited for the queue");
         senders.close(task).await;
@@ -334,6 +343,7 @@ fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
             senders.queue.try_send(Message::Produce(Box::new(produce))).unwrap();
             answer
         };
+
         // The task takes both from the queue together. The second fails before the first is submitted to a sync.
         let [_first, second] = [append(), append()];
         assert_eq!(second.await.unwrap().unwrap_err(), ErrorCode::KafkaStorageError);
@@ -363,6 +373,7 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
             };
             Batch::split_all(build_batch(&[Record::default()], options).unwrap()).unwrap().remove(0)
         };
+
         // More batches than a state remembers are truncated, so only the log can tell which one is the last.
         let requests =
             (0..10).map(|sequence| produce(sequenced(sequence), Origin::Client, soon()).0).collect();
@@ -372,6 +383,7 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
         actor.state.log.order(truncation);
         execute_orders(&mut actor.log, &mut actor.state).await;
         assert_eq!(actor.log.end(), Offset(3));
+
         let verdict = |sequence| actor.state.producers.check(&sequenced(sequence).header, Offset(3));
         assert!(matches!(verdict(2), Verdict::Duplicate { first: Offset(2), .. }), "{:?}", verdict(2));
         assert_eq!(verdict(3), Verdict::New);
@@ -414,6 +426,7 @@ fn an_aborted_transaction_is_known_until_its_segment_is_removed() {
         let header = marker.batch(0).header;
         producers.record(&BatchHeader { base_offset: Offset(0), attributes: 0x10, ..header }, Millis(0));
         producers.record_marker(&BatchHeader { base_offset: Offset(1), ..header }, &marker, Millis(0));
+
         // Only the offsets of the log matter. Each of these batches fills a segment.
         let records = vec![Record { value: Some(Bytes::from(vec![7; 200])), ..Record::default() }; 3];
         let long =
@@ -469,6 +482,7 @@ fn a_topic_is_usable_once_its_local_partitions_lead_in_the_epoch_of_the_image() 
         let deadline = soon();
         let mut table = PartitionTable::default();
         table.insert(Arc::new(senders.partition));
+
         let (_manager, tables) = watch::channel(Arc::new(table));
         let service = PartitionService { controller: setup.state.context.controller.clone(), tables };
         let mut usable = Box::pin(service.wait_until_usable(&topics, deadline));

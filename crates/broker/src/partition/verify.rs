@@ -52,6 +52,7 @@ pub(crate) async fn verify(
             Err(error) if is_transient(error) => {}
             decided => return decided,
         }
+
         let pause = backoff.next_pause();
         if clock::now() + pause >= deadline {
             return Err(ErrorCode::CoordinatorNotAvailable);

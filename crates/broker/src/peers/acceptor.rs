@@ -115,6 +115,7 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
         let calls = rpc::serve(Io::new(first.freeze(), reader, writer), peer, slot, context.clone());
         return calls.await;
     }
+
     let (mut source, sink) = frames(reader, writer);
     if let Some(slot) = slot {
         slot.guard(source.await_first(&slot)).await.map_err(io::Error::other)??;

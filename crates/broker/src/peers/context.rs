@@ -113,6 +113,7 @@ impl PeerContext {
             addresses.learn(members);
         }
         addresses.greeted(hello.member(), endpoint.clone());
+
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),
             endpoint,

@@ -107,6 +107,7 @@ impl Joining {
             for (place, server) in self.servers.clone().into_iter().enumerate() {
                 self.ask(Target::Server(place), server, self.founding.hello());
             }
+
             let next = clock::now() + ASK_PAUSE;
             loop {
                 let event = select! {
@@ -163,6 +164,7 @@ impl Joining {
             self.context.admit(hello, Some(endpoint.clone()));
         }
         self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
+
         let hello = hello?;
         self.context.levels.heard(&hello.from);
         Some(Event::Answer { asked, hello })
@@ -194,6 +196,7 @@ impl Joining {
                 return Some(Joined::Refused(QuorumError::Outdated { recovery }));
             }
         }
+
         let mut actions = vec![];
         self.founding.step(event, &mut actions);
         self.context.set_hello(self.founding.hello());
@@ -240,6 +243,7 @@ impl Joining {
         self.context.levels.heard(&hello.from);
         self.founding.set_protocol(self.context.levels.protocol());
         self.founding.step(Event::Hello(hello.clone()), &mut actions);
+
         let mut answer = None;
         let mut is_accepted = true;
         for action in actions {

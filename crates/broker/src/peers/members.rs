@@ -48,6 +48,7 @@ pub(crate) async fn follow_members(
             let sender = task::spawn_urgent(name, raft_sender::run(id, member, messages, context.clone()));
             senders.insert(id, sender);
         }
+
         let changed = async {
             select! {
                 changed = members.changed() => changed.is_ok(),

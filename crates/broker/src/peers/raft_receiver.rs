@@ -86,6 +86,7 @@ pub(super) async fn run(
             context.report(PeerReport::Runs { node: from.node, incarnation: from.incarnation });
             continue;
         }
+
         let mut follows = false;
         for frame in frames {
             let message = RaftMessage::decode(&frame);
@@ -96,6 +97,7 @@ pub(super) async fn run(
                 return Ok(());
             }
         }
+
         // A node that does not hear the leader asks for votes, and has old metadata.
         if follows {
             context.report(PeerReport::Heard { node: from.node, incarnation: from.incarnation });

@@ -59,6 +59,7 @@ pub(super) async fn run(
             // The quorum takes it in soon, or is busy with other messages of its members.
             let _ = context.incoming.try_send(Incoming::Ended { raft_id });
         }
+
         let error = match attempt {
             Ok((incarnation, source, sink)) => {
                 norn_env::sometimes!("connected for Raft");
@@ -68,6 +69,7 @@ pub(super) async fn run(
                 backoff = Backoff::default();
                 context.liveness.connected(raft_id, node, question);
                 reach.opened();
+
                 let peer = (raft_id, &member, incarnation);
                 let ended = carry(peer, source, sink, &mut messages, &mut questions, &context).await;
                 context.liveness.disconnected(node, incarnation);
@@ -128,6 +130,7 @@ async fn greet(
     if let Some(removal) = removal.filter(|_| !answer.is_accepted) {
         let _ = context.incoming.try_send(removal);
     }
+
     let from = &answer.hello.from;
     if !answer.is_accepted || from.node != member.node || from.directory != member.directory {
         return Err(io::Error::other("another node or data directory answers, or it refuses this one"));

@@ -63,6 +63,7 @@ pub(crate) async fn renew_log(
     }
     error!("the metadata log in {root} cannot be used: {}", loss.without_remedy());
     norn_env::sometimes!("metadata log is lost, before its quarantine");
+
     let kept = dir.renew_metadata_log().await?;
     let kept = kept.map(|name| {
         format!(" The former files are in {root}/{name}; remove them when they are no longer needed.")

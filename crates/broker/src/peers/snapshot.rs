@@ -74,6 +74,7 @@ async fn try_send(
         return Err(io::Error::other("another data directory answers"));
     }
     sink.push(message.encode());
+
     let mut at = 0;
     while at < len {
         let chunk = file.read_at(at, CHUNK_BYTES.min(len - at) as usize).await?;

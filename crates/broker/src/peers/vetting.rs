@@ -51,6 +51,7 @@ impl PeerContext {
         if !is_ours || is_founding || self.knows(member.node, incarnation) {
             return Ok(None);
         }
+
         let endpoint = self.place_of(&member, Some(&greeting.endpoint));
         let mut found = vec![self.ask_for(member, Some(incarnation), endpoint).await];
         let mut evident = None;
@@ -136,6 +137,7 @@ impl PeerContext {
         if member == hello.member() {
             return (Found::Other, member.node, Some(self.endpoint.clone()));
         }
+
         let Some(to) = &endpoint else { return (Found::Nobody, member.node, None) };
         let question = Greeting::question(hello, self.endpoint.clone());
         let deadline = clock::now() + QUESTION_TIMEOUT;
@@ -209,6 +211,7 @@ impl PeerContext {
         if self.knows(node, incarnation) {
             return true;
         }
+
         let mut images = self.image.clone();
         let mut processes = self.processes.subscribe();
         let known = async {

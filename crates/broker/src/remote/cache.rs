@@ -173,6 +173,7 @@ async fn run(shared: Arc<Shared>) {
             let charges = load.pieces.iter().map(|(_, piece)| shared.memory.charge(piece.memory())).collect();
             running.push(load.run(shared.store.clone(), charges, now + shared.timeout));
         }
+
         let expiry = shared.state().table.expire(now);
         let queued = shared.state().queued();
         shared.metrics.remote_reads.queued.set(queued as i64);
@@ -205,6 +206,7 @@ impl Shared {
         if has_records && !debt.is_paid(self.rate(), now) {
             return None;
         }
+
         // Spent chunks serve only a reader that follows another closely, so they do not fill the cache.
         while self.memory.is_half_used() && table.evict_spent() {}
         while !self.memory.admits(bytes) {

@@ -74,6 +74,7 @@ impl RemoteLog<'_> {
         if spare == 0 || !is_remote(self.view, offset) {
             return;
         }
+
         let Ok(Some(Value::Footer(object))) = self.find(state, Kind::Footer, offset, OnMiss::Load) else {
             return;
         };

@@ -67,9 +67,11 @@ impl RemoteLog<'_> {
         if !self.may_reach(max) {
             return Ok(local);
         }
+
         let manifest = self.manifest(deadline).await?;
         let Some((first, others)) = self.objects(&manifest).split_first() else { return Ok(local) };
         max = others.iter().map(|object| object.max_timestamp).fold(max, i64::max);
+
         // The largest timestamp of the first object may be that of a record below the log start.
         let chunks = if first.max_timestamp > max { self.chunks(first, deadline).await? } else { vec![] };
         if let Some((first, others)) = chunks.split_first() {

@@ -238,6 +238,7 @@ impl<V: Clone> Table<V> {
         if before.is_reload() {
             self.unread.add(key, now);
         }
+
         let mut failures = before.failures;
         failures.count = failures.count.saturating_add(1);
         let repeats =

@@ -83,6 +83,7 @@ pub(super) async fn pass_all(
         if frame.is_empty() {
             continue;
         }
+
         let received = match task::compute(frame.len() > LONG_BYTES, || decode(frame)) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 if !std::mem::replace(&mut has_warned, true) {
@@ -127,6 +128,7 @@ mod tests {
         for (partition, attempt) in [(1, 1), (2, 2), (1, 3)] {
             early.arrived(message(partition, attempt), Some);
         }
+
         let passed = RefCell::new(vec![]);
         let pass = |open: i32| {
             let passed = &passed;
@@ -142,6 +144,7 @@ mod tests {
         early.pass_all(pass(1));
         early.pass_all(pass(1));
         assert_eq!(*passed.borrow(), [3], "the older message of partition 1 is void");
+
         // The partition is open by now, but the message that waits for it was not passed yet.
         early.arrived(message(2, 4), pass(2));
         early.pass_all(pass(2));

@@ -78,6 +78,7 @@ async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::R
         let lane = sender::run(node, Lane { index, count }, (source, sink), queues, context.clone());
         tasks.spawn(format!("replication to node {node}, lane {index}"), lane);
     }
+
     let mut images = context.images.clone();
     let raised = async { images.wait_for(|image| image.has_level(FeatureLevel::GROUPS)).await.is_ok() };
     let ended = async {
@@ -112,6 +113,7 @@ async fn connect(node: NodeId, lane: Lane, context: &Connections) -> io::Result<
         open(&context.transport, &endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
     sink.push(context.identity.encode(lane));
     sink.flush().await?;
+
     let (follower, _) = context.identity.decode(&source.next_by(deadline).await?)?;
     if follower.node != node {
         return Err(io::Error::other(format!("the address of node {node} leads to node {}", follower.node)));

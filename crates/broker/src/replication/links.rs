@@ -339,10 +339,12 @@ mod tests {
             for partition in partitions.clone() {
                 Routes::default().watch(&links, PEER, (TopicId::NONE, PartitionIndex(partition)), &control);
             }
+
             let lanes = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
             for partition in partitions.clone() {
                 links.send(PEER, message(partition, Body::Open { partition_epoch: PartitionEpoch(0) }));
             }
+
             let mut count = 0;
             for (index, mut lane) in lanes.into_iter().enumerate() {
                 while let Ok((open, _)) = lane.queues[0].try_recv() {
@@ -365,6 +367,7 @@ mod tests {
             for partition in 0..100 {
                 link.watch((TopicId::NONE, PartitionIndex(partition)), &control);
             }
+
             let len = QUEUE_LEN + 100 * QUEUE_LEN_PER_PARTITION;
             for _ in 0..len + 10 {
                 links.send(PEER, message(0, Body::Open { partition_epoch: PartitionEpoch(0) }));

@@ -130,11 +130,13 @@ impl Identity {
         if fields.cluster_id != self.cluster_id {
             return Err(invalid(format!("node {} belongs to cluster {}", fields.node, fields.cluster_id)));
         }
+
         let index = fields.lane as usize;
         let last = fields.last_lane as usize;
         if index > last || last >= LANES_MAX {
             return Err(invalid(format!("node {} opens lane {index} of 0 to {last}", fields.node)));
         }
+
         let node = NodeId(fields.node);
         let broker_epoch = BrokerEpoch(fields.broker_epoch);
         let incarnation = Uuid::from_slice(&fields.incarnation).ok();

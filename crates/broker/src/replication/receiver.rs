@@ -80,6 +80,7 @@ impl Receiver {
         }
         sink.push(identity.encode(Lane::ONLY));
         sink.flush().await?;
+
         let node = leader.node;
         norn_env::sometimes!("connected for replication");
         debug!(%node, "replicating from another broker");
@@ -87,6 +88,7 @@ impl Receiver {
         if lane.index > 0 {
             norn_env::sometimes!("replication in several lanes");
         }
+
         let link = links.to(node);
         let queue = link.accepted(lane);
         let messages = AtomicU32::new(0);
@@ -115,6 +117,7 @@ impl Receiver {
             partition.receive_from(from, message);
             return None;
         }
+
         let bytes: usize = batches.iter().map(|batch| batch.bytes.len()).sum();
         self.connections.metrics.replicated_in(bytes);
         // The last records may exceed the budget: a batch of its size would never find all of it free on a busy broker.

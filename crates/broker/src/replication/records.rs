@@ -112,6 +112,7 @@ mod tests {
             for offset in 0..3 {
                 log.append(&[(batch(), Offset(offset))], LeaderEpoch(5), None).await.unwrap();
             }
+
             let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
             let prev = EpochEnd { epoch: LeaderEpoch(5), end: Offset(2) };
             assert!(read_batches(&records, prev).await.unwrap().is_some());

@@ -174,12 +174,14 @@ async fn send_all(
         if let Some(append) = backlogs.next() {
             push((append, None), &mut frames, &mut backlogs, &mut throttler).await;
         }
+
         let released = throttler.release(&mut backlogs);
         has_released = released.is_some();
         if let Some((append, limits)) = released {
             norn_env::sometimes!("throttled records sent");
             push((append, Some(limits)), &mut frames, &mut backlogs, &mut throttler).await;
         }
+
         let sent = async { frames.frames.is_empty() || writer.send(frames).await.is_ok() };
         if !task::wait(|| format!("the connection to node {node}"), sent).on_nodes(|| vec![node.0]).await {
             return;
@@ -251,6 +253,7 @@ async fn push(
         let pushed = push_part(outgoing, frames, (backlogs.is_full(), bytes_max), context).await;
         throttler.sent(limits, frames.bytes - before);
         context.metrics.copied_out(frames.bytes - before, is_move, !limits.is_empty());
+
         let Some((end, rest)) = pushed else {
             // The follower finds that the next message does not continue its log, and says so.
             waiting.extend(backlogs.remove(partition));
@@ -289,6 +292,7 @@ async fn push_part(
             return None;
         }
     };
+
     // The receiver derives end and epochs from the batches.
     frames.push(encode(id, &message), pieces);
     let has_more = last.end < append.end;
@@ -403,6 +407,7 @@ mod tests {
                 let batch = Batch::split_all(bytes).unwrap().remove(0);
                 log.append(&[(batch, Offset(offset))], EPOCH, None).await.unwrap();
             }
+
             let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
             let append = Append {
                 prev: EpochEnd { epoch: EPOCH, end: Offset::ZERO },

@@ -68,6 +68,7 @@ impl TailMemory {
                 }
             }
         }
+
         let last = EpochEnd { epoch: last.header.leader_epoch, end: last.header.next_offset() };
         Some(Chunk {
             start: first.header.base_offset,

@@ -124,6 +124,7 @@ impl Clients {
         if let Some(delay) = norn_env::fail_point!("call is late") {
             clock::sleep_until(deadline.min(began + delay)).await;
         }
+
         let opening = self.opening(node, endpoint);
         let opened = clock::timeout_at(deadline, Shared::clone(&opening));
         let opened =
@@ -145,6 +146,7 @@ impl Clients {
         if let Some(cluster) = self.peers.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(TO_CLUSTER, cluster);
         }
+
         let call = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             let codec = ProstCodec::<M, M::Response>::default();
@@ -198,6 +200,7 @@ impl Channel {
         let mut http = http2::Builder::new(ConnectionTasks::of_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         http.keep_alive_while_idle(true).initial_stream_window_size(ANSWER_WINDOW);
+
         let handshake = http.handshake(watched::watch(Io::new(Bytes::new(), reader, writer), SILENCE_MAX));
         let (send, connection) = match clock::timeout_at(deadline, handshake).await {
             Ok(Ok(opened)) => opened,

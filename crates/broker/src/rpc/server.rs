@@ -49,6 +49,7 @@ pub(crate) async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
+
     let called = Notify::new();
     let service = service_fn(|request: http::Request<Incoming>| {
         called.notify_one();
@@ -73,6 +74,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
         return Status::new(MISDIRECTED, format!("the address leads to node {node} of cluster {cluster:?}"))
             .into_http();
     }
+
     let timeout = timeout_of(request.headers()).unwrap_or(CALL_TIMEOUT).min(CALL_TIMEOUT);
     let deadline = clock::now() + timeout;
     let route = context.services.route(request.uri().path());

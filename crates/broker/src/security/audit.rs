@@ -141,6 +141,7 @@ impl Audit {
             (&self.counts.audited_denials, "would be denied")
         };
         count.inc();
+
         let who = hash(principal);
         let what = hash((principal, peer.ip(), operation, resource, is_enforced));
         if self.admits(&self.denials, "denials", |window| window.add_denial(who, what)) {

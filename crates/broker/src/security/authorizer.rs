@@ -127,6 +127,7 @@ impl Collector for AuthorizerMetrics {
             ("norn_authorizer_auditing", "1 if this broker only logs what the ACLs deny", is_in(Mode::Audit)),
         ];
         encode_gauges(&mut encoder, gauges)?;
+
         let AuditCounts { denials, audited_denials, changes, dropped_lines } = &self.counts;
         let counters = [
             ("norn_authorization_denials", "Operations on a resource that were denied", denials),

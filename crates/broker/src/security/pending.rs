@@ -167,6 +167,7 @@ impl PendingLogins {
                         return Err(table.waiting.first().map_or(now + GRACE, |(grace_ends, _)| *grace_ends));
                     }
                 }
+
                 let id = table.next_id;
                 let displaced = Arc::new(Notify::new());
                 table.next_id += 1;
@@ -330,6 +331,7 @@ mod tests {
             assert!(futures::poll!(&mut check).is_pending());
             clock::sleep(Duration::from_millis(2)).await;
             talking.progress();
+
             let new = logins.enter(None).await;
             assert!(clock::now() >= began + GRACE);
             assert_eq!([&checked, &talking, &silent, &new].map(is_displaced), [false, false, true, false]);

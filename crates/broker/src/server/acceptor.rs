@@ -115,6 +115,7 @@ impl Acceptor {
                 }
             };
             ctx.board.rejections.end(Rejected::Accept);
+
             let limits = ctx.effective_config.connection_limits(&ctx.controller.image());
             let permit = match open.admit(peer.ip(), limits) {
                 Ok(permit) => permit,
@@ -132,6 +133,7 @@ impl Acceptor {
                 _ = shutdown.signaled() => break,
             };
             debug!(%peer, "connection accepted");
+
             let listener = self.name.clone();
             let ctx = ctx.clone();
             let shutdown = shutdown.clone();
@@ -144,6 +146,7 @@ impl Acceptor {
             });
         }
         drop(self.listener);
+
         let deadline = clock::now() + DRAIN_TIMEOUT;
         let drained = async { while connections.join_next().await.is_some() {} };
         let _ =

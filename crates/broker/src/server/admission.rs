@@ -146,6 +146,7 @@ mod tests {
             let mut second = Box::pin(one.admit_response(600_000, &memory));
             assert!(futures::poll!(&mut second).is_pending());
             drop(first);
+
             let second = second.await;
             let rest = memory.acquire((2 << 20) - 600_000).await;
             // The shared memory is exhausted, so each connection has one response at a time.

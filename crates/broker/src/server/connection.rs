@@ -125,6 +125,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
     } else {
         debug!(%peer, "no more requests: {read_end}");
     }
+
     let drained = async {
         select! {
             _ = revoked => {}
@@ -237,6 +238,7 @@ async fn read_requests(
                 return end;
             }
         }
+
         let awaits = Awaits::of(&frame);
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request, &admission, ctx).await;
@@ -278,6 +280,7 @@ async fn handle(
             Verdict::Expire => return (None, Some(ReadEnd::SessionExpired)),
         }
     }
+
     let handled = api::dispatch(frame, memory, client, ctx);
     let reply = task::unless_named(|| "the handler of a request".into(), handled).await;
     let end = match &reply {

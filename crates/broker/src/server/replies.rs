@@ -153,6 +153,7 @@ pub(super) async fn send_replies(
         if norn_env::buggify!("replies are slow to leave") {
             clock::sleep(Duration::from_millis(200)).await;
         }
+
         let _encrypted = wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));
         // Tiered records also stay in memory while the peer reads the responses before theirs.
         let shortage = outgoing.iter().find_map(|one| one.response.shortage.clone());
@@ -471,6 +472,7 @@ mod tests {
             for _ in 0..3 {
                 assert!(tx.try_send(pending(600)).is_ok());
             }
+
             let mut outgoing = vec![];
             let others = memory.acquire_beyond(1000);
             assert!(add_ready_replies(&mut queue, &mut outgoing, &memory).is_none());

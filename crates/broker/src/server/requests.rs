@@ -116,6 +116,7 @@ impl Requests<'_> {
             None => budgets.large(),
         };
         self.is_overdue = self.pace(frame_start, len).await?;
+
         let admitted = self.admission.admit_large(frame_start, len, budget);
         let admitted = clock::timeout_at(clock::now() + REQUEST_TIMEOUT, admitted);
         select! {

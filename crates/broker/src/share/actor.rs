@@ -101,6 +101,7 @@ impl Actor {
                 break;
             }
             pending.show(|| [("acknowledgements", self.confirmations.len())]);
+
             let timer = self.next_timer(now);
             select! {
                 () = partition.stopped() => break,
@@ -271,6 +272,7 @@ impl Actor {
             }
             return if found.is_uncached { Offer::Uncached } else { Offer::Short(found.bytes) };
         }
+
         let claim = Claim { holder: *holder, is_first: want.at_least_one_batch, batch_size: want.batch_size };
         let limit = if want.is_record_limit { want.records_max } else { usize::MAX };
         let (acquisition, restriction) =
@@ -289,6 +291,7 @@ impl Actor {
                 }
             };
         }
+
         let metrics = &self.led.context.metrics;
         for (offsets, deliveries) in &acquisition.ranges {
             metrics.share.acquired.inc_by(count(offsets) as u64);
@@ -296,6 +299,7 @@ impl Actor {
             let last = offsets.end.plus(-1);
             self.led.observe(ShareObservation::Acquired { first, last, delivery_count: *deliveries });
         }
+
         let batches = found.parts(&acquisition.spans);
         let bytes = batches.iter().map(Part::len).sum();
         metrics.fetched(bytes);

@@ -132,6 +132,7 @@ impl Reader {
         if is_remote(view, offset) {
             return self.read_tiered(offset, end, found, scanned);
         }
+
         let missing = (self.plan.records_max - found.records) as u64;
         let len = missing.saturating_mul(self.bytes_per_record).min(self.want.bytes_max).max(*scanned);
         let len = (len + READ_BYTES_MIN).min(READ_BYTES_MAX);
@@ -179,6 +180,7 @@ impl Reader {
             batches.take_while(|(it, _)| it.next_offset() <= offset).map(|(_, batch)| batch.len()).sum();
         *scanned += records.batches.len() as u64;
         found.homes.push(Home::Tier(records.clone()));
+
         let next = self.take(offset..end, pos as u64, &records.batches[pos..], &records.aborted, found);
         if found.spans.last().is_some_and(|last| last.offsets.end == records.chunk.next) {
             log.passed(&records.chunk);
@@ -207,6 +209,7 @@ impl Reader {
             if offsets.end > end || ranges.is_empty() {
                 return None;
             }
+
             let overlapping = ranges.iter().take_while(|range| range.start < offsets.end);
             let planned: usize =
                 overlapping.map(|it| count(&(it.start.max(offsets.start)..it.end.min(offsets.end)))).sum();

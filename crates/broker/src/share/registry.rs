@@ -81,6 +81,7 @@ impl Shares {
             sessions: session_slots.clone(),
             partitions: task_slots.clone(),
         });
+
         let context = ShareContext {
             controller: controller.clone(),
             board,
@@ -130,6 +131,7 @@ impl Shares {
             let (link, join) = Link::new(holder, waker, queue.clone());
             return Ok((link, Some(join)));
         }
+
         let Some(slot) = self.task_slots.try_acquire(1) else {
             if !std::mem::replace(&mut tasks.has_warned, true) {
                 warn!("share groups use {SHARE_PARTITIONS_MAX} partitions here, and get no records of more: add brokers");
@@ -140,6 +142,7 @@ impl Shares {
             tasks.by_key.retain(|_, (_, task)| !task.is_finished());
             tasks.prune_at = 2 * tasks.by_key.len() + 1;
         }
+
         let (queue, messages) = mpsc::channel(QUEUE_LEN);
         let (link, join) = Link::new(holder, waker, queue.clone());
         // A task without members ends at once.

@@ -97,6 +97,7 @@ async fn load(led: Arc<Led>) -> Stored {
     if view.epoch != led.epoch {
         return Stored::Refused(ErrorCode::NotLeaderOrFollower);
     }
+
     let unchanged_below = match unchanged_below(&led, &view, leader_epoch).await {
         Ok(offset) => offset,
         Err(error) => return Stored::Refused(error),
@@ -108,6 +109,7 @@ async fn load(led: Arc<Led>) -> Stored {
             led.name()
         );
     }
+
     let records = Box::new(SharePartition::restore(start, &progress.batches, unchanged_below));
     Stored::Loaded {
         records,
@@ -135,6 +137,7 @@ async fn choose_start(led: &Led) -> Result<Offset, ErrorCode> {
     if !matches!(reset, OffsetReset::Earliest) {
         led.partition.await_high_watermark(Offset::NONE, clock::now() + ATTEMPT_TIMEOUT).await?;
     }
+
     let view = led.partition.view();
     let age = match reset {
         OffsetReset::Earliest => return Ok(view.log_start),

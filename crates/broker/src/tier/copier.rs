@@ -107,6 +107,7 @@ impl Copier<'_> {
             self.tidy_failures = 0;
             return self.clear(&tier).await.map(|()| false);
         }
+
         // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
         let copied = self.copy(now, is_manifest_due).await;
         if is_manifest_due {
@@ -220,6 +221,7 @@ impl Copier<'_> {
         if clock::now() < self.sweep_at && !self.led.is_manifest_in_doubt.load(Relaxed) {
             return Ok(());
         }
+
         let _permit = context.permits.acquire(1).await;
         let Some(now) = self.snapshot().filter(|now| now.tier.manifest.is_some() && context.may_change())
         else {
@@ -229,6 +231,7 @@ impl Copier<'_> {
         let is_lost = now.tier.manifest != Some(manifest.id);
         let later =
             if is_lost { vec![] } else { while_mounted(context, context.store.sweep(&manifest)).await? };
+
         // Orphans with later ids become garbage only through a still later manifest.
         if is_lost || later.iter().any(|name| self.uploads.passes_over(name.id)) {
             self.described = None;
@@ -308,6 +311,7 @@ impl Copier<'_> {
         if again_at.is_some_and(|at| clock::now() < at) {
             return Ok(());
         }
+
         let _permit = context.permits.acquire(1).await;
         let purge = context.store.purge(&self.led.prefix, self.uploads.next_id(0).sequence);
         if while_mounted(context, purge).await? || again_at.is_none() {

@@ -52,6 +52,7 @@ impl Purger {
             self.survey_at = clock::now();
             return Ok(());
         }
+
         let deleted: BTreeSet<_> = self.context.controller.image().deleted_tiers().into_iter().collect();
         self.emptied.retain(|topic, _| deleted.contains(topic));
         let mut result = Ok(());
@@ -116,6 +117,7 @@ impl Purger {
                  `norn tier list` shows their names"
             );
         }
+
         let outgrown = self.survey_partitions(&image).await?;
         self.unknown.set(unknown.count as i64 + outgrown);
         Ok(())
@@ -126,6 +128,7 @@ impl Purger {
         if !image.tier_store().is_some_and(|store| store.is_inherited) {
             return Ok(0);
         }
+
         let context = &*self.context;
         let store = &self.context.store;
         let mut count = 0;

@@ -130,6 +130,7 @@ fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) 
     if !led.context.may_change() || led.is_manifest_in_doubt.load(Relaxed) {
         return None;
     }
+
     let limit = now.tier.end.min(now.view.last_stable);
     // The store serves corrupt records that no replica could repair.
     let copied = now.view.log.start..limit;
@@ -156,6 +157,7 @@ async fn expire(led: &LedPartition, now: Snapshot) {
         };
         spans.extend(local);
     }
+
     let Some(start) = total.expired(&spans, clock::wall_ms(), view.high_watermark) else { return };
     // It keeps the files of deleted segments open.
     drop(view);

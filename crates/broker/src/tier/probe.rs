@@ -117,6 +117,7 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
             read => read.map_err(|error| refusal(context, &error))?,
         },
     }
+
     // Another probe may have come first. The controller tiers no topic without a store.
     let image = controller.image();
     let Some(store) = image.tier_store() else { return Ok(()) };
@@ -139,6 +140,7 @@ async fn register(context: &TierContext, image: &Image, deadline: Instant) -> Re
     let marker = marker_name(context, id);
     let put = objects.put(&marker, vec![Bytes::from(id.to_string())], in_time_for(deadline)).await;
     put.map_err(|error| refusal(context, &error))?;
+
     let request = ProbeStoreRequest { store: id.as_bytes().to_vec(), ..Default::default() };
     let read = ask_all(controller, image, request, deadline).await;
     if read.is_ok() {
@@ -186,6 +188,7 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     .await;
     read?;
     listed.and(deleted)?;
+
     // The store has answered, but a put may queue behind copies.
     let patiently = || halfway_to(deadline).min(context.store.deadline());
     match objects.put(&trial[0], vec![Bytes::from_static(b"probe\n")], patiently()).await {

@@ -50,6 +50,7 @@ impl Source {
         if first < view.log.start {
             return Ok(lost(led, view, id, first, view.log.start));
         }
+
         let (limit, aborted) = self.outcomes(led, now, first).await?;
         let mut is_untimed = false;
         while builder.next() < limit && builder.bytes() < bytes_max {
@@ -78,6 +79,7 @@ impl Source {
             // Reads from the page cache never wait, and would keep producers from this thread.
             tokio::task::yield_now().await;
         }
+
         let mut object = builder.finish(id, &aborted);
         if is_untimed {
             object.entry.copied_ms = clock::wall_ms();
@@ -179,6 +181,7 @@ async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<
             }
         }
     }
+
     let all = view.aborted.overlapping(first, corrupt).chain(open.values());
     let by_marker: BTreeMap<_, _> = all
         .map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it }))

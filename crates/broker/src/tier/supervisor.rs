@@ -108,6 +108,7 @@ impl Supervisor {
         if let Some(running) = self.leaders.get(&(topic.id, index)).filter(|task| task.epoch == epoch) {
             return running.changed.notify_one();
         }
+
         let led = LedPartition::new(self.context.clone(), topic, index, epoch);
         let changed = Arc::new(Notify::new());
         let notified = changed.clone();

@@ -86,6 +86,7 @@ impl HangingTransactions {
             let mut overdue = self.scan(&mut sightings);
             let has_suspects = overdue.iter().any(|(partition, _)| partition.view().has_suspects);
             pause = if has_suspects { SCAN_INTERVAL_MIN } else { interval };
+
             // A partition that takes long must not always be ahead of the same others.
             if overdue.len() > 1 {
                 let first = norn_env::rand::below(overdue.len() as u64) as usize;
@@ -128,6 +129,7 @@ impl HangingTransactions {
                 } else if view.has_suspects {
                     overdue.push((partition.clone(), Offset::ZERO));
                 }
+
                 let is_late = age >= self.max_timeout + LATE_AFTER;
                 late += i64::from(is_late);
                 if is_late && !std::mem::replace(&mut sighting.is_reported, true) {
@@ -140,6 +142,7 @@ impl HangingTransactions {
             }
             sightings.insert(key, sighting);
         }
+
         let gauges = &self.metrics.transactions;
         gauges.late_partitions.set(late);
         gauges.last_stable_lag_max.set(lag_max);
@@ -203,6 +206,7 @@ impl HangingTransactions {
             Fate::Committed => true,
             Fate::Aborted => false,
         };
+
         // The partition gives the marker the coordinator's epoch of the producer's last one.
         let marker =
             EndMarker { producer_id, producer_epoch, is_commit, coordinator_epoch: LeaderEpoch::NONE };
@@ -213,6 +217,7 @@ impl HangingTransactions {
             Err(ErrorCode::InvalidTxnState) => return Ok(()),
             Err(error) => return Err(error),
         }
+
         let producer_id = producer_id.0;
         let first = open.first.0;
         if is_commit {

@@ -60,6 +60,7 @@ pub(crate) async fn write_markers(
             overdue = Some(GaugeShare::of(&metrics.overdue, 1));
             delivery.log_overdue(id);
         }
+
         let pause = backoff.next_pause();
         select! {
             () = rerouted(controller.images(), &routes) => {}

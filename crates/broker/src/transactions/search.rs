@@ -35,6 +35,7 @@ pub(super) async fn testimony(
             None => denial = Err(ErrorCode::CoordinatorNotAvailable),
         }
     }
+
     // A coordinator that has lost records may have forgotten an abort.
     let is_complete = states.partitions().all(|(_, state)| state.last_unclean_epoch == LeaderEpoch::NONE);
     let mut calls = FuturesUnordered::new();

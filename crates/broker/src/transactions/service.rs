@@ -75,6 +75,7 @@ impl TxnCoordinators {
         if self.controller.image().topic(asked.topic_id).is_none() {
             return Err(ErrorCode::UnknownTopicId);
         }
+
         let producer = Producer { id: asked.producer_id, epoch: asked.producer_epoch };
         let partition = (asked.topic, asked.partition);
         let request = if asked.adds {
@@ -102,6 +103,7 @@ impl TxnCoordinators {
                 deadline,
             ));
         }
+
         let mut denial = Ok(Testimony::default());
         while let Some(answer) = calls.next().await {
             match answer {

@@ -45,6 +45,7 @@ fn the_producers_of_a_partition_are_those_that_wrote_to_it() {
         for _ in 0..3 {
             ids.push(client.ask(4, &new).await.producer_id.0);
         }
+
         let now = clock::wall_ms();
         for (at, id) in ids.iter().enumerate() {
             let records: Vec<Record> =
@@ -57,6 +58,7 @@ fn the_producers_of_a_partition_are_those_that_wrote_to_it() {
             };
             client.produce("t", 0, build_batch(&records, options).unwrap()).await;
         }
+
         // A producer that is not idempotent has no id.
         client.produce("t", 1, crate::support::batch(&["a"])).await;
         let described = producers(&mut client, "t", &[0, 1, 0]).await;
@@ -82,6 +84,7 @@ fn the_pages_of_topics_are_complete() {
         for (name, partitions) in [("c", 1), ("a", 3), ("b", 2)] {
             client.create_topic(name, partitions, &[]).await;
         }
+
         let named = ["b", "a", "c", "a"].map(|name| TopicRequest::default().with_name(topic_name(name)));
         for topics in [vec![], Vec::from(named)] {
             let mut described = vec![];
@@ -158,6 +161,7 @@ fn a_partition_whose_directory_is_missing_has_no_eligible_leader() {
         let node = Node::start(&path, &settings).await;
         node.connect().await.create_topic("t", 4, &[]).await;
         node.stop().await;
+
         let in_lost: Vec<i32> = (0..4).filter(|index| lost.join(format!("t-{index}")).exists()).collect();
         std::fs::rename(&lost, path.join("elsewhere")).unwrap();
         std::fs::write(&lost, b"").unwrap();

@@ -52,6 +52,7 @@ async fn ask_without_reading<R: Request>(node: &Node, version: i16, request: &R)
         silent.send(version, request).await;
     }
     wait_until(|| used(node, "responses", "") >= len, "its responses are charged").await;
+
     // The queued responses, those in the write buffer, and those that exceed the limits.
     let bound = (2 << 20) + 3 * len;
     for _ in 0..100 {
@@ -59,6 +60,7 @@ async fn ask_without_reading<R: Request>(node: &Node, version: i16, request: &R)
         assert!(used <= bound, "{used} bytes, responses have {len}");
         clock::sleep(Duration::from_millis(5)).await;
     }
+
     // Other clients are not delayed, and no response is lost.
     other.ask(version, request).await;
     for _ in 0..REQUESTS {
@@ -138,6 +140,7 @@ fn a_hanging_disk_delays_only_its_own_producers() {
         let b = partition_in(&b, &label);
         let a = 1 - b;
         disk.hang(&hung);
+
         let mut producers = vec![];
         for at in 0..20 {
             let producer = node.connect().await;
@@ -145,6 +148,7 @@ fn a_hanging_disk_delays_only_its_own_producers() {
             let len = [1000, 100_000, 300_000][at % 3];
             producers.push(task::spawn("producer", producer.ask_or_be_closed(9, large("t", b, len))));
         }
+
         let bound = 256 << 10;
         wait_until(|| used(&node, "data", &label) == bound, "the disk's budget is exhausted").await;
         // Meanwhile, other requests are served, including large records for the other disk and large requests without
@@ -163,6 +167,7 @@ fn a_hanging_disk_delays_only_its_own_producers() {
             }
         }
         assert!(clock::now() - before < Duration::from_secs(1), "{:?}", clock::now() - before);
+
         // The producers for the hanging disk with small requests get a timeout. Those whose large requests were not read are
         // disconnected. Then their memory is released.
         let mut timed_out = 0;
@@ -173,6 +178,7 @@ fn a_hanging_disk_delays_only_its_own_producers() {
         assert!(timed_out >= 7, "{timed_out} got a timeout");
         disk.go_on();
         wait_until(|| used(&node, "data", &label) == 0, "all memory is released").await;
+
         let mut late = node.connect().await;
         assert_eq!(error_of(&late.produce("t", b, batch(&["v"])).await), 0);
         node.stop().await;
@@ -193,6 +199,7 @@ fn a_produce_releases_its_memory_once_its_records_are_written() {
         for topic in ["t", "idle"] {
             client.create_topic(topic, 1, &[]).await;
         }
+
         // Responses are sent in the order of the requests, so that of the Produce waits for the long poll.
         let mut producer = node.connect().await;
         producer.send(12, &fetch_request("idle", 0, 50_000)).await;
@@ -202,6 +209,7 @@ fn a_produce_releases_its_memory_once_its_records_are_written() {
         producer.send_bytes(whole.slice(100_000..)).await;
         wait_until(|| used(&node, "data", &label) == 0, "the request's memory is released").await;
         client.produce("idle", 0, batch(&["v"])).await;
+
         let polled = producer.receive::<FetchRequest>(12).await.unwrap();
         let records = polled.responses[0].partitions[0].records.as_ref();
         assert!(
@@ -221,11 +229,13 @@ fn a_heartbeat_does_not_wait_for_other_small_requests() {
         let label = path.display().to_string();
         let mut client = node.connect().await;
         client.create_topic("t", 1, &[]).await;
+
         // A large Produce without its end. It is not too slow, so it may keep the budget for records for a minute.
         let mut slow = node.connect().await;
         let whole = encode_request(1, 9, Some("test"), &large("t", 0, 20_000)).unwrap();
         slow.send_bytes(whole.slice(..whole.len() - 1000)).await;
         wait_until(|| used(&node, "data", &label) == 16 << 10, "the budget for records is exhausted").await;
+
         // A small Produce waits for that budget, and meanwhile uses the whole budget for small requests.
         let mut small = node.connect().await;
         small.send(9, &large("t", 0, 5000)).await;

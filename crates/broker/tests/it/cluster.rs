@@ -131,6 +131,7 @@ fn producer_ids_are_unique_and_need_no_controller_for_a_while() {
         };
         take_ids(&nodes[1], 1).await;
         take_ids(&nodes[0], 950).await;
+
         // The request for the next block came before this one.
         create_replicated(&nodes[0], "t", 1).await;
         nodes.truncate(1);
@@ -256,6 +257,7 @@ fn a_preferred_leader_is_elected_on_request() {
         nodes.remove(preferred as usize - 1).stop().await;
         produce(&nodes, "t", 0, "meanwhile").await;
         eventually(async || leader(&nodes[0]).await, |leader| *leader != preferred).await;
+
         let successor = leader(&nodes[0]).await;
         nodes.push(start(root.path(), &voters, preferred as usize).await);
         wait_for_isr(&nodes[0], "t", 3).await;
@@ -311,6 +313,7 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
         // A follower would serve the Fetch itself.
         nodes[0].connect().await.create_topic("single", 1, &[]).await;
         produce(&nodes, "single", 0, "one").await;
+
         let metadata = nodes[0].connect().await.metadata("single").await;
         let only_replica = metadata.topics[0].partitions[0].leader_id;
         let part = FetchPartition::default().with_partition_max_bytes(1_000);
@@ -327,6 +330,7 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
                 assert_eq!((partition.error_code, partition.current_leader.leader_id), (6, only_replica));
                 assert_eq!(fetched.node_endpoints[0].node_id, only_replica);
             }
+
             let produced = node.connect().await.produce("t", 0, batch(&["two"])).await;
             let partition = &produced.responses[0].partition_responses[0];
             if leader.0 != id {
@@ -360,9 +364,11 @@ fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
         produce(&nodes, "t", 0, "before").await;
         nodes.pop().unwrap().stop().await;
         assert_eq!(produce(&nodes, "t", 0, "meanwhile").await, 1);
+
         let empty = tempfile::tempdir().unwrap();
         nodes.push(start(empty.path(), &voters, 3).await);
         wait_for_isr(&nodes[2], "t", 3).await;
+
         // First the new directory has no vote. Then it gets that of the lost one.
         let ids = |replicas: &[ReplicaState]| {
             replicas.iter().map(|replica| replica.replica_id.0).collect::<Vec<_>>()
@@ -379,6 +385,7 @@ fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
             },
         )
         .await;
+
         // The other copies are gone with their brokers, but a majority of the voters is there.
         nodes.remove(0).stop().await;
         assert_eq!(produce(&nodes, "t", 0, "after").await, 2);

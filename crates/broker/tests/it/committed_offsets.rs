@@ -184,6 +184,7 @@ fn responses_to_large_requests_are_complete_and_in_order() {
         let errors = commit(&mut client, "g", "t", &commits).await;
         let failed: Vec<_> = errors.iter().enumerate().filter(|(_, error)| **error != 0).collect();
         assert_eq!((errors.len(), failed), (3000, vec![(2000, &3)]));
+
         let indexes: Vec<i32> = (0..3000).rev().collect();
         let fetched = fetch(&mut client, "g", Some(("t", indexes.clone()))).await;
         assert_eq!(fetched.topics.len(), 1);
@@ -191,6 +192,7 @@ fn responses_to_large_requests_are_complete_and_in_order() {
         assert_eq!(partitions.iter().map(|p| p.partition_index).collect::<Vec<_>>(), indexes);
         let last: Vec<i64> = partitions.iter().map(|p| p.committed_offset).skip(2997).collect();
         assert_eq!(last, [-1, 2999, 2998]);
+
         // Each coordinator gets more groups than it lists in one query.
         for group in ["group-0", "group-1"] {
             // One group for each coordinator, so that both are loaded.
@@ -242,10 +244,12 @@ fn offsets_are_read_when_the_response_can_be_sent() {
         for topic in ["t", "idle"] {
             client.create_topic(topic, 1, &[]).await;
         }
+
         let groups = ["g", "h"];
         for group in groups {
             assert_eq!(commit(&mut client, group, "t", &[(0, 5)]).await, [0]);
         }
+
         // Responses are sent in the order of the requests. Offsets that are read before the long poll ends would stay in
         // memory until then. The later commits show when they were read, since each request is submitted before the next one
         // is read.
@@ -255,6 +259,7 @@ fn offsets_are_read_when_the_response_can_be_sent() {
         for group in groups {
             waiting.send(8, &commit_of_one(group)).await;
         }
+
         let deadline = clock::now() + TIMEOUT;
         while offsets_in(&client.ask(8, &fetch_of_each(&groups)).await) != [0, 0] {
             assert!(clock::now() < deadline, "the commits are never applied");
@@ -262,6 +267,7 @@ fn offsets_are_read_when_the_response_can_be_sent() {
         }
         client.produce("idle", 0, batch(&["v"])).await;
         waiting.receive::<FetchRequest>(12).await.unwrap();
+
         let answer = waiting.receive::<OffsetFetchRequest>(8).await.unwrap();
         assert_eq!(offsets_in(&answer), [0, 0], "the offsets were read before the long poll ended");
         for _ in groups {
@@ -282,6 +288,7 @@ fn a_fetch_sees_the_commit_that_was_sent_before_it() {
         let fetch = OffsetFetchRequest::default()
             .with_group_id(GroupId(str_bytes("g")))
             .with_topics(Some(vec![topic.with_partition_indexes(vec![0])]));
+
         // Neither waits for the response to the other.
         client.send(8, &commit_of_one("g")).await;
         client.send(7, &fetch).await;

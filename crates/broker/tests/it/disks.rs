@@ -48,6 +48,7 @@ fn a_hanging_disk_is_reported_and_its_producers_get_a_timeout() {
         assert_eq!(node.metric("norn_stalled_partitions"), Some(1));
         assert!(node.monitor.health().unwrap_err().contains("1 partitions wait for a disk"));
         disk.go_on();
+
         // The records of the requests that timed out are in the log.
         assert_eq!(produce(&mut client, 1000).await, (0, 4));
         assert_eq!(node.monitor.health(), Ok(()));
@@ -68,6 +69,7 @@ fn a_topic_on_a_hanging_disk_can_be_deleted() {
         let mut producer = node.connect().await;
         producer.send(9, &produce_request("t", 0, -1, batch(&["v"]))).await;
         clock::sleep(Duration::from_millis(100)).await;
+
         let before = clock::now();
         let topic = DeleteTopicState::default().with_name(Some(topic_name("t")));
         let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
@@ -96,6 +98,7 @@ fn after_a_full_disk_has_space_again_its_partitions_lead_in_a_new_epoch() {
         disk.fill(&path);
         assert_eq!(produce(&mut client, 1000).await.0, KAFKA_STORAGE_ERROR);
         assert!(node.monitor.health().is_err());
+
         // The metadata log still works, since it uses the reserve.
         client.create_topic("u", 1, &[]).await;
         disk.free_space();

@@ -99,6 +99,7 @@ fn every_version_of_every_api_gets_a_valid_response() {
         admin::all(&mut run).await;
         transactions::all(&mut run).await;
         assert!(run.failures.is_empty(), "\n{}", run.failures.join("\n"));
+
         let advertised = run.client.ask(0, &ApiVersionsRequest::default()).await;
         let missed: Vec<(i16, i16)> = advertised
             .api_keys
@@ -131,12 +132,14 @@ async fn metadata(run: &mut Run) {
         if version >= 1 {
             run.ask(version, "all", MetadataRequest::default().with_topics(None)).await;
         }
+
         let name = format!("auto-{version}");
         let mut asked = vec![topic(TOPIC), topic(&name), topic("not a name"), topic("")];
         if version >= 10 {
             asked.push(MetadataRequestTopic::default().with_name(None).with_topic_id(run.topic_id));
             asked.push(MetadataRequestTopic::default().with_name(None).with_topic_id(Uuid::from_u128(7)));
         }
+
         let request = MetadataRequest::default().with_topics(Some(asked));
         let response = run.ask(version, "some", request).await;
         let created = response.and_then(|r| r.topics.into_iter().find(|t| t.name == Some(topic_name(&name))));
@@ -222,6 +225,7 @@ async fn fetch(run: &mut Run) {
         if version < 7 {
             continue;
         }
+
         let open = request.clone().with_topics(vec![topic(TOPIC, topic_id, 0)]);
         let session = run.ask(version, "session", open).await.unwrap().session_id;
         let next = request.clone().with_session_id(session);
@@ -299,6 +303,7 @@ async fn configs(run: &mut Run) {
         if version >= 3 {
             request = request.with_include_documentation(true);
         }
+
         let response = run.ask(version, "some", request).await.unwrap();
         assert_eq!(response.results[0].error_code, 0, "version {version}");
         assert_eq!(response.results[3].error_code, 0, "version {version}");
@@ -352,6 +357,7 @@ async fn topics(run: &mut Run) {
         ];
         let request = CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000);
         run.ask(version, "validate", request.clone().with_validate_only(true)).await;
+
         let response = run.ask(version, "create", request.clone()).await.unwrap();
         let errors: Vec<i16> = response.topics.iter().map(|topic| topic.error_code).collect();
         assert_eq!(errors, [0, 36, 17, 38, 40], "version {version}");

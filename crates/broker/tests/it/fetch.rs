@@ -150,6 +150,7 @@ fn an_error_that_arises_while_a_fetch_waits_is_reported_at_once() {
             readers.push((version, reader));
         }
         clock::sleep(Duration::from_millis(100)).await;
+
         let began = clock::now();
         delete(&mut client, "gone").await;
         for (version, mut reader) in readers {
@@ -170,6 +171,7 @@ fn a_waiting_fetch_returns_the_records_of_a_topic_created_meanwhile() {
         let mut reader = node.connect().await;
         reader.send(12, &fetch(LONG, &[(Topic::Name("idle"), 0, 0), (Topic::Name("new"), 0, 0)])).await;
         clock::sleep(Duration::from_millis(100)).await;
+
         let began = clock::now();
         client.create_topic("new", 1, &[]).await;
         client.produce("new", 0, batch(&["a"])).await;
@@ -194,6 +196,7 @@ fn a_session_with_ids_distinguishes_a_deleted_topic_from_a_recreated_one() {
         let partitions = [(Topic::Id(idle), 0, 0), (Topic::Id(gone), 0, 0), (Topic::Id(gone), 1, 0)];
         let opened = client.ask(13, &fetch(0, &partitions).with_session_epoch(0)).await;
         delete(&mut client, "gone").await;
+
         // The first request may arrive before the deletion, which then ends its wait.
         client.ask(13, &next(&opened, 1, SHORT)).await;
         let second = client.ask(13, &next(&opened, 2, SHORT)).await;
@@ -219,9 +222,11 @@ fn a_session_with_names_continues_with_the_recreated_topic() {
         for topic in ["idle", "t"] {
             client.create_topic(topic, 1, &[]).await;
         }
+
         let partitions = [(Topic::Name("idle"), 0, 0), (Topic::Name("t"), 0, 0)];
         let opened = client.ask(12, &fetch(0, &partitions).with_session_epoch(0)).await;
         delete(&mut client, "t").await;
+
         // This request may arrive before the deletion, which then ends its wait.
         assert_eq!(errors(&client.ask(12, &next(&opened, 1, SHORT)).await), [UNKNOWN_TOPIC_OR_PARTITION]);
         let repeated = ask(&mut client, 12, &next(&opened, 2, SHORT)).await;
@@ -253,6 +258,7 @@ fn a_waiting_fetch_reads_only_the_partition_that_has_changed() {
         for index in 0..PARTITIONS {
             producer.produce("t", index, batch(&["a", "b"])).await;
         }
+
         let before = reopens();
         // The index alone finds offset 0. Offset 1 needs a read.
         let partitions: Vec<_> = (0..PARTITIONS).map(|index| (Topic::Name("t"), index, 1)).collect();
@@ -266,6 +272,7 @@ fn a_waiting_fetch_reads_only_the_partition_that_has_changed() {
             producer.produce("t", 0, batch(&["c"])).await;
             clock::sleep(Duration::from_millis(5)).await;
         }
+
         let reads = reopens() - before;
         assert!(reads < 4 * PARTITIONS, "{reads} segments were opened again");
         producer.produce("t", 0, batch(&["d".repeat(50_000).as_str()])).await;

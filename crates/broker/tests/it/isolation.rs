@@ -186,6 +186,7 @@ fn read_committed_ends_at_an_open_transaction_and_names_aborted_ones_also_after_
             }
             producer.begin(version).await;
             producer.client.produce("t", 0, batch(&["outside"])).await;
+
             // From memory, from a snapshot, and from the log.
             for round in 0..3 {
                 let client = &mut node.connect().await;
@@ -194,6 +195,7 @@ fn read_committed_ends_at_an_open_transaction_and_names_aborted_ones_also_after_
                 assert_eq!((read.last_stable_offset, read.high_watermark), (6, 8));
                 assert_eq!(aborted(&fetch(client, committed(2, 0)).await), [4]);
                 assert!(offsets(&fetch(client, committed(6, 0)).await).is_empty());
+
                 let read = fetch(client, fetch_request("t", 4, 0)).await;
                 assert_eq!((offsets(&read), read.aborted_transactions), (vec![4, 5, 6, 7], None));
                 assert_eq!((latest(client, 1).await, latest(client, 0).await), (6, 8));
@@ -220,6 +222,7 @@ fn a_marker_ends_the_long_poll_of_a_session_and_shows_its_records_to_searches() 
                 (-1, 0)
             );
         }
+
         let session_id = client.ask(12, &committed(0, 0).with_session_epoch(0)).await.session_id;
         let unchanged =
             committed(0, 100_000).with_topics(vec![]).with_session_id(session_id).with_session_epoch(1);
@@ -377,6 +380,7 @@ fn a_corrupt_marker_makes_only_its_own_transaction_unreadable() {
                 });
             }
             node = Node::start(&dir, SETTINGS).await;
+
             let client = &mut node.connect().await;
             assert_eq!(offsets(&fetch(client, committed(0, 0)).await), [0, 1]);
             assert_eq!(fetch(client, committed(2, 0)).await.error_code, ErrorCode::CorruptMessage.code());

@@ -46,6 +46,7 @@ fn each_directory_contains_its_logs_with_their_sizes() {
                 client.produce("t", partition, records.clone()).await;
             }
         }
+
         let described = describe(&mut client).await;
         let paths: Vec<&str> = described.iter().map(|dir| dir.log_dir.as_str()).collect();
         assert_eq!(paths, dirs.each_ref().map(|dir| dir.to_str().unwrap()));
@@ -53,6 +54,7 @@ fn each_directory_contains_its_logs_with_their_sizes() {
             assert_eq!((dir.error_code, log_sizes(dir).len()), (0, 2), "{dir:?}");
             assert!(dir.usable_bytes > 0 && dir.total_bytes >= dir.usable_bytes, "{dir:?}");
         }
+
         let sizes: BTreeMap<String, i64> = described.iter().flat_map(log_sizes).collect();
         let len = records.len() as i64;
         let expected = [("t-0", len), ("t-1", 3 * len), ("t-2", 0), ("t-3", 0)];
@@ -74,6 +76,7 @@ fn a_missing_directory_has_a_storage_error_and_the_other_still_works() {
         node.stop().await;
         std::fs::rename(&lost, path.join("elsewhere")).unwrap();
         std::fs::write(&lost, b"").unwrap();
+
         let node = Node::start(&path, &settings).await;
         let described = describe(&mut node.connect().await).await;
         let [kept_now, lost_now] = described.as_slice() else { panic!("{described:?}") };

@@ -28,6 +28,7 @@ fn an_open_log_that_fails_is_offline_and_has_no_leader() {
         let mut client = node.connect().await;
         client.create_topic("t", 3, &[("segment.bytes", "1048576")]).await;
         wait_for_counts(&node, [3, 3, 0]).await;
+
         // A directory with the name of the log's next segment makes its creation fail.
         let disk = Disk::open(root.path()).unwrap();
         disk.create_dir_all("t-1/00000000000000000001.log").await.unwrap();

@@ -52,12 +52,14 @@ fn a_first_message_beyond_the_limit_is_truncated_before_version_3() {
         for partition in 0..2 {
             client.produce("t", partition, batch_with(&["a", &large, "b"], zstd)).await;
         }
+
         let fetch =
             |version, offsets| OldFetch { partition_max_bytes: 50, ..OldFetch::of(version, "t", offsets) };
         // The limit is for messages, so a larger batch keeps no partition from the client.
         for fetched in client.old_fetch(fetch(2, &[0, 0])).await {
             assert_eq!((fetched.offsets(), fetched.is_truncated), (vec![0], false));
         }
+
         let truncated = OldFetched { is_truncated: true, ..Default::default() };
         assert_eq!(client.old_fetch(fetch(2, &[0, 1])).await[1], truncated);
         let fetched = client.old_fetch(fetch(3, &[1, 1])).await;
@@ -95,6 +97,7 @@ fn consumers_that_never_read_use_bounded_memory_and_delay_no_other() {
         for _ in 0..3 {
             client.produce("t", 0, batch(&[value.as_str(); 20])).await;
         }
+
         let fetch = OldFetch { partition_max_bytes: 50 << 20, ..OldFetch::of(2, "t", &[0]) };
         let used = || node.metric("norn_budget_used_bytes{class=\"responses\",log_directory=\"\"}").unwrap();
         // A response has a quarter of the 4 MiB for responses, or one message while those are in use.
@@ -135,6 +138,7 @@ fn the_read_continues_behind_batches_without_messages_and_waits_at_their_end() {
             markers.extend_from_slice(&batch_with(&["a"], options));
         }
         overwrite(&path, markers.into()).await;
+
         let fetch = OldFetch { partition_max_bytes: 80, wait_ms: 200, ..OldFetch::of(2, "t", &[0]) };
         let before = clock::now();
         assert_eq!(client.old_fetch(fetch).await, [OldFetched::default()]);

@@ -48,6 +48,7 @@ fn valid_entries_are_kept_across_a_restart_and_invalid_ones_are_not() {
             vec![twice.clone(), entry("ip", bytes, Some(1.0)), entry("user", bytes, Some(5.0)), twice];
         assert_eq!(alter(&mut node.connect().await, entries).await, [invalid, invalid, None, invalid]);
         node.stop().await;
+
         let node = Node::start(&dir, &[]).await;
         let described = node.connect().await.ask(1, &DescribeClientQuotasRequest::default()).await;
         let [only] = &described.entries.unwrap()[..] else { panic!("one entity has a quota") };
@@ -105,6 +106,7 @@ fn a_fetch_gets_one_batch_and_neither_pipelining_nor_a_new_connection_gets_more(
         for offset in 0..2 {
             client.send(12, &fetch_request("t", offset, 0)).await;
         }
+
         let fetched = client.receive::<FetchRequest>(12).await.unwrap();
         assert_eq!(fetched.responses[0].partitions[0].records.as_ref().unwrap().len(), records.len());
         assert!(fetched.throttle_time_ms > 30 * MINUTE_MS, "{}", fetched.throttle_time_ms);
@@ -157,6 +159,7 @@ fn mutations_beyond_the_quota_are_rejected_or_for_old_clients_delayed() {
                 (code, is_delayed)
             );
         }
+
         let delete =
             DeleteTopicsRequest::default().with_topic_names(vec![topic_name("a")]).with_timeout_ms(30_000);
         assert_eq!(node.connect().await.ask(5, &delete).await.responses[0].error_code, exceeded);

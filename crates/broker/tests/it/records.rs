@@ -129,6 +129,7 @@ fn a_compacted_topic_rejects_and_lists_records_without_a_key() {
             let keyed = build_batch(&records[..1], options).unwrap();
             assert_eq!(produce(&mut client, "compacted", keyed).await.error_code, 0);
         }
+
         // The list is limited. Otherwise a request of a few kilobytes could get a response of megabytes.
         let options = BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() };
         let answer =
@@ -215,6 +216,7 @@ fn a_batch_with_the_append_time_of_another_cluster_gets_create_time() {
                 (-1, -1),
                 "the append time is removed"
             );
+
             let answer = produce(&mut client, "stamped", relayed).await;
             let indexes: Vec<i32> = answer.record_errors.iter().map(|e| e.batch_index).collect();
             assert_eq!((answer.error_code, indexes), (INVALID_TIMESTAMP, vec![0, 1]), "{codec:?}");

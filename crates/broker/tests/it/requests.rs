@@ -54,6 +54,7 @@ fn the_responses_of_a_session_contain_only_changes() {
         assert_eq!(client.ask(12, &session(-7)).await.error_code, INVALID_FETCH_SESSION_EPOCH);
         assert_eq!(client.ask(12, &session(-1)).await.error_code, 0);
         assert_eq!(client.ask(12, &session(3)).await.error_code, FETCH_SESSION_ID_NOT_FOUND);
+
         let without = FetchRequest::default().with_session_epoch(1);
         assert_eq!(client.ask(12, &without).await.error_code, FETCH_SESSION_ID_NOT_FOUND);
         node.stop().await;
@@ -181,6 +182,7 @@ fn a_client_that_stops_within_a_large_request_is_disconnected_if_others_need_its
         stopping.send_bytes(whole.slice(..100)).await;
         clock::sleep(Duration::from_secs(6)).await;
         stopping.send_bytes(whole.slice(100..)).await;
+
         let answer = stopping.receive::<ProduceRequest>(9).await;
         assert!(answer.is_ok(), "no other request waited for its memory");
         stopping.send_bytes(whole.slice(..100)).await;

@@ -101,6 +101,7 @@ fn leaving_a_missing_group_returns_an_error_for_each_member() {
             (left.error_code, errors),
             (0, vec![("m1", UNKNOWN_MEMBER_ID), ("m2", UNKNOWN_MEMBER_ID)])
         );
+
         let left = client.ask(2, &leave.with_member_id(str_bytes("m1"))).await;
         assert_eq!(left.error_code, UNKNOWN_MEMBER_ID);
         node.stop().await;

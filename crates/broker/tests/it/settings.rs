@@ -75,6 +75,7 @@ fn alter_configs_replaces_all_settings() {
         assert_eq!(set(&mut client, TOPIC, "t", "cleanup.policy", "compact , delete").await, (0, None));
         assert_eq!(own(&mut client, "t").await["cleanup.policy"], "compact,delete");
         assert_eq!(replace(&mut client, TOPIC, "t", &[("retention.ms", Some(" 5 "))]).await, (0, None));
+
         let only = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         assert_eq!(own(&mut client, "t").await, only);
         let null = replace(&mut client, TOPIC, "t", &[("segment.ms", None)]).await;
@@ -97,6 +98,7 @@ fn a_setting_for_one_broker_overrides_that_for_all_and_survives_a_restart() {
         assert_eq!(set(&mut client, BROKER, "", "log.retention.ms", "7").await, (0, None));
         assert_eq!(set(&mut client, BROKER, "1", "log.retention.ms", "9").await, (0, None));
         node.stop().await;
+
         let node = Node::start(&path, &[]).await;
         let mut client = node.connect().await;
         let places = |all: Vec<DescribeConfigsResourceResult>, name: &str| {
@@ -107,6 +109,7 @@ fn a_setting_for_one_broker_overrides_that_for_all_and_survives_a_restart() {
         };
         let expected = [("9", 2), ("7", 3), ("168", 5)].map(|(value, source)| (value.to_owned(), source));
         assert_eq!(places(describe(&mut client, BROKER, "1").await, "log.retention.ms"), expected);
+
         let of_all = describe(&mut client, BROKER, "").await;
         assert_eq!(of_all.len(), 1);
         assert_eq!(places(of_all, "log.retention.ms"), expected[1..2]);
@@ -127,6 +130,7 @@ fn a_changed_setting_applies_to_existing_topics() {
         for topic in ["t", "other"] {
             client.create_topic(topic, 1, &[]).await;
         }
+
         let large = "v".repeat(1000);
         let request = |topic| produce_request(topic, 0, 1, batch(&[&large]));
         let is_rejected = async |client: &mut Client, topic| {
@@ -192,6 +196,7 @@ fn an_unsupported_setting_can_only_be_set_to_its_default() {
             let reason = "Cannot update these configs dynamically: [node.id]";
             assert_eq!(fixed, (INVALID_REQUEST, Some(reason.into())));
         }
+
         let above = set(&mut client, BROKER, "", "log.segment.bytes", "99999999999").await;
         assert!(above.1.unwrap().ends_with("1048576 to 2147483647"), "both bounds");
         assert_eq!(replace(&mut client, BROKER, "", &[("num.io.threads", Some("8"))]).await, (0, None));

@@ -146,6 +146,7 @@ fn offsets_of_each_version_are_unstable_until_their_transaction_ends() {
         }
         assert_eq!(producer.send(5, producer.offsets(100)).await, None);
         node.stop().await;
+
         let node = Node::start(&path, SETTINGS).await;
         producer.client = node.connect().await;
         assert_eq!((producer.fetch(true).await, producer.fetch(false).await), (None, Some(committed)));
@@ -164,6 +165,7 @@ fn offsets_outside_of_a_transaction_and_those_of_zombies_are_rejected() {
         producer.add_offsets().await;
         let of_no_group = producer.offsets(2).with_group_id(GroupId::default());
         assert_eq!(producer.send(3, of_no_group).await, Some(ErrorCode::InvalidGroupId));
+
         let of_no_member =
             producer.offsets(2).with_generation_id_or_member_epoch(3).with_member_id(str_bytes("gone"));
         assert_eq!(producer.send(3, of_no_member).await, Some(ErrorCode::IllegalGeneration));

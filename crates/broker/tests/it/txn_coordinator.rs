@@ -124,6 +124,7 @@ fn an_open_transaction_survives_a_restart_and_ends_without_its_deleted_topic() {
             assert_eq!(session.add(topic, &[1]).await, None);
         }
         node.stop().await;
+
         let node = Node::start(&path, &[]).await;
         session.client = node.connect().await;
         assert_eq!(session.reaches("Ongoing").await.topics.len(), 2);
@@ -199,6 +200,7 @@ fn the_topic_syncs_whatever_the_defaults_are_and_whoever_has_created_it() {
                     .create_topic("__transaction_state", 1, &[("cleanup.policy", "compact")])
                     .await;
             }
+
             let mut session = Session::start(&node, "p").await;
             let resource = DescribeConfigsResource::default()
                 .with_resource_type(2)
@@ -228,6 +230,7 @@ fn transactions_wait_for_their_feature_level() {
         let found = client.ask(3, &find_request("p")).await;
         assert_eq!(found.error_code, ErrorCode::UnsupportedVersion.code());
         assert!(found.error_message.unwrap().contains("norn cluster upgrade"));
+
         let named = ApiVersionsRequest::default()
             .with_client_software_name(str_bytes("t"))
             .with_client_software_version(str_bytes("1"));
@@ -245,6 +248,7 @@ fn transactions_wait_for_their_feature_level() {
         let raise =
             UpdateFeaturesRequest::default().with_feature_updates(vec![update]).with_timeout_ms(60_000);
         assert_eq!(client.ask(1, &raise).await.error_code, 0);
+
         let after = client.ask(4, &named).await;
         assert_eq!((version(&before), version(&after)), (None, Some(2)));
         assert!(after.finalized_features_epoch > before.finalized_features_epoch);

@@ -129,6 +129,7 @@ mod tests {
         for upgrade_type in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
             assert_eq!(check_one(METADATA_VERSION, 25, upgrade_type), Ok(()));
         }
+
         let rejected = |level, upgrade_type| check_one(METADATA_VERSION, level, upgrade_type).unwrap_err();
         let prefix = "Invalid update version";
         assert_eq!(

@@ -79,6 +79,7 @@ mod tests {
         assert_eq!(check(&[]), Ok(()));
         assert_eq!(check(&[("user", 0, Some("a")), ("client-id", 1, None)]), Ok(()));
         assert_eq!(check(&[("ip", 2, None)]), Ok(()));
+
         let invalid = |text: &str| Err((ErrorCode::InvalidRequest, text.to_owned()));
         assert_eq!(check(&[("", 0, None)]), invalid("Invalid empty entity type."));
         assert_eq!(

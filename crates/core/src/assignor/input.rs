@@ -48,6 +48,7 @@ impl Subscriptions {
             classes: vec![],
         };
         let mut by_topics: BTreeMap<&BTreeSet<TopicId>, usize> = BTreeMap::new();
+
         // Members that share one set are recognised without comparing its topics.
         let mut by_address: BTreeMap<*const BTreeSet<TopicId>, usize> = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {

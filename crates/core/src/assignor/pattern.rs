@@ -34,6 +34,7 @@ impl Pattern {
         if text.len() > LEN_MAX {
             return Err(PatternError::TooLong { len: text.len() });
         }
+
         let build = |source: &str| {
             let regex = RegexBuilder::new(source).size_limit(COMPILED_BYTES_MAX).build();
             regex.map_err(|error| PatternError::Invalid { text: text.to_owned(), reason: error.to_string() })

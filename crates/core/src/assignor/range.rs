@@ -12,6 +12,7 @@ pub(super) fn assign(members: &[Member<'_>], subscriptions: &Subscriptions) -> V
     for (rank, member) in order.iter().enumerate() {
         ranks_of_class[subscriptions.class_of[*member] as usize].push(rank);
     }
+
     let mut targets = vec![Assignment::new(); members.len()];
     for topic in subscriptions.topics.iter().filter(|topic| topic.subscribers > 0) {
         let count = topic.partitions as usize;

@@ -52,6 +52,7 @@ impl Group {
         });
         let targets = assignor.assign(&members.collect::<Vec<_>>(), &self.partitions);
         assert_eq!(targets.len(), self.members.len());
+
         let mut assigned = vec![];
         let mut moved = 0;
         for (member, target) in self.members.iter_mut().zip(targets) {
@@ -61,6 +62,7 @@ impl Group {
             member.target = target;
         }
         assigned.sort_unstable();
+
         let subscribed = self
             .partitions
             .iter()
@@ -126,6 +128,7 @@ proptest! {
                 member.target.entry(id).or_default().insert(PartitionIndex(index));
             }
         }
+
         let total = counts.iter().sum::<u32>() as usize;
         let mut before = group.loads();
         before.sort_unstable_by(|one, other| other.cmp(one));

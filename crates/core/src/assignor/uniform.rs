@@ -34,6 +34,7 @@ pub(super) fn assign(members: &[Member<'_>], subscriptions: &Subscriptions) -> V
             break;
         }
     }
+
     let assignment = |partitions: Vec<Partition>| {
         let mut assignment = Assignment::new();
         for Partition { index, topic } in partitions {
@@ -65,6 +66,7 @@ fn keep(members: &[Member<'_>], subscriptions: &Subscriptions) -> (Vec<Vec<Parti
         kept.sort_unstable();
         held.push(kept);
     }
+
     let mut free = vec![];
     for (topic, is_free) in is_free.iter().enumerate() {
         let indexes = (0..).zip(is_free).filter(|(_, is_free)| **is_free);
@@ -92,6 +94,7 @@ fn balance(held: &mut [Vec<Partition>], loads: &mut Loads<'_>) -> bool {
         }
         givers.push((loads.of_member[giver], giver));
     }
+
     let has_moved = received.iter().any(|partitions| !partitions.is_empty());
     for (held, received) in held.iter_mut().zip(received) {
         held.reverse();

@@ -237,6 +237,7 @@ mod tests {
         let work = |log, now| survey(&log, &RULES, Millis(now)).plan.map(|plan| plan.work);
         let times = [(Offset(30), 1000)];
         assert_eq!(work(passed, 1000), Some(Work::Note(times.to_vec())));
+
         let noted = LogFacts { passed: &times, ..passed };
         let first_dirty = Offset(30);
         let dirty_end = Offset(30);

@@ -58,6 +58,7 @@ impl Filter {
             let records_kept = kept.as_ref().map_or(0, |kept| kept.header.record_count);
             self.filtered.records_read += header.record_count as u64;
             self.filtered.records_removed += (header.record_count - records_kept) as u64;
+
             let first = header.base_offset;
             let next = header.next_offset();
             let epoch = header.leader_epoch;

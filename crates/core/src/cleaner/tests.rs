@@ -123,6 +123,7 @@ impl Log {
         let end = mapper.end();
         let mut filter = Filter::new(mapper, self.cleaned);
         assert!(end > self.cleaned || end == self.end(), "each pass makes progress");
+
         let rest = self.batches.split_off(count.min(self.batches.len()));
         self.batches = filter.clean(std::mem::take(&mut self.batches)).unwrap();
         self.batches.extend(filter.end_segment());
@@ -187,6 +188,7 @@ proptest! {
         }
         log.aborted = Aborted::default();
         prop_assert_eq!(log.records().len(), written.table().len());
+
         let headers: Vec<_> = log.batches.iter().map(|batch| batch.header).collect();
         prop_assert!(headers.iter().all(|header| header.is_control() || !header.is_transactional()));
         prop_assert!(headers.iter().all(|header| !header.producer_id.is_some() || live.contains(&header.producer_id)));

@@ -48,6 +48,7 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
     let image = draft.image();
     image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
     acls.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+
     // A mirror's copy becomes a local ACL, which stays when the source removes it.
     let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
     let mut records: Vec<_> =
@@ -76,6 +77,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
             results.push(Err(ControllerError::from(AclError::NotFound).into()));
         }
     }
+
     let records: Vec<Record> =
         existing.into_iter().map(|acl| Record::Acl { acl, is_removed: true }).collect();
     draft.write(&records)?;

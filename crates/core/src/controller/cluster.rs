@@ -218,12 +218,14 @@ fn assign_directory(
     if !image.broker(node).is_some_and(|broker| broker.directories.contains(&directory)) {
         return Err(ControllerError::UnknownDirectory { node, directory });
     }
+
     let before = partition(image, topic, index)?.directory_on(node);
     let before = before.ok_or(ControllerError::NotReplica { node })?;
     if before == directory {
         return Ok(());
     }
     draft.write_splitting(&Record::ReplicaDirectory { topic, index, node, directory });
+
     // The partition may have no leader because the former directory is missing.
     let image = draft.image();
     let elected =
@@ -258,6 +260,7 @@ fn without_ineligible(
     if leaving.is_empty() {
         return None;
     }
+
     // The last member cannot leave: rather the leader, if it serves while it shuts down.
     leaving.sort_by_key(|node| (serves(*node), *node == leader));
     let next = leaving.into_iter().fold(partition.clone(), |next, node| next.without(node));

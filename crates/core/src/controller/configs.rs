@@ -132,6 +132,7 @@ pub(super) fn alter_configs(
             clear_eligible(draft, target);
             concerns_moves = true;
         }
+
         let switched_off = tiers::switch_off(draft.image(), target, &changes);
         let records: Vec<Record> = changes
             .into_iter()
@@ -372,6 +373,7 @@ fn changes(
             changes.extend(present.get(&name).map(|_| ConfigChange { name, value: None }));
             continue;
         }
+
         let def = table.get(&name)?;
         let Some(value) = &edit.value else { return Err(ControllerError::NullEdit { name }) };
         let change = match edit.op {

@@ -12,6 +12,7 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
         Ok(std::slice::from_ref(record)),
         "all nodes read what the controller applies"
     );
+
     let former = |topic, index| image.topic(topic).and_then(|topic| topic.partition(index));
     match record {
         Record::Partition { partition, .. } => assert_partition(partition),

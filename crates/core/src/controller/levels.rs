@@ -80,6 +80,7 @@ impl Request {
         if matches!(self, Request::AlterPartitions { .. }) {
             return FeatureLevel::GROUPS;
         }
+
         let is_of_group = |edits: &ResourceEdits| matches!(edits.target, ConfigTarget::Group(_));
         if matches!(self, Request::AlterConfigs { resources, .. } if resources.iter().any(is_of_group)) {
             return FeatureLevel::GROUPS;
@@ -94,6 +95,7 @@ impl Request {
         ) {
             return FeatureLevel::SECURITY;
         }
+
         let is_first = matches!(
             self,
             Request::FormCluster { .. }

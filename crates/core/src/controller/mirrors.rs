@@ -143,6 +143,7 @@ fn create(draft: &mut Draft<'_>, mirror: Mirror, replace: bool) -> Result<(), Co
         }
         None => defined(mirror),
     }];
+
     // A producer that moves without a restart keeps its id of the source, which no producer here may get.
     if image.next_producer_id().0 < PRODUCER_ID_STEP {
         let next = ProducerId(steps * PRODUCER_ID_STEP);
@@ -163,6 +164,7 @@ fn delete(draft: &mut Draft<'_>, name: String) -> Result<(), ControllerError> {
     if let Some((topic, _)) = topics.iter().find(|(topic, _)| topic.mirrored().is_some()) {
         return Err(MirrorError::HasTopics { name, first: topic.name.to_string() }.into());
     }
+
     let topics = topics.iter().map(|(topic, _)| MirrorRecord::Topic { id: topic.id, origin: None });
     let acls = image.acls_of_mirror(&name).map(|acl| MirrorRecord::Acl { acl: acl.clone(), mirror: None });
     let mut records: Vec<_> = acls.chain(topics).collect();
@@ -208,6 +210,7 @@ fn change_topic(
                 unreachable!("a creation has a result for each topic")
             };
             created.remove(0)?;
+
             let origin = Mirrored {
                 mirror: mirror.to_owned(),
                 source_id,
@@ -289,6 +292,7 @@ fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Re
         if !is_forced && copying(image, id).is_none_or(|(topic, _)| leader_epochs(topic) != measured_in) {
             return Err(MirrorError::Changed.into());
         }
+
         let Some(topic) = image.topic(id).filter(|_| seen.insert(id)) else { continue };
         let Some(origin) = topic.mirrored() else { continue };
         // The offsets of a halted topic say nothing about those of the source.

@@ -71,6 +71,7 @@ impl Meter<'_> {
             self.delay = debt + SESSION_TICK;
             return Err(ControllerError::MutationQuota);
         }
+
         let before = draft.image().partition_totals().all;
         let decided = decide(draft);
         let partitions = before.abs_diff(draft.image().partition_totals().all);

@@ -87,10 +87,12 @@ impl Placement {
         if !self.brokers.values().any(|load| load.active) {
             return Err(ControllerError::NoActiveBroker { factor });
         }
+
         let mut scratch = self.clone();
         for (_, partition) in grown.into_iter().flat_map(Topic::partitions) {
             scratch.count_for_topic(&partition.replicas);
         }
+
         let mut assigned: Vec<_> = (0..partitions).map(|_| scratch.next(factor)).collect();
         // Without racks, slightly unequal shares serve to even out the totals of the brokers.
         let totals = || self.active().map(|(_, load)| load.replicas.all);

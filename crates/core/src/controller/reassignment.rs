@@ -94,6 +94,7 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
     if target.is_empty() {
         return Err(ReassignmentError::NoReplicas.into());
     }
+
     let mut sorted = target.to_vec();
     sorted.sort_unstable();
     let mut before = None;

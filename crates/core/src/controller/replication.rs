@@ -32,14 +32,17 @@ pub(super) fn alter_partition(
     if partition.partition_epoch != partition_epoch {
         return Err(ControllerError::StalePartitionEpoch { current: partition.partition_epoch });
     }
+
     let members: BTreeSet<_> = isr.iter().map(|(node, _)| *node).collect();
     if let Some(next) = handed_over(image, topic, partition, &members) {
         return change(draft, topic, index, next);
     }
+
     let led = partition.leader.is_some_and(|leader| members.contains(&leader));
     if !led || members.iter().any(|node| !partition.replicas.contains(node)) {
         return Err(ControllerError::InvalidIsr);
     }
+
     let joiners = isr.iter().filter(|(node, epoch)| *epoch != KNOWN_MEMBER || !partition.isr.contains(node));
     for (node, epoch) in joiners {
         if image.broker_in(*node, *epoch).is_err() || !image.is_eligible(partition, *node) {

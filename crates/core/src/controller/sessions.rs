@@ -296,6 +296,7 @@ impl Leadership {
         let broker_epoch = present.epoch;
         let incarnation = present.incarnation;
         let Some(session) = self.sessions.of(node, broker_epoch) else { return false };
+
         // The newest one counts; the sender of an earlier one may retry.
         match session.successor.replace(asked.clone()) {
             Some(Asked { ticket, .. }) => actions.push(Action::NotController { ticket }),

@@ -94,6 +94,7 @@ fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
     if present == Some(tier) {
         return Ok(());
     }
+
     let mut records = vec![Record::Tier { topic: topic.id, index, tier }];
     if let TierChange::Found { is_continued, .. } = asked.change {
         // The lost commits may have later epochs than this metadata knows, and records that no replica here has.

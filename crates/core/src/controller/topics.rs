@@ -122,6 +122,7 @@ fn create_topic(
     let assignments = assignments(config, image, placement, asked)?;
     bounds::check_topic(image, &asked.name, &assignments, &configs)?;
     check_capacity(image, capacity, &assignments)?;
+
     let mut records = vec![Record::Topic { id: asked.id, name: TopicName::from(asked.name.as_str()) }];
     let mut placed = placement.clone();
     records.extend(new_partitions(image, asked.id, 0, &assignments, &mut placed));
@@ -167,6 +168,7 @@ fn assignments(
         bounded(placement, asked.assignments.len())?;
         return by_hand(image, asked);
     }
+
     let partitions = match asked.partitions {
         -1 => config.num_partitions,
         count => count,
@@ -284,11 +286,13 @@ fn by_hand(image: &Image, asked: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, Co
     if asked.partitions != -1 {
         return Err(ControllerError::CountBesideAssignment { field: "numPartitions" });
     }
+
     let by_index: BTreeMap<_, _> = asked.assignments.iter().map(|(index, nodes)| (*index, nodes)).collect();
     let consecutive = by_index.keys().zip(0..).all(|(index, expected)| index.0 == expected);
     if by_index.len() < asked.assignments.len() || !consecutive {
         return Err(ControllerError::PartitionsNotConsecutive);
     }
+
     let assignments: Vec<_> = by_index.into_values().cloned().collect();
     let factor = assignments.first().map_or(0, Vec::len);
     check_replicas(image, &assignments, 0, factor)?;
@@ -364,6 +368,7 @@ pub(super) fn grow(
         ControllerError::NoIncrease { name: asked.name.clone(), current, asked: asked.total }
     })?;
     bounded(placement, added)?;
+
     let factor = topic.replication_factor();
     let assignments = match &asked.assignments {
         Some(assigned) if assigned.len() != added => {
@@ -380,6 +385,7 @@ pub(super) fn grow(
     }
     bounds::check_partitions(image, &assignments)?;
     check_capacity(image, capacity, &assignments)?;
+
     let mut placed = placement.clone();
     let mut records: Vec<_> =
         new_partitions(image, topic.id, first, &assignments, &mut placed).into_iter().collect();

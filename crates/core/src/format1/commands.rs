@@ -144,6 +144,7 @@ fn set_configs(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), C
     if matches!(resource, ConfigResource::Topic(id) if !metadata.topics.contains_key(&id)) {
         return Ok(());
     }
+
     let configs = metadata.configs.entry(resource).or_default();
     let is_current = |change: &Change| {
         change.expected.as_ref().is_none_or(|expected| expected.as_ref() == configs.get(&change.name))

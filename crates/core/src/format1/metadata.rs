@@ -103,6 +103,7 @@ impl Metadata {
                 next: ProducerId(self.next_producer_id),
             },
         ];
+
         // A log that is not found may be on a disk that is not mounted. An empty one must not take its place.
         let elsewhere = self.missing_directory(node).unwrap_or_default();
         for (id, topic) in &self.topics {

@@ -241,6 +241,7 @@ impl StepContext<'_> {
         if let Some(group) = vacant.and_then(|group_id| groups.get_mut(&group_id)) {
             group.set_dead(false);
         }
+
         let expires = expires || self.cleanup.pass.as_ref().is_some_and(|pass| pass.expires);
         self.cleanup.pass = Some(Pass { expires, progress: Progress::Start });
         let delay = if self.cleanup.shrink_batches(records, error) { Duration::ZERO } else { RETRY };
@@ -297,6 +298,7 @@ impl StepContext<'_> {
             }
             batch.push(&group, partition);
         }
+
         let mut records = batch.records;
         if is_last {
             records.extend(groups.get(&group).into_iter().flat_map(Group::tombstones));

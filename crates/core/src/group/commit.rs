@@ -25,6 +25,7 @@ impl StepContext<'_> {
             let response = OffsetsResponse::of_commit(&request, error);
             return self.reply(slot, Response::CommitOffsets(response));
         }
+
         // An explicit retention (OffsetCommit 2 to 4) counts from now.
         let expires_at = request.retention_ms.map(|ms| Millis(self.wall.0.saturating_add(ms)));
         let mut records = Vec::new();
@@ -50,6 +51,7 @@ impl StepContext<'_> {
             }
             response.topics.push((topic.topic, outcomes));
         }
+
         let response = Response::CommitOffsets(response);
         if records.is_empty() {
             self.reply(slot, response);
@@ -100,6 +102,7 @@ impl StepContext<'_> {
         if request.group_id.len() > NAME_LEN_MAX {
             return Err(ErrorCode::InvalidGroupId);
         }
+
         let Some(group) = groups.get(&request.group_id) else {
             // A consumer that assigns its own partitions creates the group with its first commit.
             return match request.generation {
@@ -114,6 +117,7 @@ impl StepContext<'_> {
             Group::Share(_) => return Err(ErrorCode::GroupIdNotFound),
         };
         group.validate_commit(request)?;
+
         // A producer sends the offsets of a transaction, so they do not show that the member is alive.
         if request.transaction.is_none() && (group.is_stable() || group.is_preparing()) {
             group.keep_session(&request.member_id, self);
@@ -135,6 +139,7 @@ impl StepContext<'_> {
         if matches!(group, Group::Classic(group) if !group.is_empty() && !group.uses_consumer_protocol()) {
             return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::NonEmptyGroup)));
         }
+
         let mut records = Vec::new();
         let mut outcome = |topic: &Arc<str>, partition: PartitionIndex| {
             let error = group.is_subscribed_to(topic).then_some(ErrorCode::GroupSubscribedToTopic);

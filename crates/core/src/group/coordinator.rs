@@ -147,10 +147,12 @@ fn join(groups: &mut Groups, slot: Slot, request: JoinRequest, ctx: &mut StepCon
     if let Err(error) = validate_join(&request, ctx.config) {
         return ctx.reject_join(slot, request.member_id, error);
     }
+
     let group_id = request.group_id.clone();
     if request.member_id.is_empty() {
         groups.ensure(&group_id);
     }
+
     let group = match groups.get_mut(&group_id) {
         Some(Group::Classic(group)) => group,
         Some(Group::Consumer(group)) => return group.classic_join(slot, request, ctx),
@@ -173,12 +175,14 @@ fn validate_join(request: &JoinRequest, config: &GroupConfig) -> Result<(), Erro
     if !valid_session.contains(&request.session_timeout_ms) {
         return Err(ErrorCode::InvalidSessionTimeout);
     }
+
     let names = [&request.client_id, &request.client_host, &request.protocol_type];
     let names = names.into_iter().chain(&request.instance_id);
     let names = names.chain(request.protocols.iter().map(|protocol| &protocol.name));
     if names.into_iter().any(|name| name.len() > NAME_LEN_MAX) {
         return Err(ErrorCode::InvalidRequest);
     }
+
     // The group's record, which has one of them for each member, could not be written.
     if request.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
         return Err(ErrorCode::InvalidRequest);

@@ -64,18 +64,21 @@ impl StepContext<'_> {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         self.validate_partition(&topic.topic, commit)?;
+
         let stored = self.offsets.get(id, &key.0, key.1).filter(|value| value.is_of(Some(topic.topic_id)));
         match stored.map(|_| self.offsets.mark(id, &key)) {
             Some(None) => return Err(CopyRequest::COMMITTED_HERE),
             Some(Some(mark)) if mark > request.mark => return Err(CopyRequest::OUTDATED),
             _ => {}
         }
+
         // Either may become a commit of a consumer here.
         let is_pending =
             !self.offsets.in_flight(id, &key).is_empty() || !self.offsets.pending.of_key(id, &key).is_empty();
         if is_pending || group.is_some_and(Group::is_dead) {
             return Err(ErrorCode::UnstableOffsetCommit);
         }
+
         let metadata = commit.metadata.as_deref().unwrap_or_default();
         let same = stored.filter(|value| value.offset == commit.offset && &*value.metadata == metadata);
         if group.is_some_and(|group| !group.is_empty()) {

@@ -154,6 +154,7 @@ impl ClassicGroup {
         };
         request.member_id = new_id.clone();
         self.await_rebalance(slot, request, ctx);
+
         let session_timeout = self.members.get(&new_id).expect("just renamed").session_timeout();
         ctx.set_session(&self.id, &new_id, session_timeout);
         match &self.state {
@@ -207,11 +208,13 @@ impl ClassicGroup {
         if result.is_err() {
             ctx.appends.rebase_replacements(&replaced);
         }
+
         let Some(member) = self.members.get_mut(&replaced.new_id) else { return };
         // A rebalance that has begun meanwhile answers the join itself.
         if self.state != State::Stable || self.generation != replaced.generation {
             return;
         }
+
         // In a Stable group, a member's join is only pending because of this record.
         let pending = member.awaiting_join.take();
         let session_timeout = member.session_timeout();

@@ -46,6 +46,7 @@ impl ClassicGroup {
         if request.generation != self.generation {
             return Err(ErrorCode::IllegalGeneration);
         }
+
         let differs = |asked: &Option<Arc<str>>, ours: &Option<Arc<str>>| {
             asked.is_some() && ours.is_some() && asked != ours
         };
@@ -138,6 +139,7 @@ impl ClassicGroup {
                 member.assignment = assignment;
             }
         }
+
         let waiting = |member: &mut Member| {
             member.awaiting_sync.take().map(|slot| (member.id.clone(), member.session_timeout(), slot))
         };

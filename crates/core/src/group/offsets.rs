@@ -283,6 +283,7 @@ mod tests {
         let second = [record(4), record(4)];
         offsets.begin(AppendToken(1), &first, false);
         offsets.begin(AppendToken(2), &second, false);
+
         let under_way = |offsets: &Offsets| -> Vec<Option<TopicId>> {
             offsets.in_flight(&group, &partition).iter().map(|one| one.topic_id).collect()
         };

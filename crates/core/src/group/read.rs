@@ -168,6 +168,7 @@ impl Coordinator {
             if !value.is_of(id.1) {
                 continue;
             }
+
             let fetched = if require_stable && self.offsets.is_unstable(group_id, key, id.1) {
                 FetchedOffset::unstable(*partition)
             } else {

@@ -26,6 +26,7 @@ impl Reload for Coordinator {
         } = self;
         let mut loader = Loader::new(config.clone());
         replay(log, |header, record| loader.replay(header, record))?;
+
         let loaded = loader.finish_loading(now, Millis(0));
         offsets.compare(&loaded.offsets)?;
         let mut all = groups.starting_at(Bound::Unbounded).chain(loaded.groups.starting_at(Bound::Unbounded));

@@ -42,6 +42,7 @@ impl TopicShapes {
         for topic in &delta.deleted {
             self.shapes.remove(&topic.name);
         }
+
         let mut has_changed = has_deletions || changes_access;
         for topic in delta.changed.iter().map(|changed| &changed.topic) {
             let shape = (topic.id, topic.partition_count());

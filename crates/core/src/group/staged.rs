@@ -148,6 +148,7 @@ impl<S: Replay> Staged<S> {
         if self.in_flight.is_some() || self.queue.is_empty() {
             return;
         }
+
         let mut records = Vec::new();
         let mut changes = 0;
         let mut bytes = 0;

@@ -352,6 +352,7 @@ impl ClassicGroup {
             self.static_members.values().all(|id| self.members.contains(id)),
             "an instance id names a member: {self:?}"
         );
+
         let protocol = self.protocol.as_deref().unwrap_or_default();
         let value = |member: &Member| MemberValue {
             member_id: member.id.clone(),

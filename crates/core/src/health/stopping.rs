@@ -50,6 +50,7 @@ pub fn obstacles(
             }
         }
     }
+
     let of_partitions = [
         (behind, false, "too few other replicas are in sync and reachable for"),
         (too_few, true, "the replication factor leaves no leader or fewer than min.insync.replicas for"),

@@ -75,6 +75,7 @@ impl ConfigLayers<'_> {
                 layer.get(name).map(|value| SetAt { name, value: scaled(value, factor), source })
             })
         });
+
         // Kafka names the default of a topic's setting after the broker's setting that gives it.
         let named = broker_names(def).next().map_or(def.name, |(name, _)| name);
         let default = def.default.map(|value| SetAt {

@@ -111,6 +111,7 @@ impl GroupDefaults {
             let allowed = "earliest, latest, or by_duration:PnDTnHnMn.nS".to_owned();
             return invalid(&OFFSET_RESET, value.clone(), allowed);
         }
+
         let bounds = self.bounds();
         let numbers = self.numbers(Some(after));
         for (session, heartbeat) in [(0, 1), (2, 3)] {

@@ -92,6 +92,7 @@ impl Partition {
         }
         self.removing().next()?;
         let Some(leader) = self.leader else { return Some(MoveWait::Leader) };
+
         // The move must not leave fewer copies than the partition has without it (KAFKA-15665). It does not wait for a dead
         // replica that stays, if there are enough without that one (KAFKA-19975).
         let in_sync = |nodes: &[NodeId]| nodes.iter().filter(|node| self.isr.contains(node)).count();

@@ -98,6 +98,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         next: image.next_producer_id,
     };
     let brokers: Vec<Record> = image.registrations().cloned().map(Record::RegisterBroker).collect();
+
     // A cluster that has never changed its nodes may be at a level without this record.
     let node_changes = Some(image.node_changes()).filter(|changes| **changes != NodeChanges::default());
     let node_changes = node_changes.cloned().map(Record::NodeChanges);
@@ -263,6 +264,7 @@ mod tests {
             let response = Bytes::from_static(b"outcome");
             records.push(Record::RequestOutcome { request, lowest_unanswered: 0, response });
         }
+
         let mut state = State::new();
         state.apply(1, &Batch { records }).unwrap();
         state

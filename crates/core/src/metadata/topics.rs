@@ -136,6 +136,7 @@ impl TopicsImage {
         if self.by_id.contains_key(&id) || self.by_name(name).is_some() || self.colliding(name).is_some() {
             return Err("two topics of one name");
         }
+
         let topic = Topic {
             name: name.clone(),
             id,

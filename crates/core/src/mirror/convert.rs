@@ -147,10 +147,12 @@ fn add(
     let base = header.base_offset;
     let next = header.next_offset();
     validate(&batch)?;
+
     // Norn may repeat the last offset of a compacted log as a marker of no producer.
     if next == at.end && header.is_control() && !header.producer_id.is_some() {
         return Ok(());
     }
+
     // Cleaners merge empty batches, and a log may start within a batch. Nothing else moves a batch's bounds.
     let may_overlap = at.end == out.first && (header.is_empty() || at.epoch == LeaderEpoch::NONE);
     if next <= at.end || next > fetched.last_stable || (base < at.end && !may_overlap) {
@@ -160,6 +162,7 @@ fn add(
     if out.is_full() {
         return Ok(());
     }
+
     // No CRC covers the epoch either, and a wrong one would look like a divergence.
     let is_plausible = (at.epoch..=fetched.leader_epoch).contains(&header.leader_epoch);
     let epoch = if is_plausible { header.leader_epoch } else { LeaderEpoch::NONE };
@@ -276,6 +279,7 @@ impl Output {
         if self.open.batches == RUN_BATCHES || self.open.bytes.len() + batch.bytes.len() > RUN_BYTES {
             self.close_run();
         }
+
         let open = &mut self.open;
         if open.batches == 0 {
             open.first = self.next.end;

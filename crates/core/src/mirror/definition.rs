@@ -86,6 +86,7 @@ impl Selection {
         if !begins_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_name_char) {
             return Err(MirrorError::Name);
         }
+
         // This also keeps `user:password@host` out of the metadata and the log.
         let is_address_char = |c: char| is_name_char(c) || ":,/[]% ".contains(c);
         let is_valid = |from: &String| {

@@ -138,10 +138,12 @@ impl Tracker {
                 reading.ends.len()
             ));
         }
+
         let mut ends = vec![];
         for (index, (end, copied)) in reading.ends.iter().zip(copied).enumerate() {
             ends.push(equal_end(*end, copied.as_ref()).map_err(|wait| format!("partition {index} {wait}"))?);
         }
+
         let unchanged = began.saturating_duration_since(*since);
         if unchanged < quiet {
             return Err(format!(
@@ -149,6 +151,7 @@ impl Tracker {
                 quiet.as_secs()
             ));
         }
+
         // Equal ends do not prove equal records. A fetch from the source's present leader does.
         match copied.iter().flatten().position(|it| it.since_fetch.is_none_or(|time| time > unchanged)) {
             Some(index) => {

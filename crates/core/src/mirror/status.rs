@@ -108,6 +108,7 @@ fn describe_topic(
             None => lag = None,
         }
     }
+
     let name = topic.name.to_string();
     let halt = origin.halt().map(str::to_owned);
     TopicStatus { name, state, partitions: topic.partitions().len(), lag, behind, halt }

@@ -159,6 +159,7 @@ pub fn changes(
     };
     let mut configs = configs.cloned().unwrap_or_default();
     configs.retain(|name, value| topic.configs.get(name) != Some(value));
+
     let configure = (!configs.is_empty()).then_some(TopicChange::Configure { id: topic.id, configs });
     let grow = (partitions > topic.partition_count())
         .then_some(TopicChange::Grow { id: topic.id, total: partitions });

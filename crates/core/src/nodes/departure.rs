@@ -56,6 +56,7 @@ pub fn check_removal(
     if !plan.stranded.is_empty() {
         return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan).join("; ") });
     }
+
     let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
     let before = tolerated(staying.len() + 1);
     let after = tolerated(staying.len());

@@ -79,6 +79,7 @@ impl Layout {
                 }
             }
         }
+
         let mut partitions = vec![];
         for topic in image.topics() {
             let min_isr = image.min_insync_replicas_of(topic.id);

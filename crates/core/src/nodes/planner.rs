@@ -116,6 +116,7 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
         even_out(&mut loads, &mut after, |count| count.all, move_replica);
         even_out(&mut loads, &mut after, |count| count.preferred, move_leader);
     }
+
     let changed = before.into_iter().zip(after).filter(|(before, after)| before.replicas != after.replicas);
     let planned = |(before, after): (&Placed, Placed)| PlannedMove {
         topic: before.topic,
@@ -155,6 +156,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
             }
         }
     }
+
     // The leader changes anyway, so the choice costs nothing.
     if partition.replicas.first().copied() != first {
         let places =

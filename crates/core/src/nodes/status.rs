@@ -78,6 +78,7 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
     {
         *leaders.entry(leader).or_default() += 1;
     }
+
     let mut ids: BTreeSet<NodeId> = image.registrations().map(|broker| broker.node).collect();
     ids.extend(roster.members.iter().copied().chain(image.node_changes().leaving().map(|(node, _)| node)));
     let status = |id: NodeId| {

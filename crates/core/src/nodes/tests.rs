@@ -43,6 +43,7 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
         let partition = partition.unwrap();
         assert_eq!(partition.replicas, planned.from);
         assert_eq!(planned.to.iter().collect::<BTreeSet<_>>().len(), planned.to.len(), "{planned:?}");
+
         let factor = layout.factors.get(&planned.topic).copied().unwrap_or(0).max(planned.from.len());
         assert!((planned.from.len()..=factor).contains(&planned.to.len()), "{planned:?}");
         for node in planned.added() {
@@ -103,6 +104,7 @@ fn cost(layout: &Layout) -> [usize; 5] {
         }
         pairs += racks.values().map(|count| count * (count - 1) / 2).sum::<usize>();
     }
+
     let spaces = layout.hosts.values().filter_map(|host| host.space);
     let excess: u64 = spaces.map(|space| (space.total - space.free).saturating_sub(DISK / 100 * 85)).sum();
     let squares = |places| counts(layout, places, |_| true).iter().map(|count| count * count).sum();

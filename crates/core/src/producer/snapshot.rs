@@ -137,6 +137,7 @@ impl ProducerFields {
         if batches.len() > BATCHES_KEPT {
             return Err(SnapshotError::Inconsistent("a producer has too many batches"));
         }
+
         let epoch = i16::try_from(self.epoch).map(ProducerEpoch);
         let epoch = epoch.map_err(|_| SnapshotError::Inconsistent("a producer epoch is out of bounds"))?;
         let appended_at = Millis(self.appended_at);
@@ -182,6 +183,7 @@ impl ProducerTable {
         if fields.encoded_len() != body.len() {
             return Err(SnapshotError::UnknownFields);
         }
+
         let end = Offset(fields.end);
         let producers = fields.producers.into_iter().map(|producer| producer.into_entry(end));
         let producers = producers.collect::<Result<BTreeMap<_, _>, _>>()?;

@@ -113,6 +113,7 @@ impl ProducerTable {
         if batch.base_sequence < Sequence(0) || batch.producer_epoch.0 < 0 {
             return Verdict::Rejected(ErrorCode::InvalidRecord);
         }
+
         let Some(entry) = self.producers.get(&batch.producer_id) else {
             // The producer has expired, or its records were deleted: it may continue with any sequence (KIP-360).
             return Verdict::New;
@@ -120,6 +121,7 @@ impl ProducerTable {
         if batch.producer_epoch < entry.epoch {
             return Verdict::Rejected(ErrorCode::InvalidProducerEpoch);
         }
+
         let expected = if batch.producer_epoch > entry.epoch {
             Sequence(0)
         } else {

@@ -54,6 +54,7 @@ fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and
         }
         assert_eq!(late, leader, "from {start}");
     }
+
     let mut rebuilt = ProducerTable::new();
     assert!(rebuilt.keep_earlier(leader.clone(), leader.end()));
     assert_eq!(rebuilt, leader);
@@ -140,6 +141,7 @@ fn after_corrupt_batches_a_gap_in_the_sequence_is_accepted_once() {
     let mut table = ProducerTable::decode(&table.encode()).unwrap();
     let end = table.end();
     assert!(matches!(table.check(&batch(1, 3, 2, 2), end), Verdict::Duplicate { first: Offset(2), .. }));
+
     let rejected = |code| Verdict::Rejected(code);
     assert_eq!(table.check(&batch(1, 3, 1, 1), end), rejected(ErrorCode::OutOfOrderSequenceNumber));
     assert_eq!(table.check(&batch(1, 2, 9, 1), end), rejected(ErrorCode::InvalidProducerEpoch));
@@ -171,6 +173,7 @@ fn restored_batches_are_known_as_if_they_had_never_been_corrupt() {
                 table.visit(header, NOW)
             }
         }
+
         // A batch may also be reported that the table knows.
         for n in (0..log.len()).rev().filter(|n| is_corrupt(*n) || n % 3 == 0) {
             table.restore(&log[n], NOW);
@@ -257,6 +260,7 @@ impl Model {
                 _ => Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber),
             };
         }
+
         let window = own.iter().rev().take(BATCHES_KEPT);
         for kept in window.take_while(|kept| kept.producer_epoch == sent.producer_epoch) {
             if (kept.base_sequence, kept.record_count) == (sent.base_sequence, sent.record_count) {

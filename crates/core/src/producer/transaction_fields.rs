@@ -61,6 +61,7 @@ impl TransactionFields {
         for [first, marker] in items(&self.ended)? {
             transactions.ended.push_back(Ended { first: offset(first)?, marker: offset(marker)? });
         }
+
         let mut previous: i64 = -1;
         for [id, distance, first, last_stable] in items(&self.aborted)? {
             let marker = offset(previous.checked_add(distance).filter(|_| distance > 0)?)?;

@@ -123,6 +123,7 @@ fn many_aborts_during_a_long_transaction_are_each_found_without_a_scan() {
         end(&mut table, marker(2, 0, is_commit));
     }
     end(&mut table, marker(1, 0, true));
+
     let aborted = table.transactions().aborted().by_producer();
     for (batch, is_aborted) in batches {
         assert_eq!(aborted.contains(batch.producer_id, batch.base_offset), is_aborted);

@@ -198,6 +198,7 @@ impl Buckets {
         while bucket.turns.first().is_some_and(|(ends, _)| *ends + outdated <= now) {
             bucket.turns.pop_first();
         }
+
         let longest = (seconds * (bucket.turns.len() + 1) as f64).max(terms.size);
         bucket.refill(&terms, now);
         let wait = delay_of((-bucket.seconds).min(longest));

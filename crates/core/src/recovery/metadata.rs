@@ -59,6 +59,7 @@ pub(super) fn recovered(
                 .extend(log.end.map(|end| (report.node, end)));
         }
     }
+
     let mut records = cluster_records(image, recoveries);
     let mut plans = vec![];
     // The cluster needs each survivor now, and one that is about to leave could not start.
@@ -81,6 +82,7 @@ pub(super) fn recovered(
             plans.push(PartitionPlan { topic: topic.name.clone(), index, in_sync, end, outlook });
         }
     }
+
     let mut state = copy.state.clone();
     state.apply(copy.last_index + 1, &Batch { records })?;
     Ok((state, plans))

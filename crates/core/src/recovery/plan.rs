@@ -69,10 +69,12 @@ impl Plan {
         if !is_forced && heard_of > newest.map_or(0, |(_, copy)| copy.recovery) {
             return Ok(Plan::joining(heard_of, &survivors, newest.map(|(_, copy)| copy.state.image())));
         }
+
         let (node, copy) = newest.ok_or(PlanError::NoMetadata)?;
         if !is_forced && has_majority(copy, &survivors) {
             return Ok(Plan::joining(copy.recovery, &survivors, Some(copy.state.image())));
         }
+
         // Some survivors may have executed an earlier plan whose founder has not.
         let prepared_for = reports.iter().map(Report::recovery).max().unwrap_or(0);
         let recovery = copy.recovery.max(heard_of).saturating_add(1).max(prepared_for);
@@ -81,6 +83,7 @@ impl Plan {
         let mut plan = Plan::joining(recovery, &survivors, Some(state.image()));
         plan.joiners.remove(&node);
         plan.strays.insert(node, strays(state.image(), survivors[&node]));
+
         let known =
             state.image().registrations().map(|broker| broker.node).chain(copy.voters.keys().copied());
         let lost = known.filter(|node| !survivors.contains_key(node)).collect();
@@ -133,6 +136,7 @@ fn by_node(reports: &[Report]) -> Result<BTreeMap<NodeId, &Report>, PlanError> {
             let [one, other] = [first, report].map(|report| (report.node, report.cluster_id.clone()));
             return Err(PlanError::TwoClusters { one, other });
         }
+
         let is_possible = |copy: &MetadataCopy| {
             (copy.state.image().applied()..u64::MAX).contains(&copy.last_index) && copy.last_term < u64::MAX
         };

@@ -32,6 +32,7 @@ fn state() -> State {
         index: PartitionIndex(index),
         partition: Partition::create((1..=3).map(|n| NodeId(index + n)).collect(), |node| node.0 < index + 3),
     }));
+
     let mut state = State::new();
     state.apply(2, &Batch { records }).unwrap();
     state
@@ -169,6 +170,7 @@ proptest! {
             prop_assert_eq!(plan.is_done(&now[now.len() - 1]), is_done);
             left.extend((!is_done).then_some(report.node));
         }
+
         let again = Plan::new(&now, false).unwrap();
         prop_assert_eq!(again.recovery, plan.recovery);
         prop_assert_eq!(&again.refounding, &plan.refounding.clone().filter(|_| left.contains(&founder)));

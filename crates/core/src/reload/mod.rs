@@ -36,6 +36,7 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
             Some(true)
         };
     }
+
     let stable = is_committed.iter().position(Option::is_none).unwrap_or(log.len());
     let counts = |at: &usize| is_committed[*at] == Some(true) && !log[*at].0.is_control();
     let last: BTreeMap<_, _> = (range.start..stable).filter(counts).map(|at| (&log[at].1.key, at)).collect();

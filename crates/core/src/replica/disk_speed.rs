@@ -94,6 +94,7 @@ impl DiskSpeed {
         {
             return;
         }
+
         // Further slow flushes renew the verdict, but a long history of them does not outweigh fast ones.
         self.series = Some(Series { all: FLUSHES_MIN, slow: FLUSHES_MIN, ..series });
         if !self.is_slow(now) {

@@ -88,6 +88,7 @@ impl Follower {
         if let Some(from) = self.copies_from.take_if(|_| shared.log.write.is_none()) {
             self.copy_again(from, shared, now, actions);
         }
+
         let has_opened = shared.partition.as_ref().is_some_and(|partition| {
             let open = shared.pending_open.as_ref();
             open.is_some_and(|open| answer_open(open, Some(partition), shared.node).is_none())
@@ -97,6 +98,7 @@ impl Follower {
                 self.exchange = Some(Exchange { leader, id, stage: Stage::Writing, is_stalled: false });
             }
         }
+
         let Some(exchange) = &mut self.exchange else { return };
         let is_stalled = shared.stalls_at().is_some_and(|at| at <= now);
         if is_stalled && !exchange.is_stalled {
@@ -230,6 +232,7 @@ impl Exchange {
         let is_compared = shared.disk.is_slow(now) || shared.isr().any(|node| *node == shared.node);
         shared.disk.others = append.others_disk_time.filter(|_| is_compared);
         shared.log.cleaned.follow(append.cleaned, Some(append.prev.end).filter(|from| *from < append.end));
+
         let mut appending = None;
         if append.end > append.prev.end {
             // An epoch that this replica led without a record would claim those that follow.
@@ -313,6 +316,7 @@ fn truncate(
         Some(own) => (false, own.end),
     };
     let high_watermark = log.high_watermark;
+
     // Without syncs, each leader makes an empty log begin anew, whether or not it has lost records.
     let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
     let lost = if is_precaution || is_copied_again { 0 } else { (high_watermark.0 - end.0).max(0) };
@@ -321,6 +325,7 @@ fn truncate(
     if lost > 0 && !is_explained {
         return Err(OfflineReason::CommittedRecordsMissing { leader_epoch, end, high_watermark });
     }
+
     // Where the leader has lost records that this log deleted long ago, nothing of it remains.
     if is_anew || end < log.start {
         log.restart(end, now);

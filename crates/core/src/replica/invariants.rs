@@ -17,6 +17,7 @@ impl Replica {
         if !cfg!(debug_assertions) {
             return;
         }
+
         let removes = |action: &Action| matches!(action, Action::Truncate { .. } | Action::Restart { .. });
         if !actions.iter().any(removes) {
             assert!(log.end >= before.end, "only a truncation lowers the log end: {log:?}");

@@ -163,6 +163,7 @@ impl Leader {
         self.lead.partition_epoch = partition.partition_epoch;
         self.isr_requests = IsrRequests::default();
         self.departure = Departure::NotDue;
+
         // The same leader epoch: the controller found no successor, so the leader may resign again.
         self.has_resigned = false;
         self.followers.retain(|node, _| partition.replicas.contains(node));
@@ -314,6 +315,7 @@ impl Leader {
                 shared.raise_high_watermark(end, actions);
             }
         }
+
         let cleaned = &mut shared.log.cleaned;
         if cleaned.everywhere < cleaned.offset {
             // All assigned replicas count, in sync or not.
@@ -343,6 +345,7 @@ impl Leader {
             longest.map(|(time, _)| time).filter(|time| *time < Duration::MAX)
         };
         shared.disk.others = others(shared.node);
+
         let delay = self.successors(shared).high_watermark_delay();
         for (node, follower) in &mut self.followers {
             follower.replicate(self.lead, &shared.log, others(*node), delay, now, actions);
@@ -361,6 +364,7 @@ impl Leader {
         if is_member && until <= now + shared.settings.write_time_max {
             return false;
         }
+
         let is_there = |follower: &Progress| {
             !lags(follower, shared, now)
                 && (!is_member || (follower.broker_epoch.is_some() && follower.flushed.is_some()))
@@ -443,12 +447,14 @@ impl Leader {
         if !self.isr_requests.is_free(now) {
             return;
         }
+
         let Some(partition) = &shared.partition else { return };
         let leaves = |follower: &Progress| {
             lags(follower, shared, now)
                 || self.is_spared(follower.node, shared, now)
                 || self.successors(shared).excludes(follower.node)
         };
+
         // A member that has to leave must not wait for a replica that the controller does not admit.
         let is_shrinking = partition.isr.iter().any(|member| self.followers.get(member).is_some_and(&leaves));
         let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];
@@ -471,6 +477,7 @@ impl Leader {
                 }
             }
         }
+
         let is_changed = !added.is_empty() || isr.len() < partition.isr.len();
         let departs =
             !is_changed && self.departure == Departure::Draining && self.successors(shared).are_drained();

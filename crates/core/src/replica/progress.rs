@@ -284,6 +284,7 @@ impl Progress {
         self.acked_by = self.broker_epoch;
         self.flushed = self.flushed.max(Some(flushed));
         self.log_start = self.log_start.max(log_start);
+
         let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
         self.retry_at = (!is_complete).then_some(now + RETRY);
         self.update_caught_up(log.end, now);
@@ -302,6 +303,7 @@ impl Progress {
         if self.copies_removed_records(log) {
             self.open(lead, now, actions);
         }
+
         let State::Replicating { next, unacknowledged, bounds, bounds_due, .. } = &mut self.state else {
             return;
         };
@@ -311,12 +313,14 @@ impl Progress {
         if (has_records && unacknowledged.len() >= APPENDS_MAX) || (!has_records && *bounds == current) {
             return;
         }
+
         let has_other_news =
             has_records || bounds.map(|(_, start, cleaned)| (log.high_watermark, start, cleaned)) != current;
         if !has_other_news && now < due {
             *bounds_due = Some(due);
             return;
         }
+
         let append = Append {
             prev: *next,
             end: log.end,
@@ -331,6 +335,7 @@ impl Progress {
             unacknowledged.push_back(log.end);
         }
         *bounds = current;
+
         let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
         if !is_complete && self.retry_at.is_none() {
             self.retry_at = Some(now + RETRY);

@@ -385,6 +385,7 @@ impl Replica {
             // Images come in their order; an older one was overtaken (KAFKA-13790).
             return;
         }
+
         let is_same_epoch = known.is_some_and(|known| known.0 == newest.0);
         self.shared.partition = Some(partition.clone());
         match &mut self.role {
@@ -408,6 +409,7 @@ impl Replica {
             // A flush failed during this write, which ended both for the replica.
             return;
         }
+
         let Shared { log, disk, settings, .. } = &mut self.shared;
         if let Some(write) = &log.write {
             disk.written(now - write.began, settings, now, actions);

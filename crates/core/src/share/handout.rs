@@ -104,6 +104,7 @@ impl Handout {
         if its_max != self.together_max {
             return None;
         }
+
         let most = its_max.map_or(self.record_limit, |most| most.min(self.record_limit));
         let len = count(&offsets).min(most - self.taken);
         self.taken += len;

@@ -273,6 +273,7 @@ impl Coordinator {
             }
             return;
         }
+
         let mut bytes = 0;
         let records: Vec<Record> = (self.sweep.deleted.iter().flat_map(|topic_id| table.keys_of(*topic_id)))
             .filter(|key| !self.busy.contains(*key))

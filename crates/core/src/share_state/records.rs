@@ -88,6 +88,7 @@ fn encode_value(stored: &Stored) -> Bytes {
     writer.i32(version.state_epoch);
     writer.i32(leader_epoch.0);
     writer.i64(progress.start_offset.unwrap_or(Offset::NONE).0);
+
     // The times of creation and of writing differ only where Kafka writes an unchanged snapshot again.
     writer.i64(written_at.0);
     writer.i64(written_at.0);
@@ -99,6 +100,7 @@ fn encode_value(stored: &Stored) -> Bytes {
         writer.i16(batch.delivery_count);
         writer.tags(&[]);
     }
+
     let fence =
         [&fence.log.0.as_bytes()[..], &fence.epoch.0.to_be_bytes()[..], &fence.offset.0.to_be_bytes()[..]];
     writer.tags(&[(FENCE_TAG, fence.concat())]);
@@ -111,6 +113,7 @@ fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
     if version != VALUE_VERSION {
         return Err(RecordError::UnknownVersion { format: "ShareSnapshotValue", version });
     }
+
     let version = Version { snapshot_epoch: reader.i32()?, state_epoch: reader.i32()? };
     let leader_epoch = LeaderEpoch(reader.i32()?);
     let start_offset = Some(Offset(reader.i64()?)).filter(|offset| offset.0 >= 0);
@@ -127,6 +130,7 @@ fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
     if !progress.is_valid() {
         return Err(RecordError::InvalidShareState);
     }
+
     let mut fence = Fence::default();
     reader.tags(true, |tag, field| {
         if tag == FENCE_TAG {

@@ -171,6 +171,7 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
     let undecided = newest(&rig);
     let version = rig.read().unwrap().version;
     rig.ask(write(version, 3, 100)).unwrap();
+
     let decided = newest(&rig);
     for (before, after, start) in [
         (&None, &None, Some(0)),
@@ -187,6 +188,7 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
             loader.apply(record.clone());
         }
         rig.core = loader.finish_loading(rig.now);
+
         let found = rig.read().unwrap();
         assert_eq!(found.progress.start_offset, start.map(Offset));
         assert_eq!(rig.ask(write(found.version, 4, 200)), Ok(None));

@@ -76,6 +76,7 @@ impl ClaimWatch {
         if self.is_superseded != store.is_superseded {
             *self = ClaimWatch { is_superseded: store.is_superseded, ..ClaimWatch::default() };
         }
+
         let names: Vec<_> =
             names.iter().filter(|name| Claim::of_name(name) != Some(Claim::TRIAL)).cloned().collect();
         if self.seen == names {
@@ -88,6 +89,7 @@ impl ClaimWatch {
         if !store.is_superseded {
             return higher.map_or(ClaimStep::Renew, ClaimStep::Yield);
         }
+
         // An original that has run beside this copy may only be restarting.
         if self.silent_checks >= SILENT_CHECKS && self.renewals < RENEWALS_OF_LIVING {
             ClaimStep::TakeOver(higher.unwrap_or(store.claim))

@@ -116,6 +116,7 @@ impl Footer {
             Ok(chunk)
         })?;
         require(position == entry.bytes && next <= entry.next, "last chunk")?;
+
         let mut aborted = Aborted::default();
         let mut marker = Offset::NONE;
         for _ in 0..fields.try_get_u32()? {

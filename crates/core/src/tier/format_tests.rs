@@ -149,6 +149,7 @@ proptest! {
                 builder.push(batch(first, first + count)).unwrap();
             }
         }
+
         let built = builder.finish(ID, &aborted());
         let mut object = built.parts.concat();
         let footer = verify_object(&object, &built.entry).unwrap();
@@ -156,6 +157,7 @@ proptest! {
         prop_assert_eq!(&missing.into_iter().collect::<Vec<_>>(), &lost);
         let listed = footer.lost(&built.entry).into_iter().flat_map(|gap| gap.start.0..gap.end.0);
         prop_assert_eq!(listed.into_iter().collect::<Vec<_>>(), lost);
+
         let longest = chunk_bytes.max(batch(0, 1).len() as u64);
         prop_assert!(footer.chunks.iter().all(|chunk| u64::from(chunk.len) <= longest));
         let bit = flipped.index(8 * object.len());

@@ -102,6 +102,7 @@ impl ObjectName {
             let finished = ObjectName::parse(finished).filter(|_| is_number)?;
             return Some(ObjectName { kind: ObjectKind::Unfinished, ..finished });
         }
+
         let mut segments = name.split('/');
         let prefix = Prefix {
             cluster: cluster_of_folder(segments.next()?)?.into(),

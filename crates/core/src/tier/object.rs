@@ -84,6 +84,7 @@ impl ObjectBuilder {
             self.chunks.push(Chunk { first, next: first, position, len: 0, max_timestamp: -1, crc: 0 });
         }
         self.next = header.next_offset();
+
         let chunk = self.chunks.last_mut().expect("there is a chunk for the batch");
         chunk.next = self.next;
         chunk.len += batch.len() as u32;

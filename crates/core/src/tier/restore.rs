@@ -50,6 +50,7 @@ impl StoredTopic {
         self.manifests += 1;
         self.offsets = self.offsets.saturating_add(manifest.end.0.abs_diff(manifest.start.0));
         self.bytes = self.bytes.saturating_add(manifest.bytes());
+
         let origins = manifest.objects.iter().filter_map(|object| manifest.origin_of(object));
         self.reads_from
             .extend(origins.filter(|origin| !origin.is_owned).map(|origin| origin.prefix.cluster.clone()));
@@ -66,6 +67,7 @@ impl StoredTopic {
         let mut changed = vec!["retention.ms", "retention.bytes"];
         changed.retain(|name| !self.configs.contains_key(*name));
         self.configs.extend(changed.iter().map(|name| ((*name).to_owned(), "-1".to_owned())));
+
         // Local limits follow the total ones by default, but the disks still need them.
         let after = local_limits(&self.configs);
         for (name, before, after) in [
@@ -149,6 +151,7 @@ mod tests {
         let id = uploads.next_id(0);
         let next = first.plus(10);
         assert!(id > manifest.id && Some(epoch) > manifest.last_epoch());
+
         let entry = ObjectEntry {
             id,
             origin: 0,
@@ -199,6 +202,7 @@ mod tests {
                 ..Manifest::new(prefix(0), Offset::ZERO)
             });
         }
+
         let none = &ConfigMap::new();
         let defaults = ConfigLayers { topic: none, broker: none, cluster: none, file: none };
         assert_eq!(topic.lift_retention(&defaults), ["retention.ms"]);

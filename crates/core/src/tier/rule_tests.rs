@@ -95,6 +95,7 @@ impl World {
         if is_current {
             self.leaders[at].seen = (self.tier, self.local_start);
         }
+
         let (tier, local_start) = self.leaders[at].seen;
         let Some(base) = self.manifest_of(&tier) else { return };
         let leader = &mut self.leaders[at];
@@ -180,6 +181,7 @@ fn objects_of_a_restores_origin_are_garbage_only_if_it_was_taken_over() {
     let origin = prefix("old");
     let mut manifest = Manifest::new(origin.clone(), Offset(5));
     manifest.add(entry(kept, Offset(5), Offset(9)), &[]);
+
     let foreign = format!("{}/notes.txt", origin.folder());
     let names = [
         origin.records(kept),

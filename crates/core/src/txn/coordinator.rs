@@ -179,6 +179,7 @@ impl Reload for Coordinator {
                 self.describe(id).filter(|live| !live.state.is_open() && stored.state.is_prepared());
             completed.inspect(|live| stored.complete(live.updated_at));
         }
+
         let loaded = loader.finish_loading(now, Millis(0)).ids;
         for id in entries.keys().chain(loaded.entries.keys()) {
             let [live, stored] = [entries, &loaded.entries].map(|all| all.get(id).and_then(Entry::stored));

@@ -59,6 +59,7 @@ fn encode_value(txn: &Transaction) -> Bytes {
     for (topic, index) in txn.partitions.iter() {
         topics.entry(topic).or_default().push(index.0);
     }
+
     let is_null = txn.state == State::Empty && topics.is_empty();
     writer.compact_array_len((!is_null).then_some(topics.len()));
     for (topic, indexes) in topics {
@@ -71,6 +72,7 @@ fn encode_value(txn: &Transaction) -> Bytes {
     }
     writer.i64(txn.updated_at.0);
     writer.i64(txn.started_at.0);
+
     let previous_id = txn.previous.map(|previous| previous.id).filter(|id| *id != txn.producer.id);
     let knows_aborts = txn.aborts != Aborts::unknown_until(txn.producer.epoch);
     let tags = [
@@ -90,6 +92,7 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     if !(0..=VALUE_VERSION).contains(&version) {
         return Err(RecordError::UnknownVersion { format: "TransactionLogValue", version });
     }
+
     let flexible = version >= 1;
     let producer = Producer { id: ProducerId(reader.i64()?), epoch: ProducerEpoch(reader.i16()?) };
     let timeout_ms = reader.i32()?;
@@ -115,6 +118,7 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         }
         Ok(())
     })?;
+
     let previous = previous_epoch.or(previous_id.map(|_| LAST_EPOCH));
     let previous = previous.map(|epoch| Producer { id: previous_id.unwrap_or(producer.id), epoch });
     Ok(Transaction {

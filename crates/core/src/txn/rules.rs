@@ -135,6 +135,7 @@ fn init(
         prepare(txn, owner.epoch, false, false, facts.wall);
         return Ok(Verdict::AbortsFirst);
     }
+
     let producer = match facts.fresh_id {
         // The client has missed an epoch that nobody has used.
         _ if is_behind => owner,
@@ -203,6 +204,7 @@ fn end_version_2(
     if txn.state.is_prepared() {
         return Ok(Verdict::AwaitsMarkers);
     }
+
     let has_begun = txn.state == State::Ongoing;
     // An abort is always valid: the client cannot know whether a write has added its partition, or still will.
     if is_commit && !has_begun {

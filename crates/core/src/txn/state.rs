@@ -144,6 +144,7 @@ impl Transaction {
         );
         let Some(former) = former else { return };
         assert!(!former.state.is_prepared(), "a decided outcome stays: {former:?} to {self:?}");
+
         let has_fallen =
             self.producer.id == former.producer.id && self.producer.epoch < former.producer.epoch;
         assert!(!has_fallen, "a producer's epoch never falls: {former:?} to {self:?}");

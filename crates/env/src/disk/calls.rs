@@ -43,6 +43,7 @@ pub(super) fn write_all(file: &fs::File, pos: u64, bufs: Vec<Bytes>) -> io::Resu
             .map(|buf| libc::iovec { iov_base: buf.as_ptr().cast_mut().cast(), iov_len: buf.len() })
             .collect();
         let at = off_t(pos)?;
+
         // SAFETY: the slices point into `bufs`, which outlives the call; the kernel only reads them.
         let mut done =
             retry(|| unsafe { libc::pwritev(file.as_raw_fd(), slices.as_ptr(), slices.len() as i32, at) })?;

@@ -240,6 +240,7 @@ impl Queue {
         }
         state.called = true;
         state.threads += 1;
+
         let name = format!("norn-disk-{}{}", self.lane.letter(), state.threads);
         let alone = state.threads == 1;
         drop(state);
@@ -276,10 +277,12 @@ impl Queue {
                 break;
             }
             state.idle += 1;
+
             let (woken, waited) = self.work.wait_timeout(state, IDLE).unwrap_or_else(PoisonError::into_inner);
             state = woken;
             state.idle -= 1;
             state.called = false;
+
             // The last thread stays: if another could not be started later, a disk would seem to fail that works.
             if waited.timed_out() && state.jobs.is_empty() && state.threads > 1 {
                 break;

@@ -30,6 +30,7 @@ impl Readers {
         if self == Readers::Usual || how == Open::Read {
             return options.open(path);
         }
+
         let file = options.mode(OWNER_ONLY).open(path)?;
         // An earlier build may have created the file. Some file systems have no modes, and must work too.
         let _ = file.set_permissions(Permissions::from_mode(OWNER_ONLY));

@@ -38,6 +38,7 @@ impl RootSync {
         if let Some(next) = state.next.as_ref().and_then(WeakShared::upgrade) {
             return next;
         }
+
         let before = state.running.as_ref().and_then(WeakShared::upgrade);
         let shared = self.0.clone();
         let disk = disk.clone();

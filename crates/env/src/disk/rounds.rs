@@ -154,6 +154,7 @@ mod tests {
         let mut before = pin!(quick());
         let mut hanging = pin!(hanging);
         assert!(poll!(&mut before).is_pending() && poll!(&mut hanging).is_pending());
+
         let others =
             clock::timeout_at(clock::now() + Duration::from_secs(30), async { join!(before, quick()) });
         assert!(matches!(others.await, Ok((Ok(()), Ok(())))));

@@ -126,6 +126,7 @@ impl Model {
         if from == to {
             return true;
         }
+
         let fits = match (moved, self.names.get(to)) {
             (_, None) => self.parent_is_dir(to),
             (Some(_), Some(old)) => old.is_some(),
@@ -134,6 +135,7 @@ impl Model {
         if !fits || to.strip_prefix(from).is_some_and(|rest| rest.starts_with('/')) {
             return false;
         }
+
         let below: Vec<String> = self.below(from).cloned().collect();
         for old in below {
             let node = self.names.remove(&old).unwrap();

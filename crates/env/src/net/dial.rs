@@ -35,6 +35,7 @@ pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: In
             Err(_) => {}
         }
     }
+
     // Callers conclude from a refusal that the process has ended. It may still listen at an address that is silent, unless the
     // refusal comes from where it has listened.
     let weight = |(is_proven, error): &(bool, io::Error)| {

@@ -211,12 +211,14 @@ impl WriteHalf {
             if bufs.is_empty() {
                 return Ok(());
             }
+
             let mut slices = [IoSlice::new(&[]); GATHER_MAX];
             let mut gathered = 0;
             for (slice, buf) in slices.iter_mut().zip(bufs.iter()) {
                 *slice = IoSlice::new(buf);
                 gathered += 1;
             }
+
             let written = self.0.write_vectored(&slices[..gathered]).await?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());

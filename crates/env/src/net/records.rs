@@ -80,6 +80,7 @@ pub(super) async fn handshake(
         }
     }
     poll_fn(|cx| encrypter.poll_flush(writer, cx)).await?;
+
     let certificates = decrypter.session.lock().peer_certificates().unwrap_or_default().to_vec();
     decrypter.peer_certificates = certificates;
     Ok((decrypter, encrypter))

@@ -120,6 +120,7 @@ fn a_write_that_is_dropped_loses_nothing() {
         let block = pattern(100_000);
         let mut bufs = VecDeque::new();
         let mut blocks = 0;
+
         // Until the socket is full.
         while bufs.is_empty() {
             bufs.push_back(block.clone());
@@ -128,6 +129,7 @@ fn a_write_that_is_dropped_loses_nothing() {
                 written.unwrap();
             }
         }
+
         let write = async move {
             while !bufs.is_empty() {
                 let _pending = writer.write_all(&mut bufs).now_or_never();

@@ -40,6 +40,7 @@ impl Builder {
                 return Err(StoreError::settings("rsm.config.credentials must be instance, or not be set"))
             }
         };
+
         // A machine without trusted certificates can still reach a store that needs none.
         let needs_no_tls = provider == Provider::S3
             && is_plaintext(location)
@@ -56,6 +57,7 @@ impl Builder {
                 ];
                 let usual = "rsm.config.access.key.id and rsm.config.secret.access.key";
                 require_credentials(of_instance || has_any(&stated, &sufficient), usual)?;
+
                 let new = if of_instance { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
                 // TLS protects a payload already, and its SHA-256 would cost more than all other work of a put.
                 let new = new.with_client_options(client).with_unsigned_payload(!is_plaintext(location));
@@ -76,6 +78,7 @@ impl Builder {
                     of_instance || has_any(&stated, &sufficient),
                     "rsm.config.service.account.path",
                 )?;
+
                 let new = if of_instance {
                     GoogleCloudStorageBuilder::from_env()
                 } else {

@@ -175,6 +175,7 @@ impl Backend {
                 })
                 .await?);
             }
+
             let client = this.client().await?;
             let folder = Path::parse(folder)?;
             let objects = match after.as_str() {

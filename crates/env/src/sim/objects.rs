@@ -209,6 +209,7 @@ impl Request {
         while store.faults().hangs {
             clock::sleep(HANG_STEP).await;
         }
+
         let faults = store.faults();
         let latency = store.state().latency.clone().unwrap_or(LATENCY);
         let takes = random.duration(latency) + faults.delay.mul_f64(random.unit());
@@ -216,6 +217,7 @@ impl Request {
             clock::sleep(takes).await;
             return Err(StoreError::new(StoreErrorKind::Unavailable, "the store has failed"));
         }
+
         let due = clock::now() + takes.mul_f64(random.unit());
         let answered = clock::now() + takes;
         Ok(Request { store, random, faults, due, answered })

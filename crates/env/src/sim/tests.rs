@@ -73,6 +73,7 @@ fn sleeps_end_in_the_order_of_their_instants() {
             })
             .collect();
         drop(sender);
+
         let mut order = vec![];
         while let Some(wait) = receiver.recv().await {
             order.push(wait);
@@ -93,6 +94,7 @@ fn the_wait_for_report_has_tasks_goals_and_times() {
         });
         let silent = spawn("silent", std::future::pending::<()>());
         sleep(us(500)).await;
+
         let report = snapshot().await;
         let of = |name: &str| report.iter().filter(|wait| wait.task == name).cloned().collect::<Vec<_>>();
         let waits = of("waiter");
@@ -129,6 +131,7 @@ fn a_killed_node_waits_for_nothing() {
             .build();
         node::register(a.id(), "broker-1", "10.1.1.1".parse().unwrap());
         sleep(us(100)).await;
+
         let report = snapshot().await;
         assert_eq!((report.len(), report[0].node.as_str()), (1, "broker-1"));
         handle.kill(a.id());

@@ -109,10 +109,12 @@ pub fn digest(bytes: &[u8]) -> u64 {
             lanes.fold(b);
         }
     }
+
     let mut words = rest.chunks_exact(8);
     for bytes in &mut words {
         lanes.fold(word(bytes));
     }
+
     let mut last = [0; 8];
     last[..words.remainder().len()].copy_from_slice(words.remainder());
     lanes.fold(u64::from_le_bytes(last));

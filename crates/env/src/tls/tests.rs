@@ -57,6 +57,7 @@ fn a_rejected_certificate_is_explained() {
             None,
             "has expired",
         );
+
         let only_server =
             authority.issue(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
         assert_fails(&only_server, None, "extended key usage");

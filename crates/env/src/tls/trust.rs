@@ -33,6 +33,7 @@ impl Trust {
         if all.is_empty() {
             return Err(TlsError::NoRoots);
         }
+
         let keys = all.roots.iter().map(|anchor| (anchor.subject.to_vec(), webpki::spki_for_anchor(anchor)));
         let revocations = Revocations::new(&options.crls, &keys.into_iter().collect::<Vec<_>>())?;
         let revoked = revoked_among(&options.roots, &revocations);
@@ -60,12 +61,14 @@ impl Trust {
         if is_among(&self.revoked) {
             return Err(Error::CertRevoked);
         }
+
         let certificate = EndEntityCert::try_from(own)?;
         let algorithms = self.algorithms.all;
         let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
         let chained = certificate
             .verify_for_usage(algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
             .map(drop);
+
         // A peer need not send the issuers that the store has, and its open connections only end if the cause is the revocation.
         let has_revoked_issuer = || {
             certificate
@@ -78,6 +81,7 @@ impl Trust {
         if matches!(chained, Ok(()) | Err(Error::CertRevoked)) || !is_among(&self.listed) {
             return chained;
         }
+
         // Without any issuer, `webpki` gives these errors once it has checked the certificate's own dates.
         match certificate.verify_for_usage(algorithms, &[], &[], now, usage, None, None).map(drop) {
             Err(Error::UnknownIssuer | Error::CaUsedAsEndEntity) => Ok(()),

@@ -155,6 +155,7 @@ fn a_revocation_counts_for_certificates_in_the_trust_store_and_all_below_them() 
             }
         }
         leaf.assert(&[&leaf], &[lower.list(&[4])], Some(REVOKED));
+
         let mut alone = lower.leaf(5);
         alone.chain.truncate(1);
         for list in [root.list(&[2]), upper.list(&[3])] {

@@ -64,11 +64,13 @@ pub async fn snapshot() -> Vec<TaskWait> {
     for task in Registry::current().tasks() {
         task.ask(&mut questions);
     }
+
     let deadline = clock::now() + DESCRIBED_WITHIN;
     // A wait drops its reference when it answers or ends.
     while questions.iter().any(|(_, answer)| Arc::strong_count(answer) > 1) && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
     }
+
     let answered = questions.into_iter().filter_map(|(wait, answer)| {
         let is_pending = Arc::strong_count(&answer) > 1;
         let (waits_for, on_nodes) = answer.get().cloned().unzip();

@@ -30,6 +30,7 @@ pub fn summarise(mut waits: Vec<TaskWait>) -> Vec<String> {
         let kind = (&wait.node, state(wait), wait.spawned_at, wait.waits_at);
         kinds.entry(kind).and_modify(|(_, alike)| *alike += 1).or_insert((index, 0));
     }
+
     let mut kinds: Vec<(usize, usize)> = kinds.into_values().collect();
     kinds.sort_unstable();
     kinds.into_iter().map(|(index, alike)| line(&waits[index], alike)).collect()

@@ -49,6 +49,7 @@ impl<D: Fn() -> String, F: Future, N: Fn() -> Vec<i32>> Future for Wait<D, F, N>
         if *this.kind != WaitKind::Unnamed {
             questions.drain(..).for_each(answer);
         }
+
         let future = this.future;
         let (polled, is_explained) = explained(|| future.poll(cx));
         let is_replaced = is_explained && *this.kind == WaitKind::Unnamed;

@@ -76,6 +76,7 @@ impl CleanerCheckpoint {
         if lines.next()? != VERSION {
             return None;
         }
+
         let offset = |word: &str| word.parse::<i64>().ok().filter(|offset| *offset >= 0).map(Offset);
         let mut found = CleanerCheckpoint::default();
         for line in lines {
@@ -120,6 +121,7 @@ mod tests {
         let text = "0\ncleaned 10 20\nreplicas 90 8 4\nremovable 3\nrestart 0\npassed 5 1000\npassed 8 900\n\
                     generation 0 3\ngeneration 7 1\n";
         assert_eq!(full.encode(), text.as_bytes());
+
         let replaced =
             [(4, 2), (4, 3), (7, 0), (7, 1), (10, 0)].map(|(base, it)| full.has_replaced(Offset(base), it));
         assert_eq!(replaced, [true, false, true, false, false]);

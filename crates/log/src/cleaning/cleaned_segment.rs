@@ -63,6 +63,7 @@ impl CleanedSegment {
         if batches.is_empty() {
             return Ok(0);
         }
+
         let mut next = self.written.next_offset();
         let mut bytes = BytesMut::with_capacity(batches.iter().map(|batch| batch.bytes.len()).sum());
         for Batch { header, bytes: batch } in batches {
@@ -73,6 +74,7 @@ impl CleanedSegment {
             }
             bytes.extend_from_slice(batch);
         }
+
         let len = bytes.len() as u64;
         self.temporary.append(bytes.freeze()).await?;
         self.written.publish(batches.iter().map(|batch| batch.header));

@@ -141,6 +141,7 @@ mod tests {
             dir.close_log(log).await.unwrap();
             assert_eq!(dir.close().await.unwrap(), Closed { has_marker: true, open: vec![] });
             drop(task);
+
             let (dir, task) = open(root.path()).await;
             assert!(dir.closed.contains("t-0"));
             assert!(dir.open_log(id(other), LogConfig::default(), &mut |_| {}).await.is_err());

@@ -124,6 +124,7 @@ mod tests {
         ];
         assert_eq!(recorded_recovery_points(&files), [("t-0".to_owned(), point(30))]);
         assert_eq!(recorded_recovery_points(&[]), []);
+
         let unopened = [("t-0".into(), flushed(40))].into();
         let marker = CleanShutdown { next_sequence: 9, closed: Default::default(), unopened };
         files.push((clean_shutdown::MARKER_FILE, clean_shutdown::encode(&marker).concat().into()));

@@ -221,6 +221,7 @@ impl LogDir {
         if !disk.exists(&name).await.map_err(io("look up"))? {
             return Ok(true);
         }
+
         let other = partition::read_topic_id(disk, &name).await.map_err(io("read the metadata of"))?;
         let files = disk.list(&name).await.map_err(io("list"))?;
         let records = files.iter().any(|file| file.name.ends_with(LOG_SUFFIX) && file.len > 0);

@@ -84,6 +84,7 @@ impl Meta {
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
+
             let (key, value) =
                 line.split_once('=').ok_or((last, format!("expected key=value, found {line:?}")))?;
             let key = key.trim();
@@ -105,6 +106,7 @@ impl Meta {
                 _ => {}
             }
         }
+
         let missing = |key: &str| (last, format!("{key} is missing"));
         Ok(Meta {
             node_id: node_id.ok_or_else(|| missing("node.id"))?,

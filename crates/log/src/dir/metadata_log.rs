@@ -68,6 +68,7 @@ pub(super) async fn finish_switch(files: &Files, meta: &Meta) -> Result<(), DirE
     if !exists(files, &prepared).await? {
         return Ok(());
     }
+
     // A process may have been killed before it synced the name of `meta.properties`, or the first rename.
     sync(files).await?;
     if exists(files, METADATA_DIR).await? {
@@ -108,6 +109,7 @@ mod tests {
         let config = DirConfig { node_id: 1, cluster_id: None, journal };
         let (mut dir, task) = LogDir::open(disk.clone(), config.clone()).await.unwrap();
         disk.create_dir_all(METADATA_DIR).await.unwrap();
+
         let abandoned = dir.prepare_metadata_log(Uuid::max()).await.unwrap();
         let prepared = dir.prepare_metadata_log(ID).await.unwrap();
         assert!(!disk.exists(&abandoned).await.unwrap());
@@ -125,6 +127,7 @@ mod tests {
         }
         task.abort();
         assert!(task.await.is_err());
+
         let (dir, _task) = LogDir::open(disk.clone(), config).await.unwrap();
         let former = disk.read_file(&format!("{}/log", name_of(ID, OLD))).await.unwrap();
         assert_eq!(former.as_deref(), (steps > 0).then_some(&b"old"[..]), "the former log is kept");

@@ -155,6 +155,7 @@ impl OlderDir {
         }
         frames.sort_by_key(|(sequence, _)| *sequence);
         frames.dedup_by_key(|(sequence, _)| *sequence);
+
         let plan = replay_plan::plan(frames);
         for (segment, operations) in &plan.segments {
             replay::write_segment(&self.files, segment, operations, &mut Default::default()).await?;
@@ -188,6 +189,7 @@ impl OlderDir {
             self.rename(STAGED_METADATA_DIR, METADATA_DIR).await?;
         }
         self.sync("").await?;
+
         let mut logs = self.list("").await?;
         logs.retain(|entry| entry.is_dir && LogId::parse_dir_name(&entry.name).is_some());
         for logs in logs.chunks(CONVERSIONS_MAX) {
@@ -195,6 +197,7 @@ impl OlderDir {
                 logs.iter().map(|log| self.convert_snapshots(&log.name, convert)).collect();
             join_all(conversions).await.into_iter().collect::<Result<(), DirError>>()?;
         }
+
         let had_metadata_log = self.exists(METADATA_DIR).await? && !self.list(METADATA_DIR).await?.is_empty();
         let meta = Meta { format_version: FORMAT_VERSION, had_metadata_log, ..self.meta.clone() };
         meta.write(&self.files).await

@@ -380,6 +380,7 @@ async fn last_process(
             ..LastProcess::default()
         });
     }
+
     let (plan, journal) = journal::replay::replay(files, config).await?;
     for (file, at) in &journal.corrupt {
         norn_env::sometimes!("corrupt journal found");

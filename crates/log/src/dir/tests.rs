@@ -113,12 +113,14 @@ async fn fill(dir: &LogDir, logs: usize, rounds: usize) -> Vec<(String, Vec<u8>)
             content.extend_from_slice(&bytes);
             requests.push(writer.write(&bytes).await);
         }
+
         // Submitted together, so that one group commit has them all.
         let submitted = requests.into_iter().map(|request| (request.end, dir.group_commit().submit(request)));
         let tickets: Vec<_> = submitted.collect();
         for (end, ticket) in tickets {
             assert_eq!(ticket.await.unwrap(), end);
         }
+
         // The first file of the ring is prepared during the first appends.
         if round == 0 {
             norn_env::clock::sleep(norn_env::clock::Duration::from_millis(100)).await;
@@ -191,6 +193,7 @@ fn a_renamed_log_frees_its_name_and_a_start_lists_it_for_removal() {
         assert!(format!("{:?}", dir.queue).contains("t-0"));
         let deleted = dir.rename_log(&log(0), RenameReason::Deleted).await.unwrap().unwrap();
         assert!(!format!("{:?}", dir.queue).contains("t-0"), "nothing is kept of it");
+
         let stray = dir.rename_log(&log(1), RenameReason::Stray).await.unwrap().unwrap();
         assert_eq!(dir.rename_log(&log(0), RenameReason::Deleted).await.unwrap(), None);
         let mut writer = Writer::open(&dir, "t-0").await;
@@ -237,6 +240,7 @@ fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
         let _created = Writer::open(&dir, "t-0").await;
         let mut writer = Writer::open(&dir, "t-1").await;
         writer.append(b"record").await.await.unwrap();
+
         // The log has no record left, but its offsets continue.
         dir.disk().create_dir_all("t-2").await.unwrap();
         dir.disk().open_file("t-2/00000000000000000007.log", Open::Create).await.unwrap();
@@ -245,6 +249,7 @@ fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
         dir.identify(&log(3, 9)).await.unwrap();
         dir.disk().create_dir_all("backup-1").await.unwrap();
         dir.disk().open_file("backup-1/notes", Open::Create).await.unwrap();
+
         let found = FoundLogs {
             logs: vec![log(2, 9), log(3, 9)],
             unidentified: vec![log(1, 0)],
@@ -270,6 +275,7 @@ fn a_log_that_is_removed_in_place_keeps_its_topic_id_until_the_end() {
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"record").await.await.unwrap();
         dir.identify(&log).await.unwrap();
+
         // This directory cannot be removed as a file, and is the last by name.
         dir.disk().create_dir_all("t-0/z").await.unwrap();
         dir.remove_in_place(&log).await.unwrap_err();
@@ -346,6 +352,7 @@ fn flushed_offsets_of_logs_that_are_synced_in_place_survive_a_kill() {
         writer.append(&large).await.await.unwrap();
         await_recorded(root.path(), "t-0", 2_020_000).await;
         crash(dir, task).await;
+
         let (dir, _task) = open(root.path()).await;
         assert_eq!(dir.report().bytes_replayed, 0);
         let point = RecoveryPoint { segment: SEGMENT, position: 2_020_000, end: Offset(2_020_000) };
@@ -362,6 +369,7 @@ fn flushed_offsets_survive_an_interrupted_start() {
         writer.append(b"0123456789").await.await.unwrap();
         await_recorded(root.path(), "t-0", 10).await;
         crash(dir, task).await;
+
         let files = Files { disk: Disk::open(root.path()).unwrap() };
         for start in 0..5 {
             let ring = |index: usize| format!(".journal/{index:04}");
@@ -369,9 +377,11 @@ fn flushed_offsets_survive_an_interrupted_start() {
             for index in 0..3 {
                 before.push(files.read(&ring(index)).await.unwrap());
             }
+
             let (dir, task) = open(root.path()).await;
             assert_eq!(dir.recovery_point("t-0").map(|point| point.position), Some(10));
             crash(dir, task).await;
+
             // Whichever frame was overwritten, the others still have the recovery point.
             let mut left = Vec::new();
             for (index, before) in before.into_iter().enumerate() {
@@ -395,6 +405,7 @@ fn flushed_offsets_survive_a_start_without_space_for_a_larger_journal() {
         assert!(dir.close().await.unwrap().has_marker);
         drop(task);
         disk.fill(root.path());
+
         let larger = DirConfig { journal: JournalConfig { files: 3, file_bytes: 1 << 20 }, ..config() };
         let refused = LogDir::open(Disk::open(root.path()).unwrap(), larger).await.err().unwrap();
         assert!(refused.to_string().contains("internal.journal.file.bytes"), "{refused}");
@@ -414,6 +425,7 @@ fn flushed_offsets_of_unopened_logs_survive_a_clean_shutdown_and_a_kill() {
             await_recorded(root.path(), name, written.len() as u64).await;
         }
         crash(dir, task).await;
+
         // None of the logs is opened from here on.
         for end_cleanly in [true, false, true, true, false] {
             let (dir, task) = open(root.path()).await;
@@ -449,6 +461,7 @@ fn a_truncation_is_recorded_before_the_file_is_truncated() {
             writer.truncate(len).await;
         }
         crash(dir, task).await;
+
         let (dir, _task) = open(root.path()).await;
         assert_eq!(dir.recovery_point("t-0").unwrap().position, 50);
         assert_eq!(content(root.path(), "t-0").await, [1; 50].as_ref());
@@ -465,10 +478,12 @@ fn ranges_that_are_submitted_with_their_truncation_are_not_replayed() {
         for n in 0..4 {
             writers.push(Writer::open(&dir, &format!("t-{n}")).await);
         }
+
         let mut requests = Vec::new();
         for writer in &mut writers {
             requests.push(writer.write(&[9; 100]).await);
         }
+
         // Submitted together, so that one group commit copies the ranges and records the truncation of one of them.
         let len = writers[0].position - 100;
         let change = FileChange::Truncating { segment: SEGMENT, len, end: Offset(len as i64) };
@@ -480,6 +495,7 @@ fn ranges_that_are_submitted_with_their_truncation_are_not_replayed() {
         }
         writers[0].truncate(len).await;
         writers[0].append(&[8; 10]).await.await.unwrap();
+
         let expected = content(root.path(), "t-0").await;
         crash(dir, task).await;
         let (_dir, _task) = open(root.path()).await;

@@ -97,6 +97,7 @@ impl FoundCleaning {
                 files.insert(at + 1, (end, 0));
             }
         }
+
         let plain = files.iter().find(|(base, _)| !self.rewritten.contains_key(base));
         if let Some((first, _)) = plain.filter(|(first, _)| *first < self.checkpoint.cleaned) {
             self.checkpoint.cleaned = *first;

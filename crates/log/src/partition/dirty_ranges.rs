@@ -30,6 +30,7 @@ impl DirtyRanges {
             }
         };
         assert_eq!(range.position + range.len, position, "a segment is written without gaps");
+
         let has_bytes = range.len == 0 || !range.bytes.is_empty();
         range.len += len;
         if keep_bytes && has_bytes && range.len <= JOURNAL_BYTES_MAX {

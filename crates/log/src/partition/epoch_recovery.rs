@@ -104,6 +104,7 @@ impl EpochRecovery<'_> {
                 _ => scan_epochs(segment, &mut runs).await.map_err(io())?,
             }
         }
+
         let mut cache = EpochCache::from_runs(&runs[..runs.len().min(RUNS_MAX)]);
         // The first epoch starts with the log, even if the first batches have wrong epochs in their headers.
         let first = cache.entries().first().copied();

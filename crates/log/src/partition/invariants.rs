@@ -12,6 +12,7 @@ impl PartitionLog {
         if !cfg!(debug_assertions) {
             return;
         }
+
         let PartitionLog { start, end, flushed_offset, segments, .. } = self;
         let id = self.id();
         let snapshots = self.snapshots.offsets();
@@ -20,6 +21,7 @@ impl PartitionLog {
         assert!(flushed_offset <= end, "{id} is flushed up to {flushed_offset}, beyond its end {end}");
         assert!(segments.is_sorted_by(|one, next| one.base() < next.base()), "the segments of {id} rise");
         assert!(segments[0].base() <= *start, "{id} starts at {start}, before its first segment");
+
         let active = self.writer.segment();
         assert!(
             segments.last().is_some_and(|last| Arc::ptr_eq(last, active)),
@@ -30,6 +32,7 @@ impl PartitionLog {
         assert!(snapshots.last() <= Some(end), "{id} ends at {end}, before a snapshot: {snapshots:?}");
         assert!(self.recent.last().is_none_or(|at| at <= *end), "{id} remembers only ends that it has");
         assert!(cleaning.cleaned <= cleaning.reach, "{id} is cleaned only within the reach: {cleaning:?}");
+
         let epochs = self.epochs();
         assert!(
             epochs.last().is_none_or(|last| last.start <= *end),

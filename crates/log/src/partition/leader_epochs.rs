@@ -130,6 +130,7 @@ impl LeaderEpochs {
                 LogError::from(error)
             })?;
         }
+
         let is_wanted =
             || files.group_commit.should_save_epochs() || norn_env::buggify!("epochs are saved early", 0.5);
         let is_save_due = self.unsaved_changes > CHANGES_MAX || (self.unsaved_changes > 0 && is_wanted());

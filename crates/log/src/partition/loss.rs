@@ -61,6 +61,7 @@ impl OpenLog {
         if first.is_some_and(|first| first <= start) {
             return Ok(files);
         }
+
         let end = first.unwrap_or(self.recorded_end());
         let fits = end.0 - start.0 < OFFSETS_MAX;
         // The index of a deleted segment is removed before the segment.
@@ -79,6 +80,7 @@ impl OpenLog {
             );
             return Ok(files);
         }
+
         let path = path(&self.dir, start, LOG_SUFFIX);
         // A loss of power during the creation may leave the metadata file without the segment, whose name is synced with it.
         if end > start {
@@ -114,6 +116,7 @@ impl OpenLog {
         if !self.is_replicated {
             return Ok(stored);
         }
+
         let has_lost = segments.iter().any(|recovered| recovered.is_incomplete);
         let epochs = match &stored {
             // After a corruption of the journal, all epochs are compared with the records anyway.
@@ -125,6 +128,7 @@ impl OpenLog {
         if self.has_other_epochs(epochs, segments).await.map_err(LogError::io("read", &*self.dir))? {
             return Err(self.lost("a segment or leader-epoch-checkpoint was replaced by an older copy"));
         }
+
         let has_records = segments.last().is_some_and(|last| last.segment.next_offset() > start);
         let lacks_first = has_records && !has_lost && epochs.epoch_at(start).is_none();
         Ok(if lacks_first { Stored::Corrupt } else { stored })

@@ -225,6 +225,7 @@ impl PartitionLog {
         }
         self.epochs.assign(&self.files, epoch, first)?;
         self.epochs.flush(&self.files).await?;
+
         let mut rest = batches;
         while !rest.is_empty() {
             let count = self.writer.count_fitting(rest, log_append_time, &self.limits());
@@ -294,6 +295,7 @@ impl PartitionLog {
         if let Some(reason) = self.fault() {
             return SyncTicket::new(async { Err(SyncError { reason }) });
         }
+
         let ranges = self.dirty.take();
         let ticket =
             self.files.group_commit.submit(SyncRequest { log: self.files.key, ranges, end: self.end });

@@ -192,6 +192,7 @@ impl LogOpener {
             let recovered = recovery.segment(base, len, next).await?;
             let reached = recovered.segment.next_offset();
             segments.push(recovered);
+
             // After a truncated segment, later ones would leave a gap.
             if next.is_some_and(|next| reached < next) {
                 self.remove_segments(&files[at + 1..]).await?;
@@ -223,6 +224,7 @@ impl LogOpener {
         if let Some(found) = topic_id.filter(|found| *found != id.topic_id) {
             return Err(LogError::OtherTopic { path: dir.to_string(), found, expected: id.topic_id });
         }
+
         let entries = match topic_id {
             Some(_) => disk.list(dir).await.map_err(io("list"))?,
             None => self.create().await?,
@@ -278,11 +280,13 @@ impl LogOpener {
             entries.push(DirEntry { name: file_name(Offset::ZERO, LOG_SUFFIX), is_dir: false, len: 0 });
         }
         norn_env::sometimes!("first segment created, before the log's metadata");
+
         // The log's own directory entry must be durable too, or a power loss leaves nothing of it. The segment's
         // entry is synced together with that of the metadata file, which is renamed later.
         let (named, written) = futures::join!(disk.sync_dir(""), metadata::write(disk, dir, id.topic_id));
         named.map_err(io("sync the parent of"))?;
         written.map_err(io("write the metadata of"))?;
+
         // The temporary metadata file of an interrupted creation has been replaced.
         entries.retain(|e| e.name != format!("{METADATA_FILE}{TEMPORARY_SUFFIX}"));
         // The recorded state belongs to an earlier log with this name.

@@ -151,6 +151,7 @@ impl PartitionLog {
             // The index knows nothing of these batches, so the next start scans the segment instead.
             self.files.remove_file(&segment.index_path()).await?;
         }
+
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
         let replaced =
             segment.replace(position, batches, resized.map(|(_, size)| size), (first, max_ts)).await;

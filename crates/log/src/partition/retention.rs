@@ -30,6 +30,7 @@ pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Off
         if segment_end > limit || empty_end {
             break;
         }
+
         let before_start = next.is_some() && segment_end <= log.start;
         let too_old = deletes
             && config
@@ -40,6 +41,7 @@ pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Off
                 .retention_bytes
                 .is_some_and(|keep| size.saturating_sub(segment_size) >= keep && size > keep);
         let is_expired = before_start || too_old || too_much;
+
         // A segment that compaction has emptied has no age. It goes with the next one that expires.
         let is_ageless = deletes && segment.is_ageless();
         if !is_expired && !is_ageless {

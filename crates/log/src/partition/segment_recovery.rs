@@ -101,6 +101,7 @@ impl SegmentRecovery<'_> {
         if len == 0 && next.is_none() && expected.is_none_or(|end| end == base) {
             return Ok(Some((Opened::empty(base), (0, 0))));
         }
+
         let fits = |seal: &Seal| seal.size == len && expected.is_none_or(|end| seal.next == end);
         if next.is_some() {
             let seal = self.stored_seal().await?.filter(fits);
@@ -108,6 +109,7 @@ impl SegmentRecovery<'_> {
                 (Opened { size, next, max_ts, has_empty, verified_from: u64::MAX, entries: None }, (0, 0))
             }));
         }
+
         let decoded = index::decode(&self.stored_index().await?);
         let begins = decoded.entries.first().is_some_and(|e| e.delta == 0 && e.position == 0);
         Ok(decoded.seal.filter(fits).filter(|_| begins).map(|Seal { size, next, max_ts, has_empty }| {
@@ -237,6 +239,7 @@ impl SegmentRecovery<'_> {
             self.report.truncated_bytes += len - size;
             file.truncate(size).await?;
         }
+
         let rewrites = size - verified_from <= REWRITE_BYTES_MAX;
         let mut at = if rewrites { verified_from } else { size };
         while at < size {

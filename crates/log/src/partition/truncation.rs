@@ -157,6 +157,7 @@ impl PartitionLog {
         }
         self.files.remove_file(&path(&self.files.dir, base, INDEX_SUFFIX)).await?;
         self.snapshots.remove(&self.files, |at| at > end).await?;
+
         let file = segment.file();
         file.truncate(len).await.map_err(|e| self.files.failed("truncate", file.path(), e))?;
         file.sync_data().await.map_err(|e| self.files.failed("sync", file.path(), e))?;
@@ -185,6 +186,7 @@ impl PartitionLog {
         norn_env::sometimes!("log start saved, before segments go");
         self.start = offset;
         self.epochs.truncate_from_start(offset);
+
         let count = self.segments.iter().skip(1).take_while(|next| next.base() <= offset).count();
         self.remove_first_segments(count).await?;
         self.in_operation = false;

@@ -70,11 +70,13 @@ impl Segment {
         if home.start >= wanted.end {
             return Ok(None);
         }
+
         let last = home.start.saturating_add(wanted.max_bytes.max(1)).min(wanted.end);
         let verified_to = self.verify(home, last, epochs).await?;
         if verified_to <= home.start {
             return self.locate_among_corrupt(home, wanted, epochs).await;
         }
+
         let end = verified_to.min(wanted.end);
         let Some(first) = self.find(home, wanted.offset).await? else {
             return self.locate_among_corrupt(home, wanted, epochs).await;
@@ -82,6 +84,7 @@ impl Segment {
         if first.position >= end {
             return Ok(None);
         }
+
         let target = first.position.saturating_add(wanted.max_bytes);
         let end = if end <= target { end } else { self.whole_batches(home, &first, target, end).await? };
         let oversized = end > target && !wanted.min_one;
@@ -277,6 +280,7 @@ impl Segment {
         if first >= wanted.end || (end - first > wanted.max_bytes && !wanted.min_one) {
             return Ok(None);
         }
+
         let io = || ReadError::io(self.file.path());
         while let Next::Batch { position, .. } = scanner.next(check).await.map_err(io())? {
             if scanner.position() - first > wanted.max_bytes || position >= wanted.end {

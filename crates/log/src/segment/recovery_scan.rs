@@ -133,6 +133,7 @@ pub(crate) async fn recovery_scan(
         verify_to,
     };
     while !scan.advance().await? {}
+
     let mut result = scan.result;
     result.scanned = result.size - from;
     result.verified_from = result.verified_from.min(result.size);
@@ -207,6 +208,7 @@ impl RecoveryScan<'_> {
             self.result.verified_from = position;
             self.needs_entry = true;
         }
+
         let is_far = |last: &Entry| position - u64::from(last.position) >= u64::from(self.interval);
         if self.needs_entry || self.result.entries.last().is_none_or(is_far) {
             self.result.entries.push(entry(self.base, offset, position, max_ts_before));

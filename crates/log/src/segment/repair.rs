@@ -88,6 +88,7 @@ impl Segment {
             self.file().truncate(size).await?;
         }
         self.file().sync_data().await?;
+
         let mut guard = self.state();
         let state = &mut *guard;
         state.has_empty |= has_empty;
@@ -101,6 +102,7 @@ impl Segment {
                 entries.push(entry(self.base(), first, position, state.max_ts));
             }
         }
+
         let entries = state.index.as_mut().into_iter().flat_map(|index| &mut index.entries);
         for later in entries.filter(|entry| u64::from(entry.position) > position) {
             later.max_ts_before = later.max_ts_before.max(max_ts);

@@ -43,6 +43,7 @@ pub fn validate(bytes: &[u8], remaining: u64, expected: Offset, check: Check<'_>
     if bytes.len() < HEADER_LEN {
         return Validity::NeedsBytes(HEADER_LEN);
     }
+
     let Ok(header) = BatchHeader::parse(bytes) else { return Validity::Corrupt };
     let len = header.total_len();
     if header.base_offset != expected || len as u64 > remaining {

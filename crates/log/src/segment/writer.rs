@@ -96,6 +96,7 @@ impl Writer {
         } else {
             file.write_with_others(position, bytes).await?;
         }
+
         let entries = self.segment.publish(headers.iter().copied());
         if self.first_ts.is_none() {
             let first = headers.iter().find(|header| !header.is_empty());
@@ -135,16 +136,19 @@ impl Writer {
         if new.is_empty() && (!seal || *entries == 0) {
             return Ok(());
         }
+
         // Not kept open: blocks are megabytes of records apart.
         let file = self.disk.open_cached(&self.segment.index_path(), Open::Create).await?;
         let mut bytes = Vec::with_capacity(2);
         if !new.is_empty() {
             bytes.push(encode_block(&new, self.segment.has_empty_batches()));
         }
+
         let blocks_len: u64 = bytes.iter().map(|b| b.len() as u64).sum();
         if seal {
             bytes.push(encode_seal(&self.segment.seal()));
         }
+
         let total: u64 = bytes.iter().map(|b| b.len() as u64).sum();
         file.write_at(*len, bytes).await?;
         // An older seal, or blocks from before a truncation, may be longer.

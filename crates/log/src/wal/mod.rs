@@ -89,11 +89,13 @@ impl Wal {
         let Found { mut segments, last, next_sequence, report } =
             read_segments(&disk, dir, Open::Write, visit).await?;
         accept(&report)?;
+
         // The last process may have died before it synced the name of a segment, or of a snapshot beside them.
         disk.sync_dir(dir).await.map_err(WalError::disk("syncing", dir))?;
         if let Some(last) = last.as_ref().filter(|last| last.length > 0) {
             truncate_and_sync_tail(last).await?;
         }
+
         let (active, file) = match (segments.pop_back(), last) {
             (Some(active), Some(last)) => (active, last.file),
             _ => create_segment(&disk, dir, next_sequence).await?,
@@ -119,6 +121,7 @@ impl Wal {
         if records.is_empty() {
             return Ok(());
         }
+
         // The WAL also stops if the caller drops this future: what is durable then is unknown.
         self.stopped = true;
         let is_full = self.active.bytes >= self.config.segment_bytes;
@@ -127,6 +130,7 @@ impl Wal {
             self.sealed.push_back(std::mem::replace(&mut self.active, next));
             self.file = file;
         }
+
         let mut pieces = segment::encode_batch(records);
         pieces.insert(0, frames::header(self.next_sequence, &pieces));
         let length: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
@@ -135,6 +139,7 @@ impl Wal {
         reserve::with(&self.disk, write).await.map_err(WalError::disk("writing", path()))?;
         self.file.sync_data().await.map_err(WalError::disk("syncing", path()))?;
         self.active.bytes += length;
+
         let max_index = records.iter().map(|record| record.index).max().unwrap_or(0);
         self.active.max_index = self.active.max_index.max(max_index);
         self.next_sequence += 1;
@@ -219,6 +224,7 @@ async fn read_segments(
         if first_sequence != found.next_sequence {
             return Err(corrupt(0, "frames are missing before it"));
         }
+
         let file = disk.open_file(&path, how).await.map_err(WalError::disk("opening", &path))?;
         let length = file.len().await.map_err(WalError::disk("reading", &path))?;
         let bytes = file.read_at(0, length as usize).await.map_err(WalError::disk("reading", &path))?;
@@ -231,6 +237,7 @@ async fn read_segments(
             found.report.torn_tail = Some((path.clone(), recovered.end, torn));
         }
         found.report.records += recovered.records.len() as u64;
+
         let max_index = recovered.records.iter().map(|record| record.index).max().unwrap_or(0);
         found.segments.push_back(Segment { first_sequence, max_index, bytes: recovered.end });
         found.next_sequence = recovered.next_sequence;

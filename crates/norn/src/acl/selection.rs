@@ -155,6 +155,7 @@ impl Selection {
         if self.prefixed && kind.is_none() {
             return Err("--prefixed needs --topic, --group or --transactional-id".to_owned());
         }
+
         let Some(kind) = kind.filter(|_| self.producer || self.consumer) else {
             return Ok(each_or_any(self.operation.clone()));
         };

@@ -69,6 +69,7 @@ pub async fn committed(client: &mut Client, name: &str) -> Result<Offsets, Clien
     let what = || format!("could not read the committed offsets of group {name}");
     let check = |code: i16| Grant::group(Operation::Describe, name).check(what, code, None);
     check(response.error_code)?;
+
     let mut offsets = Offsets::new();
     for topic in response.topics {
         for partition in topic.partitions {

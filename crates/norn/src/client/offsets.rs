@@ -48,6 +48,7 @@ pub async fn locate(
         error.map_or(Ok(offsets), Err)
     };
     let starts = all(EARLIEST).await?;
+
     // Before the time: a record that arrives between the two requests must not be skipped.
     let ends = all(LATEST).await?;
     let timed = match position {

@@ -116,6 +116,7 @@ impl Retry {
         if !error.is_transient() {
             return Err(error);
         }
+
         let now = clock::now();
         let silent_since = match &error {
             ClientError::Silent { waited, .. } => now.checked_sub(*waited),
@@ -123,6 +124,7 @@ impl Retry {
         };
         let began = self.began.take().or(silent_since).unwrap_or(now);
         let (since, report_at) = self.trouble.get_or_insert((began, began + QUIET_PERIOD));
+
         // No time would be left for another attempt.
         if now + RETRY_PAUSE >= *since + self.timeout {
             return Err(ClientError::GaveUp { seconds: self.timeout.as_secs(), last: Box::new(error) });

@@ -37,11 +37,13 @@ async fn delete(client: &mut Client, name: &str, dry_run: bool) -> Result<String
         let code = if group.exists() { ErrorCode::NonEmptyGroup } else { ErrorCode::GroupIdNotFound };
         return Err(ClientError::Rejected { what: what(), code, message: None });
     }
+
     let noun = if group.described.kind == GroupType::Share { "start offset" } else { "committed offset" };
     let subject = format!("group {} with {}", printable(name), count(group.committed.len(), noun));
     if dry_run {
         return Ok(format!("would delete {subject}\n"));
     }
+
     let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(str_bytes(name))]);
     until_ready(async || {
         let coordinator = client.coordinator(name, Operation::Delete).await?;

@@ -81,6 +81,7 @@ async fn describe_one(
             *start = log_starts.get(partition).map_or(*start, |log_start| i64::max(*log_start, *start));
         }
     }
+
     let mut columns = table(described, &committed, &ends);
     let assignor = Some(assignor.as_str()).filter(|it| !it.is_empty());
     let member =
@@ -97,6 +98,7 @@ async fn describe_one(
     for idle in members.iter().filter(|member| member.partitions.is_empty()) {
         columns.values(json!([null, null, null, null, null, idle.id, idle.host, idle.client]));
     }
+
     let text = format!(
         "group {}: {state}, {}, coordinator {coordinator}, assignor {}, type {}\n{columns}",
         printable(name),

@@ -49,6 +49,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         let what = format!("could not reset the offsets of group {name}");
         return Err(ClientError::Rejected { what, code: ErrorCode::NonEmptyGroup, message: None }.into());
     }
+
     let partitions = partitions(&mut client, asked, &group.committed).await?;
     if partitions.is_empty() {
         return Err(Failed::because(format!(
@@ -56,6 +57,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
             printable(name)
         )));
     }
+
     let position = asked.to.unwrap_or(Position::Start);
     let located =
         through_failover(async || offsets::locate(&mut client, &partitions, position, false).await).await?;
@@ -87,6 +89,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         let is_share = asked.share || group.described.kind == GroupType::Share;
         through_failover(async || store(&mut client, name, is_share, &offsets).await).await?;
     }
+
     let verb = if asked.dry_run { "would reset" } else { "reset" };
     let offsets = count(offsets.len(), "offset");
     Ok(asked

@@ -142,6 +142,7 @@ fn describe(file: &str, position: u64, Batch { header, bytes }: &Batch, as_json:
         });
         return format!("{line}\n");
     }
+
     let producer = if header.producer_id.is_some() {
         format!(
             " producer={} producer-epoch={} sequence={}",

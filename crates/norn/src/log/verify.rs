@@ -59,6 +59,7 @@ pub(super) async fn run(asked: &VerifyArgs) -> Result<String, Failed> {
             }
         }
     }
+
     let Report { logs, problems, notes, verified, bytes, .. } = report;
     let json = || json!({ "valid": problems.is_empty(), "logs": logs.to_json(), "problems": problems, "notes": notes });
     let text = || {
@@ -138,6 +139,7 @@ impl Report {
         });
         let end = scanned.await?;
         problems.extend((unnamed > 0).then(|| format!("{name} has {unnamed} more corrupt ranges")));
+
         let state = if problems.is_empty() { "valid" } else { "corrupt" };
         self.logs.values(json!([name, log.start, end, batches, records, log.bytes(), state]));
         self.problems.extend(problems);

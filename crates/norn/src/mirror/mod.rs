@@ -172,6 +172,7 @@ async fn catch_up(session: &mut Session, name: &str) -> Result<MirrorStatus, Fai
         if status.topics.iter().any(|topic| topic.state == TopicState::Halted) {
             return Err(Failed::because(format!("a topic has halted: see `norn mirror status {name}`")));
         }
+
         let left = report::is_measured(&status)
             .then(|| report::left(first.get_or_insert_with(|| status.clone()), &status));
         if left == Some(0) {
@@ -205,6 +206,7 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
         if waits.is_empty() {
             return report::promotion(&only(answer), force, dry_run, format);
         }
+
         let topics = only(answer).topics;
         let is_promoted = !topics.is_empty()
             && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));

@@ -15,6 +15,7 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     for topic in &status.topics {
         columns.values(json!([topic.name, topic.state, topic.partitions, topic.lag]));
     }
+
     let contact = status
         .last_contact_ms
         .map_or("no contact yet".to_owned(), |ms| format!("last contact {} s ago", ms / 1000));
@@ -24,6 +25,7 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     facts.extend(is_copying.then(|| format!("offsets of {}", count(status.groups, "group"))));
     facts.extend(options.acls.then(|| count(status.acls, "ACL")));
     facts.extend(options.rate.map(|rate| format!("at most {}/s", size(rate))));
+
     let head =
         [format!("mirror {} of cluster {}, {contact}", status.name, status.source_cluster), facts.join(", ")];
     let halts = status

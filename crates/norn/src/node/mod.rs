@@ -167,6 +167,7 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
         session.ask(Command::CancelBalance {}, &mut progress).await?;
         return Ok("no balance is running now\n".to_owned());
     }
+
     let plan = session.ask(Command::PlanBalance {}, &mut progress).await?;
     report::warn(&plan);
     if args.dry_run {
@@ -175,6 +176,7 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
         );
     }
     progress.show(report::plan_summary(&plan));
+
     let mut answer = session.ask(Command::Balance {}, &mut progress).await?;
     let mut pause = POLL_PAUSE_MIN;
     while answer.balance == Balance::Running {

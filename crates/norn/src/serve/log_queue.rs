@@ -249,6 +249,7 @@ mod tests {
             queue.push(&line);
         }
         assert!(queue.lock().bytes <= QUEUED_BYTES_MAX);
+
         let before = Instant::now();
         queue.flush(Duration::from_millis(20));
         assert!(before.elapsed() < TIMEOUT, "the flush has no timeout");

@@ -41,6 +41,7 @@ pub fn start(format: LogFormat) -> Result<Loggers, LogError> {
     let (layer, handle) = reload::Layer::new(filter(&value)?);
     let writer = std::thread::Builder::new().name("norn-log".into());
     writer.spawn(|| QUEUE.write_to(&mut io::stderr(), log_lost_lines)).map_err(LogError::Thread)?;
+
     // The queue counts lost lines, so the subscriber need not report errors.
     let lines = fmt::layer().log_internal_errors(false).with_writer(&QUEUE);
     let subscriber = tracing_subscriber::registry().with(layer);

@@ -75,6 +75,7 @@ fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCod
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
+
     let status = command(config, loggers);
     logging::flush();
     status
@@ -91,6 +92,7 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
             task::threads()
         );
     }
+
     let node = task::supervised("node", node::run(config, loggers));
     let ended = runtime::run(threads, SHUTDOWN_TIMEOUT, node).map_err(NodeError::Runtime).flatten();
     match ended {

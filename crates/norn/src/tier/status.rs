@@ -50,6 +50,7 @@ pub(super) async fn show(client: &mut Client, topics: &[String], format: Format)
             Err(error) => warn(&error.to_string()),
         }
     }
+
     let mut columns = Columns::new(&[
         "TOPIC",
         "PARTITION",

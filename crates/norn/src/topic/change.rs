@@ -60,6 +60,7 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
             out.push_str(&format!("topic {name} already exists\n"));
             continue;
         }
+
         let what = || format!("could not create topic {name}");
         Grant::topic(Operation::Create, &name).check(
             what,
@@ -67,6 +68,7 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
             topic.error_message.as_deref(),
         )?;
         Resource::Topic(&name).warn_without_effect(&new.configs);
+
         let size = match (topic.num_partitions, topic.replication_factor) {
             (partitions, replicas) if partitions > 0 => {
                 format!(" ({})", size(partitions as usize, replicas.max(0) as usize))
@@ -129,6 +131,7 @@ pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Resu
     if before == total {
         return Ok(format!("topic {name} has {} already\n", count(total as usize, "partition")));
     }
+
     let topic = CreatePartitionsTopic::default()
         .with_name(TopicName(str_bytes(name)))
         .with_count(total)

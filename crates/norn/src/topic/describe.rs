@@ -46,6 +46,7 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     let mut topics = client.metadata(&request).await?.topics;
     topics.retain(|topic| !names.is_empty() || !topic.is_internal);
     topics.sort_by(|a, b| a.name.cmp(&b.name));
+
     let sizes = sizes(client, &topics).await;
     let mut described = vec![];
     let mut errors = vec![];

@@ -72,6 +72,7 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
         };
         deleted.map_err(|error| Failed { output, error: error.to_string() })?;
     }
+
     let verb = if asked.dry_run { "would trim" } else { "trimmed" };
     let total = count(total as usize, "offset");
     Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))

@@ -61,6 +61,7 @@ impl BatchHeader {
                 return Err(BatchError::BadMagic(magic as i8));
             }
         }
+
         let Some(fields) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(BatchError::Truncated { have: bytes.len(), need: HEADER_LEN });
         };
@@ -71,6 +72,7 @@ impl BatchHeader {
         if header.base_offset.0 < 0 {
             return Err(BatchError::BadBaseOffset(header.base_offset.0));
         }
+
         let next = header.base_offset.0.checked_add(i64::from(header.last_offset_delta) + 1);
         if header.last_offset_delta < 0 || next.is_none() {
             return Err(BatchError::BadOffsetDelta(header.last_offset_delta));

@@ -72,6 +72,7 @@ impl KeyReader<'_> {
             let at_end = self.plain.at_end().map_err(|error| error.at(index))?;
             return if at_end { Ok(None) } else { Err(RecordError::TrailingBytes) };
         }
+
         let Fields { timestamp_delta, offset_delta, key, is_tombstone } =
             self.fields().map_err(|error| error.at(index))?;
         let is_in_order = self.last_delta < offset_delta && offset_delta <= self.header.last_offset_delta;
@@ -79,6 +80,7 @@ impl KeyReader<'_> {
         let Some(timestamp) = timestamp else { return Err(RecordError::OutOfRange(index)) };
         self.index = index + 1;
         self.last_delta = offset_delta;
+
         let offset = self.header.base_offset.plus(i64::from(offset_delta));
         let record = KeyedRecord { offset, key, is_tombstone };
         Ok(Some(FoundRecord { record, timestamp, bytes: start..self.plain.position() }))

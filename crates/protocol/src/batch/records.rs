@@ -129,6 +129,7 @@ pub fn build_batch(records: &[Record], options: BatchOptions) -> Result<Bytes, R
         plain.extend_from_slice(&body);
         body.clear();
     }
+
     let compressed = match options.compression {
         Compression::None => plain,
         codec => compress(codec, &plain)?,
@@ -139,6 +140,7 @@ pub fn build_batch(records: &[Record], options: BatchOptions) -> Result<Bytes, R
     if record_count == 0 {
         return Err(unbuildable());
     }
+
     let mut header = BatchHeader {
         base_offset: options.base_offset,
         length: 0,
@@ -156,6 +158,7 @@ pub fn build_batch(records: &[Record], options: BatchOptions) -> Result<Bytes, R
     };
     header.set_records_len(packed_len);
     header.crc = header.crc_with(&compressed);
+
     let mut batch = BytesMut::with_capacity(HEADER_LEN + compressed.len());
     batch.extend_from_slice(&header.encode());
     batch.extend_from_slice(&compressed);
@@ -281,10 +284,12 @@ fn read_record(reader: &mut Reader<'_>) -> Result<(i32, i64, Record), WireError>
     let key = read_field(reader)?;
     let value = read_field(reader)?;
     let count = usize::try_from(reader.varint()?).map_err(|_| WireError::NegativeLength)?;
+
     // A header takes at least two bytes, so this bounds the memory reserved by the bytes received.
     if count > reader.remaining() / 2 {
         return Err(WireError::Truncated);
     }
+
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
         let key = read_field(reader)?.ok_or(WireError::NegativeLength)?;

@@ -67,6 +67,7 @@ impl Batch {
             return Ok((count > 0).then(|| self.clone()));
         }
         copy.add(run)?;
+
         let mut header = BatchHeader { record_count: count, ..self.header };
         if header.timestamp_type() == TimestampType::Creation {
             header.max_timestamp = latest;
@@ -175,6 +176,7 @@ impl RecordCopy<'_> {
         if range.is_empty() {
             return Ok(());
         }
+
         let Batch { header, bytes } = self.batch;
         let (plain, encoder) = match &mut self.streams {
             Some(streams) => streams,

@@ -49,6 +49,7 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
     if header.is_control() {
         return Err(BatchError::Control);
     }
+
     let valid_producer = match header.producer_id {
         // Without a producer id, epoch and sequence mean nothing: librdkafka sends -1 and -1, sarama -1 and 0,
         // kafkajs 0 and 0.
@@ -58,6 +59,7 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
     if !valid_producer {
         return Err(BatchError::BadProducer);
     }
+
     let records = &batch.bytes[HEADER_LEN..];
     let of_its_codec = match header.compression()? {
         Compression::None => true,

@@ -140,6 +140,7 @@ fn zstd_window(compressed: &[u8]) -> Option<usize> {
         return Some(base + base / 8 * usize::from(window & 7))
             .filter(|len| *len <= 1 << ZSTD_WINDOW_LOG_MAX);
     }
+
     let rest = rest.get([0, 1, 2, 4][usize::from(descriptor & 3)]..)?;
     let len = [1, 2, 4, 8][usize::from(descriptor >> 6)];
     let mut size = [0; 8];

@@ -169,6 +169,7 @@ mod tests {
         };
         let read = frame(lz4::BlockMode::Independent);
         assert_eq!(decompress(Compression::Lz4, &read.clone().into()).unwrap(), plain);
+
         let linked = reason_of(frame(lz4::BlockMode::Linked));
         assert_eq!(linked, "the blocks of the LZ4 frame depend on each other");
         let skippable = [&[0x50, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 7][..], &read].concat();

@@ -134,6 +134,7 @@ impl Iterator for Blocks {
             self.framed = true;
             return Some(Ok(std::mem::take(&mut self.rest)));
         }
+
         let rest = std::mem::take(&mut self.rest);
         let (len, _) = match rest.split_first_chunk::<4>() {
             Some(found) => found,

@@ -91,6 +91,7 @@ impl<F> SharedPartition<F> {
         writer.buf.put_i32(self.leader.0 .0);
         writer.buf.put_i32(self.leader.1 .0);
         writer.no_tags();
+
         let len: u64 = self.records.iter().map(Part::len).sum();
         let short_len =
             i32::try_from(len).map_err(|_| format!("{len} bytes of records for one partition"))?;
@@ -151,12 +152,14 @@ mod tests {
         let frame =
             Bytes::from(response.encode(5, 1).unwrap().into_iter().flat_map(bytes).collect::<Vec<_>>());
         assert_eq!(frame[..4], (frame.len() as i32 - 4).to_be_bytes());
+
         let (correlation, read) = decode_response::<ShareFetchRequest>(1, frame.slice(4..)).unwrap();
         assert_eq!((correlation, read.error_code, read.acquisition_lock_timeout_ms), (5, 122, 30));
         assert_eq!(
             (read.error_message.as_deref(), read.node_endpoints[0].host.as_str()),
             (Some("gone"), "h")
         );
+
         let [full, failed] = &read.responses[0].partitions[..] else { panic!("{read:?}") };
         assert_eq!((full.partition_index, full.acknowledge_error_code, failed.error_code), (7, 121, 100));
         assert_eq!((full.current_leader.leader_id, full.current_leader.leader_epoch), (2, 9));

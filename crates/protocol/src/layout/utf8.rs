@@ -100,6 +100,7 @@ impl Rewrite<'_> {
             self.out.put_slice(&self.body[start..self.reader.position()]);
             return Ok(());
         }
+
         let text = lossy(bytes)?;
         let grown = self.grown.unwrap_or(0) + text.len().saturating_sub(len);
         if grown > GROWTH_MAX {

@@ -94,6 +94,7 @@ proptest! {
             bytes[at] ^= 1 << bit;
         }
         bytes.truncate(truncate_at.index(bytes.len() + 1).max(bytes.len() / 2));
+
         let body = Bytes::from(bytes);
         let ours = ProduceRequest::decode(version, &body);
         // The crate must not decode these bytes unchecked: it trusts lengths, and rejects strings that are not UTF-8.
@@ -159,6 +160,7 @@ fn the_first_bytes_contain_the_first_partition() {
             TopicRef::Name(name) => assert_eq!(name.as_str(), "orders"),
             TopicRef::Id(topic) => assert_eq!((topic.0, version), (id, 13)),
         }
+
         // Neither a truncated request nor one of another API has a first partition.
         let known = (0..100).find(|len| first_partition(&frame[..*len]).is_some()).unwrap();
         assert!((known..100).all(|len| first_partition(&frame[..len]).is_some()));

@@ -129,6 +129,7 @@ proptest! {
             let crc = crc32c::crc32c(&bytes[21..]);
             bytes[17..21].copy_from_slice(&crc.to_be_bytes());
         }
+
         let len = bytes.len();
         let peak = peak_of(|| {
             let _ = decode_records(&bytes);

@@ -103,6 +103,7 @@ fn produce_0_to_2() {
         assert_eq!(produce.topics[0].partitions[0].records.as_deref(), Some(&b"set"[..]));
         let first = first_partition(&codec::frame(ApiKey::Produce, version, &head.body));
         assert_eq!(first, Some((TopicRef::Name("t".into()), PartitionIndex(7))));
+
         let partition = PartitionProduceResponse::default().with_index(7).with_base_offset(41);
         let partition = partition.with_log_append_time_ms(99).with_log_start_offset(3);
         let topic = TopicProduceResponse::default()
@@ -149,6 +150,7 @@ fn list_offsets_0() {
         .map(|partition| (partition.partition_index, partition.timestamp))
         .collect();
     assert_eq!(asked, [(7, -2), (8, -1)]);
+
     let partitions = [(7, 0, 41), (8, 6, -1)].map(|(index, error, offset)| {
         ListOffsetsPartitionResponse::default()
             .with_partition_index(index)

@@ -71,6 +71,7 @@ fn only_malformed_sequences_are_replaced() {
     let commit: OffsetCommitRequest =
         head(ApiKey::OffsetCommit, 2, b"c", &body.concat()).decode_body().unwrap();
     assert_eq!(commit.group_id.as_str(), "caf\u{fffd}");
+
     let topic = &commit.topics[0];
     assert_eq!((topic.name.as_str(), topic.partitions[0].partition_index), ("ü", 3));
     assert_eq!(topic.partitions[0].committed_offset, 41);

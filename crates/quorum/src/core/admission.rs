@@ -17,6 +17,7 @@ impl<S: StateMachine> Core<S> {
         if raft.state != StateRole::Leader || raft.has_pending_conf() {
             return;
         }
+
         let Some(Admission { members, added, removed }) =
             self.machine.members.admit(member.node, member.directory)
         else {
@@ -27,6 +28,7 @@ impl<S: StateMachine> Core<S> {
             return;
         }
         norn_env::sometimes!("learner proposed");
+
         let mut changes: Vec<_> = removed.into_iter().map(remove).collect();
         changes.push(change(ConfChangeType::AddLearnerNode, added));
         self.propose_change(ConfChangeTransition::Auto, changes, Some(&members));
@@ -49,6 +51,7 @@ impl<S: StateMachine> Core<S> {
         if raft.state != StateRole::Leader {
             return;
         }
+
         let silent = raft.prs().iter().filter(|(id, progress)| **id != raft.id && !progress.recent_active);
         self.silent = (raft.term, silent.map(|(id, _)| *id).collect());
         let members = &self.machine.members;

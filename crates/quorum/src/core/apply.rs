@@ -18,6 +18,7 @@ impl<S: StateMachine> Core<S> {
         if entries.is_empty() {
             return Ok(());
         }
+
         let has_change = entries.iter().any(|entry| entry.get_entry_type() == EntryType::EntryConfChangeV2);
         let mut results = Vec::new();
         for entry in entries {
@@ -35,6 +36,7 @@ impl<S: StateMachine> Core<S> {
                 results.push((token, result));
             }
         }
+
         // Published first, so that a caller with a result sees a state that includes it.
         self.machine.publish();
         actions.extend(results.into_iter().map(|(token, result)| Action::Answer(token, Ok(result))));
@@ -69,10 +71,12 @@ impl<S: StateMachine> Core<S> {
         let state = applied
             .map_err(|error| Fatal(format!("a change of voters contradicts the current ones: {error}")))?;
         self.node.mut_store().set_conf_state(state);
+
         // A change that begins a joint configuration brings no new members.
         if !change.context.is_empty() {
             self.machine.members = Members::decode(&change.context)?;
         }
+
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
             // raft-rs would let it lead without a vote, and may panic if it is no member.
@@ -126,6 +130,7 @@ mod tests {
                 .all(|action| matches!(action, Action::Answer(_, Err(ProposeError::Busy)))));
             actions.is_empty()
         };
+
         // Raft takes 32 MiB that are not committed.
         assert!([20 << 20, 10 << 20].into_iter().all(|bytes| is_accepted(bytes, term)));
         assert!(!is_accepted(10 << 20, term));
@@ -146,6 +151,7 @@ mod tests {
         let mut change = ConfChangeV2::default();
         change.set_changes(vec![learner].into());
         change.context = admission.members.encode();
+
         let data = change.write_to_bytes().unwrap().into();
         let entry_type = EntryType::EntryConfChangeV2;
         let entry = Entry { index: 2, term: 1, entry_type, data, ..Entry::default() };

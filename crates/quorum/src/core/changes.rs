@@ -64,6 +64,7 @@ impl<S: StateMachine> Core<S> {
         if !self.machine.user.allows_member_changes() {
             return Err(Refusal::Level.into());
         }
+
         let step = match self.machine.members.next_step(pending.change)? {
             None => return Ok(self.propose_empty().is_some()),
             Some(step) => step,

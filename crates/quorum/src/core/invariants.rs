@@ -16,6 +16,7 @@ impl<S: StateMachine> Core<S> {
         }
         assert!(self.applied.0 <= raft.raft_log.committed, "only committed entries are applied");
         assert!(raft.raft_log.committed <= raft.raft_log.last_index(), "committed entries are in the log");
+
         let entries = ready.entries();
         assert!(entries.first().is_none_or(|first| first.index > self.applied.0), "applied entries stay");
         assert!(

@@ -293,6 +293,7 @@ impl<S: StateMachine> Core<S> {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
+
         // A node must not campaign with entries that are not durable. While a snapshot is installed, raft-rs finds no
         // entries in the log.
         let behind = self.node.raft.state != StateRole::Leader && !self.in_flight.is_empty();
@@ -315,6 +316,7 @@ impl<S: StateMachine> Core<S> {
         if raft.state != StateRole::Leader {
             return;
         }
+
         // During a change, only those that keep their vote.
         let voters = raft.prs().conf().to_conf_state().voters;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && voters.contains(*id));

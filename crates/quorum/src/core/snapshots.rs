@@ -118,6 +118,7 @@ impl<S: StateMachine> Core<S> {
         if !is_due || !can_begin {
             return;
         }
+
         let metadata = self.node.store().snapshot_at(self.applied.0);
         progress.local = Local::Storing {
             index: metadata.index,
@@ -126,6 +127,7 @@ impl<S: StateMachine> Core<S> {
         };
         progress.last_index = metadata.index;
         progress.wal_bytes = 0;
+
         let small = norn_env::buggify!("a metadata snapshot is written in small chunks");
         let chunks = self.machine.snapshot(if small { 64 } else { snapshot::CHUNK_BYTES });
         actions.push(Action::StoreSnapshot { metadata, chunks });

@@ -239,6 +239,7 @@ impl World {
             _ => LogAtStart::None,
         };
         self.disk(node).is_used = true;
+
         let founding = Founding::new(own, NODES.collect(), log);
         self.processes.insert(node, Rc::new(Process { founding, start: None, takes_part: false }));
         self.pass_event(node, Event::Tick)
@@ -309,6 +310,7 @@ impl World {
             };
         }
         self.disk(node).had_log = true;
+
         let member = self.member(node);
         let owners = Rc::make_mut(&mut self.owners);
         let owner = owners.entry((founders, raft_id)).or_insert_with(|| member.clone());
@@ -396,6 +398,7 @@ impl World {
                 }
             }
         }
+
         let logs = self.disks.values().filter_map(|disk| disk.log.as_ref());
         let newest = logs.max_by_key(|members| members.last_raft_id());
         let newest = newest.ok_or("liveness: all are up, and nobody founds a cluster")?;

@@ -161,6 +161,7 @@ impl Founding {
             self.answers.remove(&asked);
             return;
         }
+
         let accepted = match hello.from.node {
             found if found != asked => Err(HelloError::OtherNode { expected: asked, found }),
             _ => self.hello().accept(&hello),

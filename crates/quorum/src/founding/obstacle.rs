@@ -51,6 +51,7 @@ impl Founding {
         if self.raft_id.is_some() {
             return vec![];
         }
+
         let mut nodes = self.other_voters();
         nodes.extend(self.answers.keys());
         let missing = nodes.iter().filter_map(|node| match self.answers.get(node) {
@@ -62,6 +63,7 @@ impl Founding {
         if nodes.is_empty() && self.stated.is_empty() {
             return vec![Obstacle::NoBootstrapServer];
         }
+
         let voters = self.newest_of_others().map_or_else(|| self.stated.clone(), Members::voting_nodes);
         let voters: Vec<_> = voters.into_iter().collect();
         let answers = || self.answers.values().flatten();

@@ -61,6 +61,7 @@ fn a_node_of_a_cluster_renews_its_lost_log_only_once_the_other_voters_are_a_majo
     ));
     assert_eq!(step(&mut voter, answer(identity(2), &three, intact(&three))), []);
     assert_eq!(step(&mut voter, answer(identity(3), &three, LogAtStart::Missing)), []);
+
     let learner = Identity { directory: Uuid::max(), ..identity(3) };
     assert_eq!(step(&mut voter, answer(learner, &three, intact(&three))), []);
     assert_eq!(voter.obstacles(), [Obstacle::NoMajority { voters: three.to_vec() }]);
@@ -103,6 +104,7 @@ fn what_does_not_go_together_is_refused_with_what_to_do() {
         said.contains("node 2 speaks versions 3 to 4") && said.contains("upgrade the older one"),
         "{said}"
     );
+
     let said = refused(&new(identity(1)), &new(identity(1)));
     assert!(said.contains("give each node its own"), "{said}");
     let of = |node, id: &str| new(Identity { cluster_id: Some(id.to_owned()), ..identity(node) });
@@ -110,6 +112,7 @@ fn what_does_not_go_together_is_refused_with_what_to_do() {
     assert!(said.contains("node 2 belongs to cluster b, and this node to a"), "{said}");
     let said = refused(&new(identity(1)), &founding(identity(2), &[1, 2], LogAtStart::None));
     assert!(said.contains("state the same on all nodes"), "{said}");
+
     let founded = |node, nodes| founding(identity(node), &[1, 2, 3], LogAtStart::Founded(members(nodes)));
     let said = refused(&founded(1, &[1, 2]), &founded(2, &[2]));
     assert!(said.contains("founded apart"), "{said}");
@@ -123,10 +126,12 @@ fn a_wiped_voter_that_comes_under_its_former_raft_id_is_refused() {
     let hello = former.hello();
     assert_eq!(hello.raft_id, Some(2));
     assert!(matches!(step(&mut member.clone(), Event::Hello(hello.clone()))[..], [Action::Answer(_)]));
+
     let wiped = Identity { directory: Uuid::max(), ..identity(2) };
     let hello = Hello { from: wiped, ..hello };
     let refused = HelloError::RaftId { node: 2, raft_id: 2 };
     assert_eq!(step(&mut member.clone(), Event::Hello(hello)).last(), Some(&Action::Refuse(refused.clone())));
+
     // The same for the former directory once another one has its vote.
     let admitted = members(&[1, 2]).admit(2, Uuid::max()).unwrap().members;
     let replaced = admitted.replacements().next().unwrap().members;
@@ -167,6 +172,7 @@ fn a_learner_whose_former_disk_returns_waits_for_a_new_raft_id() {
     let mut node = founding(identity(4), &voters, LogAtStart::Founded(before.clone()));
     let asked = step(&mut node, Event::Tick);
     assert!(matches!(asked[..], [Action::Ask { .. }, Action::Ask { .. }, Action::Ask { .. }]), "{asked:?}");
+
     let answer = |asked, log: &Members| {
         let log = LogAtStart::Founded(log.clone());
         Event::Answer { asked, hello: founding(identity(asked), &voters, log).hello() }

@@ -52,6 +52,7 @@ impl World {
             }
             self.check_members()?;
         }
+
         let made = self.changes.made;
         self.restore_voters()?;
         let leaving = if self.size() > 1 { self.size() } else { 0 };

@@ -32,6 +32,7 @@ impl World {
                 (0..self.nodes.len()).try_for_each(|at| self.propose(at, None))?;
             }
         }
+
         let cores = || self.nodes.iter().filter_map(|node| node.core.as_ref());
         let applied: BTreeSet<u64> = cores().map(|core| core.status().applied).collect();
         let met = [
@@ -58,6 +59,7 @@ impl World {
             self.start_all()?;
             self.round()?;
         }
+
         let is_counted = |core: &Core<_>| self.all_vote(&core.machine.members);
         if !self.nodes.iter().all(|node| node.core.as_ref().is_some_and(is_counted)) {
             return Err(format!("liveness: node {first} does not vote with its new disk{}", self.states()));
@@ -65,6 +67,7 @@ impl World {
         for at in 0..self.nodes.len() {
             self.crash(at);
         }
+
         let second = (first + 1 + self.random.below(count - 1) as usize) % self.nodes.len();
         self.replace_disk(second);
         self.heal()

@@ -19,6 +19,7 @@ impl World {
             }
             self.round()?;
         }
+
         let applied =
             |world: &World, at: usize| world.nodes[at].core.as_ref().map_or(0, |core| core.status().applied);
         let index = self.nodes[leader].disk.lose_snapshot().ok_or("there is no snapshot")?;
@@ -26,6 +27,7 @@ impl World {
         self.event(leader, Event::SnapshotUnreadable { index })?;
         self.start(follower)?;
         (0..20).try_for_each(|_| self.round())?;
+
         let lag = applied(self, leader) - applied(self, follower);
         // Its WAL records two snapshots at one index.
         self.crash(leader);

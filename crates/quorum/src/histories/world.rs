@@ -155,6 +155,7 @@ impl World {
         if !self.nodes[at].disk.has_log() {
             return self.join(at);
         }
+
         let mut config = config(at as u64, &mut self.random);
         (self.configure)(&mut config);
         let seed = self.random.next();
@@ -167,6 +168,7 @@ impl World {
             machine.restore_chunk(chunk).map_err(|error| error.to_string())?;
         }
         machine.restore_end().map_err(|error| error.to_string())?;
+
         let core =
             Core::new(config, node.id, replayed, machine, 0, seed).map_err(|error| error.to_string())?;
         node.core = Some(core);
@@ -266,6 +268,7 @@ impl World {
         if self.in_transit.is_empty() {
             return Ok(());
         }
+
         let which = self.random.below(self.in_transit.len() as u64) as usize;
         let envelope = if self.random.below(12) == 0 {
             self.in_transit[which].clone()
@@ -304,6 +307,7 @@ impl World {
         if !accepts {
             return self.lose(envelope);
         }
+
         let report = envelope.file.map(|(send, file)| {
             self.nodes[to].disk.receive(file);
             Event::SnapshotReport { peer, send, delivered: true }
@@ -330,6 +334,7 @@ impl World {
                 break;
             }
         }
+
         let node = &mut self.nodes[at];
         let Some(core) = &node.core else { return Ok(()) };
         let applied = &core.machine.user.applied;
@@ -474,6 +479,7 @@ impl World {
         self.round_with_ticks(|at| at == first)?;
         self.round_with_ticks(|_| false)?;
         (0..self.nodes.len()).try_for_each(|at| self.event(at, Event::PeerEnded(ended)))?;
+
         let mut ticks = 0;
         while !self.nodes[first].leads() && ticks < 100 {
             self.round_with_ticks(|at| at == first)?;

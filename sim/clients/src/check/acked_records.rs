@@ -23,6 +23,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         {
             continue;
         }
+
         let Some(read) = log.read_back.get(tp).filter(|read| read.is_whole) else {
             if !log.read_back_ended {
                 continue;
@@ -33,6 +34,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             ));
             continue;
         };
+
         // Decided once for the whole batch.
         let let_go = |offset: i64| match facts.trim {
             Trim::Never => false,

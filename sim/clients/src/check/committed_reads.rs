@@ -23,6 +23,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         {
             found.push(format!("{tp}: client {client} got {content} at {at:.3} s, which was rejected with error {error} (aborted-read)"));
         }
+
         let may_lose = log.may_lose(ctx, tp, span.sent);
         // The final reader itself may get late records, of requests whose producers had given up.
         let Some(read) =

@@ -98,6 +98,7 @@ impl Readers<'_> {
                 ));
                 continue;
             }
+
             // A message has no header that would identify its tombstone.
             if !self.log.has_epochs(client) {
                 continue;
@@ -105,6 +106,7 @@ impl Readers<'_> {
             if self.expired.get(&key).is_none_or(|(before, _)| *before < offset) {
                 self.expired.insert(key, (offset, at));
             }
+
             // Before the end of the faults, clocks jump.
             let is_recent = |asked: Duration| {
                 asked >= self.ctx.healed && at - asked < self.delete_retention.mul_f64(RETAINED_AT_LEAST)
@@ -126,6 +128,7 @@ impl Readers<'_> {
             return;
         }
         pass.values.insert(key, (offset, span.sent));
+
         let expired =
             self.expired.get(&key).filter(|(tombstone, gone)| offset < *tombstone && *gone <= span.sent);
         // Tombstones do not wait for a replica that has moved away, and its broker may not have heard of that.

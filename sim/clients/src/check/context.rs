@@ -265,6 +265,7 @@ impl CheckContext {
         if self.single_broker {
             return span.sent;
         }
+
         let limit = span.sent.saturating_sub(ISOLATION_MAX);
         let Some(causes) = &self.causes else { return limit };
         let mut at = span.sent;

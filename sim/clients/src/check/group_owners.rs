@@ -16,6 +16,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     // When a member first received each generation.
     let mut given: BTreeMap<&str, BTreeMap<i32, Duration>> = BTreeMap::new();
     let mut sent = BTreeMap::new();
+
     // A coordinator that has lost unsynced records may assign the same generations again.
     let forgets = |at: Duration| may_lose(at, Duration::MAX);
     let first_commits = first_commits(log, forgets);

@@ -38,6 +38,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             _ => {}
         }
     }
+
     let mut found = vec![];
     for event in log.events {
         let Event::GroupGoal { group, ends, session, at } = event else { continue };
@@ -48,6 +49,7 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
             if seen.iter().any(|(when, offset)| offset >= end && *when <= bound) {
                 continue;
             }
+
             let last = seen.iter().rfind(|(when, _)| *when <= bound);
             let owner = owners
                 .get(&**group)

@@ -98,6 +98,7 @@ fn decreases(
                 }
             }
         }
+
         // An acknowledgement is not an observation, only a lower bound for later ones.
         let Some(client) = observation.client else { continue };
         let among_all = ctx.known_by(observation.span.sent).is_some();

@@ -90,6 +90,7 @@ impl<'a> Keys<'a> {
                 _ => {}
             }
         }
+
         let partitions = placed.into_iter().map(|(tp, placed)| {
             let is_read = log.read_back.get(tp).is_some_and(|read| read.is_whole && read.corrupt.is_empty());
             let shows_all = is_read && log.facts(&tp.topic).trim == Trim::Never;
@@ -121,6 +122,7 @@ fn with_replacements(
         of_key.first_sent = of_key.first_sent.min(at);
         of_key.has_tombstone |= content.is_tombstone();
     }
+
     let mut later: BTreeMap<u32, Duration> = BTreeMap::new();
     let backwards = placed.into_iter().rev().map(|(offset, content, at)| {
         let key = content.key();

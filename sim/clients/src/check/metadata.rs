@@ -87,6 +87,7 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
         here.filter(|here| here.id == id && !id.is_nil())?;
         return Some(format!("{name}[{id}], which was deleted at {:.3} s, is there", at.as_secs_f64()));
     }
+
     let at = of.created.filter(|at| *at <= span.sent && !of.deletion_asked)?;
     let Some(here) = here else {
         return Some(format!("{name}[{id}], which was created at {:.3} s, is not there", at.as_secs_f64()));
@@ -94,6 +95,7 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
     let least = of.counts.iter().filter(|(at, _)| *at <= span.sent).map(|(_, count)| *count).max()?;
     let mut partitions = here.partitions.clone();
     partitions.sort_unstable();
+
     let count = partitions.len() as i32;
     let whole = partitions.into_iter().eq(0..count);
     let fits = whole && (least..=of.asked).contains(&count);

@@ -65,6 +65,7 @@ impl Slot {
         {
             return None;
         }
+
         let deletion = self.acked.last().filter(|last| last.offset == DELETED && last.at <= informed);
         if let Some(Acked { at, .. }) = deletion.filter(|last| kept.as_ref().is_none_or(|kept| kept(last))) {
             return Some(format!("its deletion was acked at {:.3} s", at.as_secs_f64()));
@@ -201,10 +202,12 @@ mod tests {
         let found = |rest: &[Event]| verdict(true, history(rest), &ctx());
         assert_eq!([found(&[fetched(11, 6)]), found(&[fetched(10, 6)])], [0, 1]);
         assert_eq!(verdict(true, vec![sent(1, 10, 1), fetched(10, 2), fetched(DELETED, 4)], &ctx()), 1);
+
         // The two fetches overlap, or the offset is committed again.
         assert_eq!(found(&[fetched(10, 4)]), 0);
         assert_eq!(found(&[sent(3, 10, 5), fetched(10, 6)]), 0);
         assert_eq!(found(&[sent(3, 10, 5), done(3, true, 6), fetched(10, 7)]), 0);
+
         // Its commit may have taken effect after the first fetch, during which it ended.
         let overlaps = vec![sent(1, 10, 1), sent(2, 11, 2), done(1, true, 4), fetched(11, 4), fetched(10, 6)];
         assert_eq!(verdict(true, overlaps, &ctx()), 0);

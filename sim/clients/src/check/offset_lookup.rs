@@ -198,6 +198,7 @@ fn epoch_problem(here: &[&Seen], asked: i32, found: Option<(i32, i64)>) -> Optio
     if epoch > asked {
         return Some(said);
     }
+
     let between = here.iter().find(|seen| seen.epoch > epoch && seen.epoch <= asked);
     // The leader of this epoch may have continued to append after the response.
     let behind = here.iter().find(|seen| seen.offset >= end && seen.epoch <= epoch);

@@ -158,6 +158,7 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 };
                 let since = got.get(&(*reader, tp)).copied().unwrap_or_default();
                 let lost = log.lost_from(ctx, tp, since, span.done).is_some();
+
                 // Only the epoch tells a deposed leader that the reader has records of its successor (KIP-320).
                 let deposed =
                     without_epoch_at.is_some_and(|broker| ctx.informed_until(broker, *span) < span.sent);

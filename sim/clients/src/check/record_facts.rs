@@ -19,6 +19,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         if !log.knows(&tp.topic) {
             continue;
         }
+
         let facts = log.facts(&tp.topic);
         let at = || format!("client {} at {:.3} s", reader.client, span.done.as_secs_f64());
         let has_timestamps = log.has_timestamps(reader.client);
@@ -30,6 +31,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         found.extend(problem.map(|(seen, problem)| {
             format!("{tp}: {} at offset {}, for {}: {problem}", seen.content, seen.offset, at())
         }));
+
         // After a loss of unsynced bytes, another epoch may reuse the offsets.
         let may_lose = || log.may_lose(ctx, tp, span.sent);
         if facts.append_time && has_timestamps && (log.has_epochs(reader.client) || !may_lose()) {
@@ -75,6 +77,7 @@ fn append_time_problem(
     if lost || !log.knows(&tp.topic) || !log.has_timestamps(first.client) {
         return None;
     }
+
     let done = span.done.as_secs_f64();
     let Some(time) = append_time else {
         return facts
@@ -86,6 +89,7 @@ fn append_time_problem(
             "{tp}: the answer at {done:.3} s tells the time {time} for offset {base}, whose producer's counts"
         ));
     }
+
     // A lost record at this offset does not matter.
     let has = given.get(tp)?.get(&(*base, -1))?;
     if has == time {

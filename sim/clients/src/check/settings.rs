@@ -37,6 +37,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             _ => {}
         }
     }
+
     let mut found = vec![];
     for event in log.events {
         let Event::SettingsDescribed { topic, settings, span } = event else { continue };

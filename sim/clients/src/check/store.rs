@@ -98,6 +98,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             _ => {}
         }
     }
+
     let delayed = Log::of(&delayed);
     let delays = [latency::check(&delayed, ctx), timeouts::check(&delayed, ctx)].concat();
     found.extend(delays.into_iter().map(|detail| format!("while the store failed, {detail}")));

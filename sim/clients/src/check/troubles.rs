@@ -160,6 +160,7 @@ mod tests {
             troubles.delay(Some(7), &Route::new(Some(1), need), span(at, at + 1)).as_secs()
         };
         assert_eq!([8, 9, 12, 13].map(|at| delay(partition("t", 0), partition("t", 0), at)), [0, 3, 3, 0]);
+
         let links =
             [Subject::Link(Some(1), None), Subject::Link(Some(2), None), Subject::Link(None, Some(8))];
         assert_eq!(links.map(|subject| delay(subject, Subject::Cluster, 11)), [3, 0, 0]);

@@ -46,6 +46,7 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
             LOG_CREATED_WITHIN.saturating_mul(partitions.try_into().unwrap_or(u32::MAX)).min(timeout),
         );
     }
+
     // One that closes a session has no records to wait for.
     let fetch = request
         .downcast_ref::<FetchRequest>()

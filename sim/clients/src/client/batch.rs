@@ -199,10 +199,12 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     if batch.len() < HEADER_LEN || batch[MAGIC_AT] != MAGIC {
         return Err("no batch of format v2".to_owned());
     }
+
     let at = |position: usize| &batch[position..];
     if at(CRC_AT).get_u32() != crc32c::crc32c(at(ATTRIBUTES_AT)) {
         return Err("a batch with a wrong CRC".to_owned());
     }
+
     let attributes = at(ATTRIBUTES_AT).get_u16() as u8;
     let mut body = batch.slice(HEADER_LEN..);
     let take = |plain: &mut Bytes| Ok(std::mem::take(plain));

@@ -208,6 +208,7 @@ impl Cluster {
         if let Some(open) = self.connections.get(&addr).filter(|connection| connection.is_open()) {
             return Ok(open.clone());
         }
+
         let version = match self.choice {
             VersionChoice::Newest => 4,
             VersionChoice::Oldest | VersionChoice::Old(_) => 0,
@@ -255,6 +256,7 @@ impl Cluster {
             // Older versions always create the topic.
             request.with_allow_auto_topic_creation(create || version < 4)
         };
+
         // Below version 4 the request creates the topic, below 7 partitions have no leader epochs, and below 10 topics no ids.
         let floor = match create {
             _ if self.bootstrap.len() > 1 && !self.epochs.is_empty() => 10,
@@ -265,6 +267,7 @@ impl Cluster {
         for broker in &response.brokers {
             self.brokers.extend(address(&broker.host, broker.port).map(|addr| (broker.node_id.0, addr)));
         }
+
         let Some(found) = response.topics.into_iter().find(|found| found.name.as_ref() == Some(&name)) else {
             return Ok(3);
         };

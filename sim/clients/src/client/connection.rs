@@ -113,6 +113,7 @@ impl Connection {
             let pending = self.send_at(version, &request).await?;
             return pending.answer(deadline).await.map(|(response, _)| response);
         }
+
         let frame = move |correlation| {
             let mut frame = BytesMut::new();
             frame.put_i32(11);
@@ -123,6 +124,7 @@ impl Connection {
             frame.put_u8(0);
             Ok(frame.freeze())
         };
+
         // The response to an unknown version is of version 0. Kafka lists only the versions of ApiVersions in it, so the client asks again.
         let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, &request, frame).await?;
         let (response, _) = pending.answer(deadline).await?;
@@ -192,6 +194,7 @@ impl Connection {
             needs = needs::of_session(&mut self.waiting().fetched, needs);
         }
         self.waiting().note_queued(&needs, self.outgoing.capacity() == QUEUE);
+
         let route = Arc::new(Route { broker: Some(self.broker), needs });
         let allowed = allowance::of(request);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
@@ -311,6 +314,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
         };
         let took_us = (span.done - span.sent).as_micros() as u64;
         tracing::trace!(target: REQUESTS, api = what(), took_us, ended = ended(), broker = self.connection.broker + 1);
+
         let frame = match reply {
             Ok(Ok(frame)) => frame,
             Ok(Err(_)) => return Err(CallError::Lost),
@@ -326,6 +330,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
             }
         };
         who.history.note_response(who.client, (R::KEY, self.version), frame.clone());
+
         let response = decode_response::<R>(self.version, frame.clone())
             .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
         note_errors(who, (R::KEY, self.version), (&frame, &response), &self.route, span);

@@ -85,6 +85,7 @@ impl Fetcher {
         for ((topic, _), from) in want {
             self.ids.insert(from.topic_id, topic.clone());
         }
+
         let incremental = self.sessions && self.epoch > 0;
         let news =
             want.iter().filter(|(key, from)| !incremental || self.sent_positions.get(*key) != Some(from));
@@ -101,6 +102,7 @@ impl Fetcher {
             });
             of_topic.partitions.push(part);
         }
+
         let forgotten = if incremental { self.forgotten(want) } else { vec![] };
         self.sent_positions = want.clone();
         let (session, epoch) = if self.sessions { (self.session, self.epoch) } else { (0, -1) };
@@ -158,6 +160,7 @@ impl Fetcher {
                 (_, epoch) => epoch + 1,
             };
         }
+
         let aborted = |it: &AbortedTransaction| Aborted {
             first_offset: it.first_offset,
             producer_id: it.producer_id.0,

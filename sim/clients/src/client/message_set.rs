@@ -21,12 +21,14 @@ pub fn encode(records: &[Record], compression: Compression, has_timestamps: bool
     if compression == Compression::None {
         return set.freeze();
     }
+
     let mut value = BytesMut::new();
     compress(compression, &mut value, |plain| plain.put_slice(&set));
     if compression == Compression::Lz4 && !has_timestamps {
         // The clients of format v0 compute it wrongly (KAFKA-3160).
         value[LZ4_CHECKSUM_AT] ^= 0x55;
     }
+
     let wrapper = Record { key: None, value: Some(value.freeze()), ..records[records.len() - 1].clone() };
     set.clear();
     put_message(&mut set, &wrapper, compression, has_timestamps);

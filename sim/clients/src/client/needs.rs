@@ -34,6 +34,7 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     }
     of_groups!(OffsetCommitRequest, JoinGroupRequest, SyncGroupRequest, HeartbeatRequest, LeaveGroupRequest);
     of_groups!(ConsumerGroupHeartbeatRequest);
+
     let mut needs = vec![];
     if let Some(produce) = request.downcast_ref::<ProduceRequest>().filter(|it| it.transactional_id.is_none())
     {

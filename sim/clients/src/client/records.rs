@@ -129,6 +129,7 @@ fn value(mark: u32, content: Content, timestamp: i64, padding: usize) -> Bytes {
     value.put_u32(content.stream);
     value.put_u64(content.counter);
     value.put_i64(timestamp);
+
     let mut noise = content.counter ^ u64::from(content.client) << 32;
     value.extend((0..padding).map(|_| {
         // Repetitive enough to compress, but different for each record.

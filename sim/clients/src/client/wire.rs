@@ -33,12 +33,14 @@ pub fn encode_request<R: Request>(
     let mut frame = BytesMut::with_capacity(FRAME_BYTES);
     frame.resize(INT_LEN, 0);
     header.encode(&mut frame, R::header_version(version)).map_err(|error| error.to_string())?;
+
     let body_at = frame.len();
     request.encode(&mut frame, version.max(R::VERSIONS.min)).map_err(|error| error.to_string())?;
     if version < R::VERSIONS.min {
         let body = legacy::request(R::KEY, version, frame.split_off(body_at).freeze())?;
         frame.extend_from_slice(&body);
     }
+
     let size = (frame.len() - INT_LEN) as u32;
     frame[..INT_LEN].copy_from_slice(&size.to_be_bytes());
     Ok(frame.freeze())

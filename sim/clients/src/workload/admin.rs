@@ -41,6 +41,7 @@ pub async fn run(actor: &mut Actor) {
         let pause = Duration::from_millis(actor.cluster.rng().range(0..800));
         actor.rest(pause).await;
     }
+
     let _op = actor.begin("change a setting");
     loop {
         let connection = actor.cluster.any().await;
@@ -167,6 +168,7 @@ async fn alter(
         actor.record(Event::SettingDone { change, acked: false, at });
         *unanswered = None;
     }
+
     let request = |_| request.with_validate_only(validate_only);
     let (response, span) = actor.cluster.call(connection, 0, request).await?;
     let answered = response.responses.first().filter(|_| !validate_only);
@@ -247,12 +249,14 @@ async fn delete_records(
     if trimmed.is_empty() {
         return Ok(());
     }
+
     let topic = &trimmed[rng.below(trimmed.len() as u64) as usize];
     let name: Arc<str> = topic.name.as_str().into();
     let tp = TopicPartition::new(&name, rng.below(topic.partitions as u64) as i32);
     let start = list_offset(actor, connection, &tp, EARLIEST).await?;
     let end = list_offset(actor, connection, &tp, LATEST).await?;
     let (Some(start), Some(end)) = (start, end) else { return Ok(()) };
+
     // Often close to the end, which a replica that was away has not reached.
     let from = if rng.chance(0.5) { start.max(end - 6) } else { start };
     let before = rng.range(from as u64..end.max(from) as u64 + 1) as i64;

@@ -102,6 +102,7 @@ pub async fn send_commit_from<'a>(
         let at = actor.history().now();
         actor.record(Event::CommitSent { commit, group, tp: tp.clone(), offset: *offset, generation, at });
     }
+
     let of_topic = |(topic, parts)| {
         OffsetCommitRequestTopic::default().with_name(topic_name(topic)).with_partitions(parts)
     };
@@ -253,12 +254,14 @@ pub async fn fetch_committed(
     for (topic, (id, _)) in asked.zip(ids.iter().flatten()) {
         topic.topic_id = *id;
     }
+
     let pending = connection.send_at(version, &request).await?;
     let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
     let answered = response.groups.iter_mut().flat_map(|group| &mut group.topics);
     for it in answered {
         it.name = name_of(&ids, it.topic_id, &it.name);
     }
+
     let Some(found) = offsets_in(&response) else { return Ok(None) };
     let mut committed = BTreeMap::new();
     let broker = connection.broker();

@@ -22,6 +22,7 @@ pub async fn run(actor: &mut Actor) {
     for process in 0..actor.process {
         check_committed(actor, &name(process), &partitions).await;
     }
+
     let by = Committer { group: name(actor.process), generation: -1, member: String::new(), instance: None };
     let mut next = 1;
     while actor.goes_on().await {
@@ -30,6 +31,7 @@ pub async fn run(actor: &mut Actor) {
             check_committed(actor, &by.group, &partitions).await;
         }
     }
+
     let _op = actor.begin(format!("commit to {}", by.group));
     while !commit(actor, &by, &partitions, &mut next).await {}
     for process in 0..=actor.process {

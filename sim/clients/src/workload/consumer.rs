@@ -39,6 +39,7 @@ pub async fn run(actor: &mut Actor) {
             actor.cluster.pause().await;
         }
     }
+
     let _op = actor.begin("read to the end");
     partitions.retain(|tp| actor.can_reach_end(&tp.topic));
     reading.partitions.retain(|(topic, _), _| actor.can_reach_end(topic));
@@ -47,6 +48,7 @@ pub async fn run(actor: &mut Actor) {
         ends.insert((tp.topic.to_string(), tp.partition), latest(actor, tp).await);
     }
     read_to(actor, &mut reading, &ends, TRANSFERRED_IN_TIME).await;
+
     // A batch that is larger than the limit is returned too, also beside partitions without new records.
     for tp in &partitions {
         let again = actor.cluster.rng().below(4) as i64;
@@ -73,11 +75,13 @@ async fn read(
         let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
         list_offset(actor, &connection, tp, LATEST).await?;
     }
+
     let polls = actor.cluster.rng().range(5..400);
     for _ in 0..polls {
         if !actor.is_active() {
             break;
         }
+
         let rng = actor.cluster.rng().clone();
         let tp = rng.pick(partitions);
         // An application may pause a partition, which its fetch session then forgets.
@@ -88,6 +92,7 @@ async fn read(
         if polled?.stale {
             return Ok(false);
         }
+
         // A reader that keeps up never needs the object store.
         let (asks, goes_back) = if actor.plan.is_tiered(&tp.topic) { (0.15, 0.25) } else { (0.05, 0.03) };
         if rng.chance(asks) {

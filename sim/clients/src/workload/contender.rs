@@ -36,6 +36,7 @@ pub async fn run(actor: &mut Actor) {
         let op = next.unwrap_or_else(|| draw(actor));
         let broker = connection.broker();
         actor.record(Event::TopicOpSent { call, topic: topic.as_str().into(), op, broker, at });
+
         let answer = send(&mut actor.cluster, &connection, &topic, op).await;
         // A stale read is likeliest right after a change. Each unanswered change doubles the checker's work, so few follow each other.
         let pause_ms;

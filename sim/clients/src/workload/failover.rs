@@ -90,6 +90,7 @@ impl LongestGap {
         };
         let producers: Vec<_> = (0..PARTITIONS).map(start).collect();
         stage.send_replace(Stage::Whole);
+
         let mut have_ended = true;
         for producer in producers {
             have_ended &= producer.await.is_ok();
@@ -180,12 +181,14 @@ async fn produce(
         if lost_at.is_none() && *stage.borrow() == Stage::Lost {
             lost_at = Some(clock::now());
         }
+
         let sent = clock::now();
         // Without a pause after a broker that refuses the connection, unlike `Cluster::any`.
         let asked = bootstrap[counter as usize % bootstrap.len()];
         if cluster.leader_of(TOPIC, partition as i32).is_none() {
             asked_at = sent;
         }
+
         let produced = produce_one(&mut cluster, asked, partition as i32, counter).await;
         // A broker that shuts down refuses records before all others know its successor, and ends once they do.
         let is_overtaken = was_refused && clock::now() > sent + PROMPT_RESPONSE;
@@ -221,6 +224,7 @@ async fn produce_one(
         let leader = cluster.leader_of(TOPIC, partition);
         tracing::debug!(target: "norn_sim::failover", partition, %asked, ?leader, "learned the leader");
     }
+
     let leader = cluster.leader_of(TOPIC, partition).ok_or(CallError::Lost)?;
     let id = cluster.topic(TOPIC).map(|topic| topic.id).unwrap_or_default();
     let connection = cluster.broker(leader).await.map_err(|_| Failure::NobodyThere)?;

@@ -132,6 +132,7 @@ impl ConsumerMember {
         if self.id.is_empty() && version >= 1 {
             self.id = format!("member-{membership}");
         }
+
         let (request, owned) = self.request(actor, version);
         let is_full = self.now.claimed.take().is_none();
         self.subscribed = None;
@@ -151,6 +152,7 @@ impl ConsumerMember {
         if is_full && response.assignment.is_none() {
             actor.unexpected(format!("a full heartbeat of {} got no assignment", self.id));
         }
+
         // A member that misses two epochs is fenced, so only one response in a row is lost.
         let may_lose = response.assignment.is_some() && !is_full;
         if may_lose && actor.cluster.rng().chance(LOSES_RESPONSE) {
@@ -173,6 +175,7 @@ impl ConsumerMember {
             request.rebalance_timeout_ms = REBALANCE_MS;
             request.server_assignor = self.assignor.map(text);
         }
+
         // A stray request may bring back a former subscription.
         if self.has_strays || self.subscribed.as_ref() != Some(&self.subscription) {
             let Subscription { names, pattern } = &self.subscription;
@@ -208,6 +211,7 @@ impl ConsumerMember {
         if let Some(id) = response.member_id.filter(|_| self.id.is_empty()) {
             self.id = id.to_string();
         }
+
         let is_valid = epoch >= self.now.epoch.max(1) && interval_ms > 0 && self.interval < self.session;
         if !is_valid || self.id.is_empty() {
             let id = &self.id;
@@ -218,6 +222,7 @@ impl ConsumerMember {
         }
         self.now.epoch = epoch;
         self.subscribed = Some(self.subscription.clone());
+
         let ids = &self.topics;
         let assigned = response.assignment.map(|assignment| {
             let topics = assignment.topic_partitions.iter();
@@ -231,11 +236,13 @@ impl ConsumerMember {
                 self.now.owned.entry(tp.clone()).or_insert(epoch);
             }
         }
+
         let membership = self.number();
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned, broker, span }));
         if self.revoked().is_empty() {
             self.now.revoking_since = None;
         }
+
         let waited = span.sent - self.now.revoking_since.unwrap_or(span.sent);
         let rebalance = Duration::from_millis(REBALANCE_MS as u64).mul_f64(IN_TIME).saturating_sub(waited);
         self.note(actor, MemberStep::Renewed { session: self.session.mul_f64(IN_TIME), rebalance }, span);

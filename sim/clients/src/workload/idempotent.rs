@@ -78,6 +78,7 @@ pub async fn run(actor: &mut Actor) {
         for tp in actor.partitions(&topics) {
             partitions.push(PartitionStream { tp, stream: actor.new_stream(), next: 0 });
         }
+
         // One that has written for long: its sequences soon begin anew with 0.
         let first_sequence = if actor.cluster.rng().chance(0.2) { i32::MAX - 30 } else { 0 };
         let pending = VecDeque::new();
@@ -123,6 +124,7 @@ impl Producer<'_> {
                 }
                 self.create_batch();
             }
+
             let Some(partition) = self.pending.front().map(|batch| batch.partition) else { continue };
             let tp = self.partitions[partition].tp.clone();
             let (connection, id) = self.actor.cluster.leader(&tp.topic, tp.partition).await;
@@ -159,6 +161,7 @@ impl Producer<'_> {
         let (id, epoch) = self.id;
         let base = ((first_sequence + at.next) & i32::MAX as u64) as i32;
         at.next += u64::from(count);
+
         let encode = if self.actor.plan.is_compacted(&at.tp.topic) { encode_keyed } else { encode_batch };
         let bytes = encode(&BatchSpec {
             first,

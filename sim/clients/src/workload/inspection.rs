@@ -32,6 +32,7 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
         if page.topics.iter().any(|topic| topic.partitions.len() as i32 > request.response_partition_limit) {
             actor.unexpected(format!("a page has more than {} partitions", request.response_partition_limit));
         }
+
         // The broker may not know the topic yet.
         if page.topics.iter().any(|topic| topic.error_code != 0) {
             return Ok(());
@@ -44,6 +45,7 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
                 actor.unexpected(format!("a partition of {} is described as {part:?}", topic.name));
             }
         }
+
         let Some(next) = page.next_cursor else { break };
         request.cursor = Some(
             Cursor::default().with_topic_name(next.topic_name).with_partition_index(next.partition_index),

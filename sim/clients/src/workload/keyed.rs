@@ -53,6 +53,7 @@ impl Plan {
                 _ => {}
             }
         }
+
         let mut add_producer = |window, records_max, padding_max, think_ms| {
             let role = Role::Idempotent { topics: vec![index], window, acks: -1, records_max, padding_max };
             self.add_paced(rng, role, think_ms);
@@ -82,6 +83,7 @@ fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
     set("cleanup.policy", if trim == TrimPlan::Never { "compact" } else { "compact,delete" }.to_owned());
     set("internal.segment.bytes", rng.range(2_000..7_000).to_string());
     set("min.cleanable.dirty.ratio", rng.pick(&["0", "0", "0.1", "0.5"]).to_string());
+
     let delete_retention_ms = if rng.chance(0.9) { rng.range(300..3_000) } else { 86_400_000 };
     set("delete.retention.ms", delete_retention_ms.to_string());
     match rng.below(8) {

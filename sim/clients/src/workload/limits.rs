@@ -100,6 +100,7 @@ pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Resul
     let request = requests::create(topic.clone());
     let request = request.with_validate_only(expected == 0 || actor.cluster.rng().chance(0.5));
     let (response, _) = actor.cluster.call(connection, 4, |_| request).await?;
+
     // All brokers may be fenced.
     let is_right = |error| error == expected || error == INVALID_REPLICATION_FACTOR || passes(error);
     if !matches!(&response.topics[..], [result] if is_right(result.error_code)) {

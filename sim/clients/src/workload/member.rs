@@ -119,6 +119,7 @@ impl<'a> Generation<'a> {
                 // The caller determines the goal before the next generation.
                 return Ok(GenerationEnd::Rejoin);
             }
+
             // Small segments make many fetches. Between them, a member that catches up need not wait for other responses.
             let has_read_all = last && self.idle;
             // A member that catches up mostly reads: each commit waits for the disks of several brokers.
@@ -255,6 +256,7 @@ impl<'a> Generation<'a> {
             // The next call requests the metadata again.
             actor.cluster.refresh(&first.topic, false).await?;
         }
+
         let (max_bytes, partition_max_bytes) =
             if actor.works() { (100_000, 20_000) } else { (1 << 20, 1 << 18) };
         let limits = FetchLimits { max_wait_ms: 200, min_bytes: 1, max_bytes, partition_max_bytes };

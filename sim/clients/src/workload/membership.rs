@@ -156,6 +156,7 @@ impl Membership {
             };
             let version = actor.cluster.version::<JoinGroupRequest>(connection, floor)?;
             let pending = connection.send_at(version, &request(version)).await?;
+
             // The response waits for the other members, and in version 0 for as long as a session.
             let longest_wait = Duration::from_millis(2 * self.session_ms.max(REBALANCE_MS) as u64);
             let (response, _) = pending.answer(actor.cluster.deadline() + longest_wait).await?;
@@ -192,6 +193,7 @@ impl Membership {
         if count > 0 {
             self.note(actor, MemberStep::Leads { members: members.len() }, None);
         }
+
         let share = |(i, member): (usize, &JoinGroupResponseMember)| {
             let mine: Vec<String> =
                 (0..partitions).filter(|p| p % count == i as i32).map(|p| p.to_string()).collect();
@@ -202,6 +204,7 @@ impl Membership {
         let assignments: Vec<_> = members.iter().enumerate().map(share).collect();
         let (assignment, span) = self.sync_group(actor, connection, assignments).await?;
         self.note(actor, self.renewed(), Some(span));
+
         let shares = String::from_utf8_lossy(&assignment).into_owned();
         let mine: Vec<i32> = shares.split(',').filter_map(|p| p.parse().ok()).collect();
         actor.record(Event::Assigned {
@@ -288,6 +291,7 @@ impl Membership {
             }
         };
         self.note(actor, MemberStep::ChangeBegan, None);
+
         let left = actor.cluster.call(connection, floor, request).await;
         self.note(actor, MemberStep::ChangeEnded, None);
         let (response, _) = left?;

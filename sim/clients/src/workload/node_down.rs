@@ -47,6 +47,7 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
         change(&mut cluster, bootstrap[0], create, TOPIC_ALREADY_EXISTS, |it| it.topics[0].error_code)
             .await?;
     }
+
     let grow = requests::grow(TOPIC, PARTITIONS[1]);
     change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |it| it.results[0].error_code).await?;
     let metadata = call(&mut cluster, bootstrap[0], common::metadata(TOPIC)).await;
@@ -104,6 +105,7 @@ fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String
             _ => return Err(format!("{TOPIC}-{} has the replicas {replicas:?}", partition.partition_index)),
         }
     }
+
     let total = PARTITIONS[1];
     let share = total / up.len() as i32;
     let is_even = preferred.values().all(|count| (share..=share + 1).contains(count));

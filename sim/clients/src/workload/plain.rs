@@ -45,6 +45,7 @@ pub async fn run(actor: &mut Actor) {
         actor.cluster.forget(&topic);
         actor.cluster.pause().await;
     }
+
     // One more batch checks that producing works again.
     let _op = actor.begin(format!("produce to {}", partitions[0]));
     loop {
@@ -74,6 +75,7 @@ async fn session(
     if id.is_nil() {
         version = version.min(12);
     }
+
     let mut lanes: BTreeMap<i32, (u32, u64)> = BTreeMap::new();
     let mut in_flight: VecDeque<(Pending<'_, ProduceRequest>, Sent)> = VecDeque::new();
     let mut well = true;
@@ -81,6 +83,7 @@ async fn session(
         if round > 0 && (!actor.is_active() || !well) {
             break;
         }
+
         let rng = actor.cluster.rng().clone();
         let tp = &partitions[rng.below(partitions.len() as u64) as usize];
         let (stream, counter) = *lanes.entry(tp.partition).or_insert_with(|| (actor.new_stream(), 0));
@@ -90,6 +93,7 @@ async fn session(
         let bytes = draw_records(actor, tp, first, count, padding_max);
         let at = actor.history().now();
         actor.record(Event::Produced { tp: tp.clone(), first, count, idempotent: false, at });
+
         let request =
             produce_request(version, acks, TIMEOUT_MS, (&tp.topic, id), vec![(tp.partition, bytes)]);
         if acks == 0 {

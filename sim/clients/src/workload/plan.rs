@@ -325,6 +325,7 @@ fn topic(rng: &Stream, i: u64, default_sync: bool, default_append_time: bool) ->
     if rng.chance(0.3) {
         set("index.interval.bytes", (1_u64 << rng.range(5..13)).to_string());
     }
+
     let trim = match rng.below(6) {
         0 => TrimPlan::Records,
         1 => {

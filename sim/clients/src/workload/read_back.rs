@@ -26,6 +26,7 @@ pub async fn run(actor: &mut Actor) {
     for topic in actor.plan.topics.iter().filter(|topic| !topic.auto && !topics.contains_key(&topic.name)) {
         actor.record(Event::TopicMissing { topic: topic.name.as_str().into(), at: actor.history().now() });
     }
+
     let is_read_here = |name: &str| {
         !name.starts_with(IDLE_TOPIC)
             && !name.starts_with(group_plan::PREFIX)
@@ -135,6 +136,7 @@ async fn look_up(actor: &mut Actor, tp: &TopicPartition) {
     if picked.is_empty() {
         return;
     }
+
     let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
     for Seen { timestamp, epoch, .. } in picked {
         let time = timestamp + actor.cluster.rng().below(3) as i64 - 1;

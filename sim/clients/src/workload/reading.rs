@@ -129,6 +129,7 @@ impl Reading {
             let of_broker: &mut BTreeMap<_, _> = leaders.entry(asked).or_default();
             of_broker.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
         }
+
         let Some((leader, mut want)) = self.next_leader(leaders) else {
             return Ok(Polled::default());
         };
@@ -145,6 +146,7 @@ impl Reading {
         if by_id && want.values().any(|from| from.topic_id.is_nil()) {
             return Ok(Polled { records: 0, stale: true });
         }
+
         let partition_max_bytes = limits.partition_max_bytes.max(self.partition_bytes_min);
         let request = fetcher.request(&want, FetchLimits { partition_max_bytes, ..limits });
         let request = self.replicas.with_rack(request, fetcher.version());
@@ -152,6 +154,7 @@ impl Reading {
         for from in want.values_mut().filter(|_| fetcher.version() < WITH_LEADER_EPOCH) {
             from.leader_epoch = -1;
         }
+
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
         let (response, span) = pending.answer(deadline).await?;
         note_early(actor, &response, span, limits);
@@ -228,6 +231,7 @@ impl Reading {
                 if start.is_some() || actor.plan.replication_factor == 1 {
                     actor.saw_bounds(&tp, start, part.high_watermark, span);
                 }
+
                 let decoded = decode(actor, &part.records, position, &mut self.partition_bytes_min);
                 polled.records += decoded.records.len();
                 if let Some(last) = decoded.records.last() {
@@ -238,6 +242,7 @@ impl Reading {
                     actor.record(Event::Read { reader, tp: tp.clone(), position, hw, records, span });
                     actor.cluster.worked();
                 }
+
                 let after_gap = decoded.next.filter(|_| actor.plan.is_compacted(&tp.topic));
                 partition.position = partition.position.max(after_gap.unwrap_or(position));
                 if let Some((offset, detail)) = decoded.bad {
@@ -350,6 +355,7 @@ async fn ask_offset(
     let mut request = requests::list_offset(tp, timestamp);
     request.topics[0].partitions[0].current_leader_epoch =
         actor.cluster.leader_epoch(&tp.topic, tp.partition);
+
     // Version 0 returns no timestamps.
     let floor = if timestamp == MAX_TIMESTAMP { 7 } else { i16::from(timestamp >= 0) };
     let (response, span) = actor.cluster.call(connection, floor, |_| request).await?;

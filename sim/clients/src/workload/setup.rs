@@ -20,6 +20,7 @@ pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
     if !idle.is_empty() {
         norn_env::sometimes!("a world has hundreds of idle partitions");
     }
+
     let mut left: Vec<&TopicPlan> =
         plan.topics.iter().filter(|topic| !topic.auto).chain(&idle).chain(&transactional).collect();
     left.extend(&subscribed);

@@ -64,6 +64,7 @@ pub async fn run_lifecycle(actor: &mut Actor, names: &mut Names) {
                 return;
             }
         }
+
         // A coordinator that lags behind the metadata would take the topic for the deleted one, as in Kafka.
         let is_known = again == 0 || actor.plan.replication_factor == 1;
         if is_known && own_group::commit(actor, &tp).await.is_err() {
@@ -76,14 +77,17 @@ pub async fn run_lifecycle(actor: &mut Actor, names: &mut Names) {
         if actor.cluster.rng().chance(0.4) && !grow(actor, &tp).await {
             return;
         }
+
         // The last topic is not deleted, for the final read.
         if again == 1 || actor.cluster.rng().chance(0.3) {
             return;
         }
+
         let is_pending = actor.cluster.rng().chance(0.5);
         if is_pending {
             send_without_waiting(actor, &tp).await;
         }
+
         // In a cluster, a slow leader may append pending records to the next topic of this name, as in Kafka.
         let must_rename = is_pending && actor.plan.replication_factor > 1;
         if !delete(actor, &tp).await || must_rename {
@@ -159,6 +163,7 @@ async fn fill(actor: &mut Actor, tp: &TopicPartition) -> bool {
         actor.unexpected(format!("the metadata knows {tp} by the id {id}"));
         return false;
     }
+
     let stream = actor.new_stream();
     let mut counter = 0;
     for _ in 0..actor.cluster.rng().range(1..6) {
@@ -271,6 +276,7 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
         }
         _ => return false,
     }
+
     let last = TopicPartition { partition: total - 1, ..tp.clone() };
     expect_empty(actor, &last).await;
     fill(actor, &last).await

@@ -72,6 +72,7 @@ impl TxnPlan {
         } else if rng.chance(0.5) {
             set("internal.segment.bytes", rng.range(1_000..8_000).to_string());
         }
+
         let plan = Self { partitions: rng.range(1..4) as i32, sync: true, configs, ..Self::default() };
         let mut roles = vec![TxnRole::Write(producer(rng, "alone", false))];
         if rng.chance(0.5) {
@@ -79,6 +80,7 @@ impl TxnPlan {
         } else {
             roles.push(TxnRole::Write(producer(rng, "other", false)));
         }
+
         let copiers = match rng.below(3) {
             0 => vec![],
             1 => vec![("copiers", true); 2],

@@ -51,6 +51,7 @@ impl Operator {
             return;
         }
         self.injector.note(change);
+
         let answer = match blunder {
             Blunder::Unregister => self.tools().unregister(node.0).await,
             Blunder::Remove => self.tools().command("remove", Some(node.0)).await,
@@ -76,6 +77,7 @@ impl Operator {
         let change = Fault::Demote { broker: host.index };
         self.log(|log| log.needs_all_voters = true);
         self.begin(&change);
+
         let answer = self.tools().remove_voter(host.node().0, members.get(own)?.directory).await;
         let is_down =
             |other: &BrokerHost| !other.is_running() && other.restarts().last() < Some(&known_since);

@@ -28,6 +28,7 @@ impl Operator {
         let Some((partition, leader)) = partition.and_then(|it| Some((it, it.leader?))) else { return };
         self.begin(change);
         self.log(|log| log.unclean = log.unclean.max(Unclean::OnRequest));
+
         // The followers return just after their leader has ended.
         let kill = |node: i32, down_ms| injector.inject(Fault::Kill { broker: node as usize - 1, down_ms });
         let lag = join_all(
@@ -67,6 +68,7 @@ impl Operator {
             .map(|topic| (topic.name.to_string(), offline(topic)))
             .into_iter()
             .collect();
+
         // With the default, a transaction that its coordinator loses would stay open beyond the end of the run.
         let may_lose_transactions = self.injector.brokers[0].setting("transaction.max.timeout.ms").is_some();
         topics.retain(|(topic, offline)| {
@@ -91,6 +93,7 @@ impl Operator {
         if !injector.comes_true(injector.end, is_ready).await || self.newest.voters().len() < 3 {
             return;
         }
+
         let hosts = members(&injector.brokers);
         let voters = self.newest.voters();
         self.begin(change);
@@ -101,12 +104,14 @@ impl Operator {
         for host in hosts.iter() {
             host.set_presence(Presence::Lost);
         }
+
         // The checks of the metadata know no losses, so the survivor has the newest.
         let mut ranked = vec![];
         for host in &hosts {
             let last = recover(host, None).await.metadata.map(|it| (it.last_term, it.last_index));
             ranked.push((last, host.index == broker, host));
         }
+
         let Some((.., survivor)) = ranked.into_iter().max_by_key(|(last, is_drawn, _)| (*last, *is_drawn))
         else {
             return;
@@ -153,6 +158,7 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
             survivor.close().await;
             report
         };
+
         // The node of a host that is to have no process starts empty.
         Handle::current().kill(host.id);
         Handle::current().restart(host.id);

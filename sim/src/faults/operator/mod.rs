@@ -86,6 +86,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
             Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),
         );
     }
+
     // These would start work that the final checks do not expect.
     let may_be_late = tape.faults.iter().any(|fault| {
         ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"]
@@ -96,6 +97,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
     while let Some((_, finding)) = rows.join_next().await {
         findings.extend(finding.ok().flatten());
     }
+
     let mut operator = Operator::new(&injector, &tape, &history, "end");
     if findings.is_empty()
         && clock::timeout_at(clock::now() + ENDS_WITHIN, operator.settle(&tape)).await.is_err()

@@ -84,6 +84,7 @@ impl Operator {
         if voters.contains(&node) {
             self.prepare_quorum_of(others).await;
         }
+
         // A node that has lost its metadata log would join anew after its removal.
         while host.monitor().is_none() {
             pause().await;
@@ -91,12 +92,14 @@ impl Operator {
         if self.has_corruption() {
             return;
         }
+
         let removal = |is_dead| Fault::Remove { broker: host.index, is_dead, cancel_after_ms };
         let is_dead =
             is_dead && self.has_faults() && (!voters.contains(&node) || voters.len() >= TOLERANT_QUORUM);
         self.begin(&removal(is_dead));
         self.update_founders(host);
         host.set_presence(if is_dead { Presence::Lost } else { Presence::Leaving });
+
         let is_needed = is_dead && !metadata_logs::others_vote(&self.injector.brokers, host.index).await;
         if !is_dead && cancel_after_ms > 0 && self.begin_and_cancel(node, cancel_after_ms).await {
             return host.set_presence(Presence::Member);
@@ -185,6 +188,7 @@ impl Operator {
             }
             return;
         }
+
         let Some(target) = hosts.iter().map(level_max).min().filter(|target| *target > level.max(1)) else {
             return;
         };

@@ -44,6 +44,7 @@ impl Operator {
                 vec![(TIERED_SETTING, Some("false")), ("remote.log.delete.on.disable", Some("true"))]
             }
         };
+
         // Without copies, the local limits must be the total ones.
         let limit = |name: &str| {
             if mode == TierMode::Paused {
@@ -53,6 +54,7 @@ impl Operator {
             }
         };
         settings.extend(LOCAL_LIMITS.map(|name| (name, limit(name))));
+
         let has_all = |topic: &Topic| {
             settings.iter().all(|(name, value)| topic.configs.get(*name).map(String::as_str) == *value)
         };

@@ -74,6 +74,7 @@ impl Operator {
             self.tools().delete(id.0).await;
             pause().await;
         }
+
         // A client may create it first, with the defaults.
         while found().is_none_or(|(_, partitions)| partitions < plan.partitions) {
             let replicas = self.plan.replication_factor;
@@ -83,6 +84,7 @@ impl Operator {
         for name in plan.configs.keys() {
             self.reset(topic, name).await;
         }
+
         // A broker that lags serves the former topic meanwhile.
         let span = began..=world().elapsed() + Duration::from_secs(1);
         let lost = (0..plan.partitions).map(|partition| DeclaredLoss {

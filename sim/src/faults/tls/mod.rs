@@ -95,6 +95,7 @@ impl FaultInjector {
         let key = self.brokers[broker].key;
         let reloaded_ms = keys.tls.reloaded_within().as_millis() as u64;
         let valid_ms = (reloaded_ms + EXPIRES_AFTER_MS).min(for_ms);
+
         // The last second of a certificate is still valid.
         let last_ms = clock::wall_ms() + ClockCtl::current().error_ms(key) + valid_ms as i64 - 1_000;
         keys.let_expire(broker, last_ms);

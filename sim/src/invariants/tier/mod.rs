@@ -100,6 +100,7 @@ impl TierCheck {
                 if topic.mirrored().is_some() {
                     partition.exact_from = Offset(i64::MAX);
                 }
+
                 let tier = topic.tier(index).filter(|_| topic.is_tiered());
                 let former = std::mem::replace(&mut partition.tier, tier);
                 if former != tier {

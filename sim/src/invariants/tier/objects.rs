@@ -35,6 +35,7 @@ impl Verified {
             if entry.first > next {
                 return Err(format!("{name} lacks the offsets {next}..{}", entry.first));
             }
+
             let (object, batches) = match self.0.entry(entry.id) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(read(&manifest, entry, expected)?),
@@ -45,6 +46,7 @@ impl Verified {
                     entry.first, entry.next
                 ));
             }
+
             let ends = batches.first().into_iter().chain(batches.last());
             for batch in ends.filter(|it| it.base_offset >= expected.exact_from.max(manifest.start)) {
                 let offset = batch.base_offset;
@@ -93,6 +95,7 @@ fn read(
     if let Some(offset) = lost.find(|offset| *offset >= manifest.start && !(expected.may_be_lost)(*offset)) {
         return Err(format!("{name} lists offset {offset} as lost, which no fault has destroyed"));
     }
+
     let mut batches = vec![];
     for (header, batch) in BatchIter::new(&bytes[..entry.bytes as usize]).map_while(Result::ok) {
         let offset = header.base_offset;

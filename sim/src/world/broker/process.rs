@@ -28,6 +28,7 @@ pub(super) async fn run(
     if state.lock().process != Process::Running {
         return task::idle(|| "its start".into(), std::future::pending()).await;
     }
+
     let mut settings = {
         let mut state = state.lock();
         if state.told_to_stop {
@@ -39,6 +40,7 @@ pub(super) async fn run(
     if !is_source {
         Secured::current().add_settings(index, &mut settings);
     }
+
     let shared = state.clone();
     let broker = task::spawn("broker", async move {
         let config = config(&settings).map_err(|error| error.to_string())?;
@@ -65,6 +67,7 @@ pub(super) async fn run(
         let mut state = state.lock();
         state.process = Process::Exited;
         state.restarts.push(world().elapsed());
+
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
         let is_of_shutdown = error.as_ref().is_some_and(|it| it.starts_with("the shutdown was not clean"));
         let stops = state.told_to_stop || (state.presence != Presence::Member && is_of_shutdown);

@@ -82,10 +82,12 @@ fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), S
         let plain = |value: &String| value.trim_end_matches(".0").to_owned();
         agree(name, copy.configs.get(name).map(plain), Some(plain(&theirs)))?;
     }
+
     // ACLs no longer follow once all topics were promoted, and this one may have come later.
     if pair.shared.mirror.image().mirrors().any(|mirror| mirror.was_promoted) {
         return Ok(());
     }
+
     let acls = |cluster: &Cluster| {
         cluster.image().acls().iter().filter(|acl| acl.name == pair.name()).cloned().collect::<BTreeSet<_>>()
     };

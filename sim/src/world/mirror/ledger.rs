@@ -133,6 +133,7 @@ impl Ledger {
                 }
             }
         }
+
         let fail = |detail: String| Err(Finding::new(EQUAL, format!("{}: {detail}", topic.name)));
         let Some(origin) = topic.origin() else { return Ok(()) };
         self.origins.insert(topic.id, origin.source_id);
@@ -142,6 +143,7 @@ impl Ledger {
                 policy(topic)
             ));
         }
+
         let is_clean = |original: &Arc<Topic>| {
             original.partitions().all(|(_, it)| it.last_unclean_epoch == LeaderEpoch::NONE)
         };
@@ -192,6 +194,7 @@ impl Ledger {
         if let Some((offset, what)) = &decoded.bad {
             return Err(format!("offset {offset} has {what}"));
         }
+
         let copied = self.copies.get(&id).ok_or("the metadata have no such partition")?;
         let mut offsets: Range<i64> =
             from..decoded.next.unwrap_or(from).min(copied.local_from.unwrap_or(i64::MAX));

@@ -147,6 +147,7 @@ async fn lead(pair: Pair) {
         futures::join!(operator.work_during_faults(), reader.work_during_faults());
         operator.conclude(&mut reader).await
     };
+
     // A client waits for ever if no broker takes its connection.
     let limit = async {
         pair.shared.wait_until(u64::MAX).await;
@@ -201,10 +202,12 @@ impl Operator {
         if self.is_done() {
             return;
         }
+
         let force = is_forced || copy.mirrored().is_some_and(|origin| !origin.is_copying());
         if !force && !pair.written.lock().has_ended {
             return;
         }
+
         let command = Command::Promote {
             name: NAME.to_owned(),
             topics: vec![pair.name().to_owned()],

@@ -65,12 +65,14 @@ pub(super) async fn run(pair: Pair) {
         };
         clock::sleep(Duration::from_millis(rng.below(pair.spec.think_ms + 1))).await;
     }
+
     // The other transactions time out.
     for producer in
         writer.producers.iter_mut().filter(|producer| producer.is_in_transaction() && rng.chance(0.7))
     {
         writer.client.end_transaction(producer, true).await;
     }
+
     // No record follows the last changes.
     clock::sleep(POLL_INTERVAL).await;
     writer.administer().await;

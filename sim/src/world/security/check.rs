@@ -30,6 +30,7 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
         visitors.extend(host.is_broker().then(|| visitor(false)));
         visitors.extend(is_cluster.then(|| visitor(true)));
     }
+
     let mut stalls = Tasks::new();
     for visitor in &visitors {
         let name = visitor.port_name();

@@ -49,6 +49,7 @@ impl Secured {
         if tape.world.security.is_off() {
             return;
         }
+
         let progress = if tape.is_secured_later() {
             Progress { stage: Stage::Open, uses_old_listener: true, is_incomplete: true }
         } else {
@@ -61,6 +62,7 @@ impl Secured {
             let watched = secured.clone();
             secured.wire.watch(move || watched.is_complete());
         }
+
         let of_clients = secured.clone();
         provide(AccessSource(Box::new(move |addr| of_clients.access(addr))));
         provide(secured);

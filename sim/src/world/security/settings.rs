@@ -55,6 +55,7 @@ pub(super) fn add(
     if stage == Stage::Open {
         return;
     }
+
     let has_login = security.auth.is_some();
     let of_nodes = if security.tls.is_some() { "SSL" } else { "PLAINTEXT" };
     let of_clients = if has_login { format!("SASL_{of_nodes}") } else { of_nodes.to_owned() };
@@ -93,6 +94,7 @@ fn add_tls(tls: &Tls, index: usize, settings: &mut Settings) {
         ClientAuth::Requested => "requested",
         ClientAuth::Required => "required",
     };
+
     // On a listener with SASL, only the setting with its prefix counts.
     set(settings, "listener.name.client.ssl.client.auth", client_auth);
     if tls.is_old_version {

@@ -119,6 +119,7 @@ impl Drill {
             let object = store().get(&stored.name_of(entry)).ok_or("the original has lost an object")?;
             add_batches(&mut expected, &object.slice(..entry.bytes as usize));
         }
+
         let mut position = stored.start.0;
         loop {
             match self.tools.fetch(self.broker, tp, position).await {
@@ -135,6 +136,7 @@ impl Drill {
                 break;
             }
         }
+
         let mut wanted = expected.range(stored.start.0..);
         let missing = wanted.find(|(offset, batch)| served.get(*offset) != Some(*batch));
         missing.map_or(Ok(()), |(offset, _)| Err(format!("{tp} lacks the stored batch at offset {offset}")))

@@ -74,6 +74,7 @@ impl Survey<'_> {
                 needed.extend(tier.manifest.map(|id| manifest.prefix.manifest(id)));
             }
         }
+
         // A probe that was interrupted may leave its marker.
         let others = store()
             .snapshot()

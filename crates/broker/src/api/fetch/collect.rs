@@ -87,6 +87,7 @@ impl Collector {
                 self.collect_one(replicas, active, limits, slot, subscription, &mut round).await;
             }
         }
+
         let (count, available_bytes) = {
             let mut locked = active.session.lock();
             if round.is_partial {
@@ -94,6 +95,7 @@ impl Collector {
             }
             (locked.subscriptions.len(), locked.subscriptions.available_bytes() + round.unread_bytes)
         };
+
         // If all partitions have errors, waiting cannot help. As in Kafka, the client then gets its new errors at once.
         let all_failed = self.failed > 0 && self.failed == count;
         self.has_waited = true;
@@ -127,6 +129,7 @@ impl Collector {
         let (read, available, is_redirect) =
             self.answer(replicas, active, limits, (slot, &subscription), bytes_left).await;
         round.must_respond |= is_redirect;
+
         let read_bytes = record_bytes(&read);
         self.bytes += read_bytes;
         self.copied += copied_bytes(&read);
@@ -155,6 +158,7 @@ impl Collector {
                 }
             }
         }
+
         // A full response contains each partition, an incremental one only those that have changed.
         let changed = subscription.reported != Some(reported_state(&read));
         if !active.incremental || changed || is_redirect || read_bytes > 0 || read.error.is_some() {
@@ -178,6 +182,7 @@ impl Collector {
                 return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false)
             }
         }
+
         let redirect = active.rack.as_ref().and_then(|rack| rack.redirect(replicas, subscription));
         let is_redirect = redirect.is_some();
         self.loads.slot = slot;

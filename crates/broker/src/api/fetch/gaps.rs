@@ -82,6 +82,7 @@ impl GapReader<'_> {
                 Err(error) => return Err(error),
             }
         }
+
         let is_at_end = offset == self.log.end && self.hides_markers;
         let last = last_empty.map(|empty| if is_at_end { end_marker(self.log) } else { empty });
         let last = last.filter(|batch| self.space.admits(0, batch.len() as u64));
@@ -102,6 +103,7 @@ impl GapReader<'_> {
         let Some(budget) = budget else { return Ok(None) };
         let _memory = budget.acquire(range.len as usize).await;
         let batch = Batch { header, bytes: read_start(&range, range.len).await? };
+
         // A consumer cannot check the CRC of a batch that it does not get.
         if verify_crc(&batch.bytes).is_err() {
             return Ok(None);
@@ -117,6 +119,7 @@ impl GapReader<'_> {
             let range = log.locate(offset, space.bytes, self.limit, space.at_least_one_batch).await?;
             return Ok(Read::Batches(range.map(in_file)));
         }
+
         let copies = self.budgets.copies();
         let longest = space.bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         // Slow consumers may hold all of that memory, so nobody waits for it.
@@ -129,6 +132,7 @@ impl GapReader<'_> {
             // It is one batch, and not an empty one.
             return Ok(Read::Batches(space.admits(0, range.len).then(|| in_file(range))));
         }
+
         let bytes = read_start(&range, range.len).await?;
         match without_empty(&bytes, offset, space) {
             Found::Runs(runs) if runs.len() > 1 && (memory.is_some() || space.may_exceed_memory) => {
@@ -226,6 +230,7 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
         if !is_in_place || (header.is_empty() && verify_crc(batch).is_err()) {
             break;
         }
+
         let end = position + batch.len();
         if header.is_empty() {
             last_empty = Some(batch);

@@ -51,6 +51,7 @@ pub(super) fn aborted(
     if view.aborted.is_empty() {
         return vec![];
     }
+
     let next = match records.last() {
         None => return vec![],
         Some(Part::File { pos, len, .. }) => view.log.offset_above(offset, pos + len),

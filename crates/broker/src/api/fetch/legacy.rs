@@ -155,6 +155,7 @@ impl Converter {
             if self.response.partitions.get(&slot).is_some_and(|(_, done)| !done.records.is_empty()) {
                 continue;
             }
+
             let current = active.session.lock().subscriptions.current(slot);
             let subscribed = current.and_then(|it| Some((it.partition.ok()?, it.request)));
             if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
@@ -185,6 +186,7 @@ impl Converter {
         if self.permits.is_empty() {
             self.reserve(limits.max_bytes as usize);
         }
+
         let stored = Stored { partition: &partition, request, len: part.len() as usize, part };
         let mut outcome = Err(ErrorCode::KafkaStorageError);
         if !self.hanging.contains(&partition.dir()) {
@@ -222,6 +224,7 @@ impl Converter {
         if self.space == 0 && self.count > 0 {
             return Ok(Outcome::Messages(Bytes::new()));
         }
+
         let partition_max = stored.request.max_bytes as usize;
         let mut converted = self.convert(stored, self.space.min(partition_max)).await?;
         if let (0, &Stop::Full { offset, len }) = (converted.count, &converted.stop) {
@@ -245,10 +248,12 @@ impl Converter {
                 }
             }
         }
+
         // Later partitions would only be read in vain.
         let is_full = matches!(converted.stop, Stop::Full { .. }) && self.space < partition_max;
         self.space = if is_full { 0 } else { self.space.saturating_sub(converted.messages.len()) };
         self.count += converted.count;
+
         // After messages, the next request meets the problem.
         match (converted.count, converted.stop) {
             (0, Stop::End) => Ok(Outcome::Skipped(converted.next)),
@@ -274,6 +279,7 @@ impl Converter {
             drop(batches);
             batches = stored.read(first_len, budget).await?;
         }
+
         let format = self.format;
         let from = stored.request.offset;
         let len = batches.len();

@@ -95,6 +95,7 @@ pub(super) async fn handle(
     let access = call.access.clone();
     let quota = call.quota.clone();
     let sessions = sessions.clone();
+
     // The session is taken here and not on arrival: a connection makes its responses one after another, so its requests do not
     // recall the session from each other.
     Reply::Pending(Box::pin(async move {
@@ -176,15 +177,18 @@ async fn active_session(
         let lease = table.take(client, request.session_id).await.ok_or(ErrorCode::FetchSessionIdNotFound)?;
         return update_session(replicas, version, lease, request).await;
     }
+
     let mut yielder = Yielder::default();
     if request.session_id != 0 {
         table.close(client, request.session_id);
     }
+
     let mut subscriptions = Subscriptions::new(replicas.table());
     for (key, partition) in requested_partitions(request, version) {
         yielder.tick().await;
         subscriptions.set(key, partition);
     }
+
     let opens_session = request.session_epoch == INITIAL_EPOCH
         && !request.topics.is_empty()
         && subscriptions.len() <= SESSION_PARTITIONS_MAX;
@@ -280,6 +284,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     let mut collector = Collector::default();
     let mut tiered_until = None;
     collector.loads.ready = Some(wakeup.ready.clone());
+
     let mut yielder = Yielder::default();
     loop {
         let rules = active.access.rules();
@@ -293,11 +298,13 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         if enough || clock::now() >= deadline {
             break;
         }
+
         let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
         if !wakeup.wait(has_unresolved, rules_changed, deadline).await {
             break;
         }
+
         let unresolved = active.session.lock().subscriptions.update_table_while_waiting(replicas.table());
         for slot in unresolved {
             yielder.tick().await;
@@ -363,6 +370,7 @@ fn respond(
                 read.error = Some(ErrorCode::NotLeaderOrFollower);
             }
         }
+
         let name = key.name.unwrap_or_else(|| Arc::from(""));
         match topics.last_mut().filter(|topic| topic.name == name && topic.id == key.id) {
             Some(topic) => topic.partitions.push(read),
@@ -371,6 +379,7 @@ fn respond(
     }
     drop(session);
     replicas.metrics.fetched(collector.bytes);
+
     // KIP-951: an error that names the new leader also contains its address.
     let endpoints = leaders.into_iter().filter_map(|node| endpoint(replicas, listener, node)).collect();
     encode(responder, FetchResponse { session_id: active.id, topics, endpoints, ..FetchResponse::default() })

@@ -57,6 +57,7 @@ impl Rack {
         if !leads || self.contains(&image, replicas.controller.node()) {
             return None;
         }
+
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         let mut having = view.reads.replicas.iter().filter(|replica| replica.has(request.offset, bounds));
         // The followers of an older build serve nobody.

@@ -70,6 +70,7 @@ pub(super) async fn read(
         let current_leader = new_leader(replicas, error, (key.name.as_deref(), key.id), index);
         return (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0);
     }
+
     let aborted = request.reads_committed.then(Vec::new);
     let empty = FetchedPartition { aborted, ..without_records(key.index, view) };
     let failed = |error| (FetchedPartition { error: Some(error), ..without_records(key.index, view) }, 0);
@@ -102,6 +103,7 @@ pub(super) async fn read(
             Err(error) => return failed(error),
         }
     }
+
     let error = match records(replicas, partition, view, request, end, space).await {
         Ok((found, limit)) => {
             let (records, from) = found.unwrap_or((vec![], request.offset));

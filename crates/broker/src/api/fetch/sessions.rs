@@ -49,6 +49,7 @@ pub(super) fn open(
     if opened.len() >= SESSIONS_MAX {
         table.close(client, opened.pop_front()?);
     }
+
     let id = loop {
         let id = 1 + rand::below(i32::MAX as u64 - 1) as i32;
         if !table.contains(client, id) {

@@ -180,6 +180,7 @@ impl Subscriptions {
             }
             return;
         }
+
         let slot = self.next_slot;
         self.next_slot += 1;
         self.by_key.insert(key.clone(), slot);
@@ -239,6 +240,7 @@ impl Subscriptions {
         if name.is_none() && subscription.name.is_none() {
             subscription.name = self.table.name_of(*id);
         }
+
         let same = match (&now, &subscription.partition) {
             (Ok(now), Ok(before)) => Arc::ptr_eq(now, before),
             (Err(now), Err(before)) => now == before,

@@ -174,6 +174,7 @@ impl<'a> TierReader<'a> {
             }
             self.next = header.next_offset();
         }
+
         // After an unclean election, an abort may reach back to records that an earlier object has as committed.
         let lowest = if self.parts.is_empty() { Offset::ZERO } else { records.chunk.first };
         self.parts.extend(runs.into_iter().map(|run| Part::Bytes(records.part(run))));

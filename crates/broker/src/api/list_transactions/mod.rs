@@ -76,10 +76,12 @@ async fn list_all(
             Err(error) => return Err(error),
         }
     }
+
     // Ids without a coordinator must not seem expired. Those of other partitions are listed by their leaders.
     if transactions.coordinators.is_any_missing() {
         return Err(ErrorCode::CoordinatorLoadInProgress);
     }
+
     // The pattern is last, so that it costs nothing for the ids that the client may not see.
     match pattern {
         Some(pattern) => pattern.select(listed, threads, deadline).await,

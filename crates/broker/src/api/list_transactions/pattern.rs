@@ -63,6 +63,7 @@ impl Pattern {
                 info!("refused the pattern of a ListTransactions request after {spent:?} of matching: use a simpler one");
                 return Err(ErrorCode::InvalidRegularExpression);
             }
+
             let permit = clock::timeout_at(deadline, threads.acquire(1)).await.ok();
             let permit =
                 permit.filter(|_| clock::now() < deadline).ok_or(ErrorCode::CoordinatorNotAvailable)?;

@@ -33,6 +33,7 @@ pub(super) async fn convert(
     if set.len() / SHRINKS_AT_MOST > bytes_max {
         return Err(ErrorCode::MessageTooLarge.into());
     }
+
     let budget = budgets.produce_conversion(partition.dir()).ok_or(ErrorCode::KafkaStorageError)?;
     let decoder_memory = up_convert_memory(&set);
     // The length of a compressed batch is known only afterwards. Nearly always it is shorter than its set.

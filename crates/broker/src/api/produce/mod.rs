@@ -241,6 +241,7 @@ impl Appender<'_> {
         if partition.is_internal() {
             return Err(ErrorCode::InvalidTopicException.into());
         }
+
         let origin = if batch.header.is_transactional() {
             transactional::origin(call.version, self.transactional_id, partition, &batch.header)?
         } else {

@@ -75,6 +75,7 @@ async fn send(
     if acks.is_empty() {
         return Ok(None);
     }
+
     let renewed_until = clock::now() + request.settings.share_record_lock_duration;
     if acks.has_renewals() {
         if !may_renew_locks(&request.replicas.controller.image(), &request.id.group) {
@@ -82,6 +83,7 @@ async fn send(
         }
         session.keep_until(id, renewed_until);
     }
+
     let Some(link) = session.link(id) else {
         request.led(id).map_err(Unconfirmed::Failed)?;
         return Err(Unconfirmed::Rejected(acks.without_locks()));

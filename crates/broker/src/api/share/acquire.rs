@@ -96,9 +96,11 @@ impl<'a> LongPoll<'a> {
                 return;
             }
         }
+
         let request = self.request;
         let ready = session.ready();
         session.begin_poll(self.want.settings);
+
         // The permission may have been revoked since the request has arrived.
         let is_permitted = || request.access.permits(Operation::Read, Resource::group(&request.id.group));
         while !session.fetches_nothing() && self.has_space() && is_permitted() {
@@ -107,17 +109,20 @@ impl<'a> LongPoll<'a> {
             if self.is_due {
                 break;
             }
+
             let short = self.short_slots();
             if !short.is_empty() {
                 self.want.bytes_min = 0;
                 session.add_pending(short);
                 continue;
             }
+
             // The loads have brought this member nothing, as when another one has taken their records.
             if self.loading.is_empty() && !self.deferred.is_empty() {
                 session.add_pending(std::mem::take(&mut self.deferred));
                 continue;
             }
+
             let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
             let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
             let changed =

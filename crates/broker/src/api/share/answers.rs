@@ -88,6 +88,7 @@ impl Answers {
                 None => topics.push((topic_id, vec![(index.0, answer)])),
             }
         }
+
         let endpoint = |node| {
             let (Endpoint { host, port }, rack) =
                 client_endpoint(controller, &request.client.listener, node)?;

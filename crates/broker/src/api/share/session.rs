@@ -102,6 +102,7 @@ impl Session {
             let message = format!("A share session has at most {PARTITIONS_MAX} partitions.");
             return Err(Failure { code: ErrorCode::InvalidRequest, message });
         }
+
         let Some(permit) = partitions.try_acquire(1) else {
             let limit = partitions.limit();
             let message = format!("The share sessions of this broker have {limit} partitions: add brokers.");
@@ -110,6 +111,7 @@ impl Session {
         while self.slots.contains_key(&self.next_slot) {
             self.next_slot = self.next_slot.wrapping_add(1);
         }
+
         let slot = Slot { id, link: None, locked_until: None, reported: None, _permit: permit };
         self.slots.insert(self.next_slot, slot);
         self.by_id.insert(id, self.next_slot);

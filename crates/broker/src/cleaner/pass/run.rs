@@ -158,6 +158,7 @@ impl<H: Host> Pass<'_, H> {
         if let Some(delay) = norn_env::fail_point!("cleaner pauses before a swap") {
             clock::sleep(delay).await;
         }
+
         let applied = self.apply(swap).await;
         if applied.is_err() {
             // The topic may no longer be compacted, so that no later pass would remove the file.

@@ -58,6 +58,7 @@ pub fn resolve(layers: Vec<Layer>, surroundings: &dyn Surroundings) -> Result<Ve
         check_not_joined(&layer.key, &layer.value)
             .map_err(|allowed| error(layer, format!("must be {allowed}")))?;
     }
+
     let (own, mut layers): (Vec<Layer>, Vec<Layer>) =
         layers.into_iter().partition(|layer| layer.key.starts_with(PREFIX));
     let mut providers = BTreeMap::new();
@@ -66,10 +67,12 @@ pub fn resolve(layers: Vec<Layer>, surroundings: &dyn Surroundings) -> Result<Ve
             providers.insert(name.to_owned(), Provider::named(name, names, &own)?);
         }
     }
+
     let mut resolver = Resolver { providers, surroundings, variables: BTreeSet::new() };
     for layer in &mut layers {
         layer.value = resolver.replace(layer).map_err(|reason| error(layer, reason))?;
     }
+
     // A variable that supplies a secret may begin with `NORN_` without being a setting.
     layers.retain(|layer| match &layer.source {
         Source::Env { var } => !resolver.variables.contains(var) || setting(&layer.key).is_some(),

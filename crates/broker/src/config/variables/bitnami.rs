@@ -52,6 +52,7 @@ pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
             translation.fill("ssl.client.auth", Given::by_default("required"));
         }
     }
+
     // Dedicated controllers often share the variables of their brokers.
     if !with(SecurityProtocol::has_sasl).is_empty() || !has_role(&values, "broker") {
         if has_defaults {
@@ -130,6 +131,7 @@ fn find_stores(translation: &mut Translation<'_>) -> Result<(), String> {
         translation
             .fill(KEY_STORE, find(translation, &directories, "kafka.keystore.jks")?.map(|(path, _)| path));
     }
+
     // Without a trust store, a certificate of any public authority would pass as that of a client.
     let has = |names: [&str; 2]| {
         names.iter().any(|name| translation.layers.iter().any(|layer| layer.key.ends_with(name)))
@@ -181,6 +183,7 @@ fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
     if !translation.is_set(JAAS_FILE) {
         translation.fill(JAAS_CONFIG, users.with(plain_module(&names, &secrets)));
     }
+
     let has_scram = translation
         .layers
         .iter()
@@ -189,6 +192,7 @@ fn add_users(translation: &mut Translation<'_>) -> Result<(), String> {
         translation.fill(FIRST_USER, users.with(names[0]));
         translation.fill(FIRST_PASSWORD, passwords.with(secrets[0]));
     }
+
     // Without SCRAM the list is empty, since PLAIN would go on accepting a stored password after the variable has changed.
     translation.fill(
         MORE_USERS,

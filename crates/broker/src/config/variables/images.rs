@@ -83,6 +83,7 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
             None => {}
         }
     }
+
     // The id has two names that must agree, so a higher source replaces both.
     let is_id = |layer: &Layer| IDS.contains(&layer.key.as_str());
     let highest =

@@ -28,6 +28,7 @@ fn load(words: &str) -> Result<(Config, String), Vec<String>> {
             variables.push((name.to_owned(), value.to_owned()));
         }
     }
+
     let layers = with_image_variables(layers, &variables, &read).map_err(|error| vec![error])?;
     let (config, _) = Config::from_layers(layers.clone()).map_err(|errors| vec![errors[0].to_string()])?;
     let mut log = review_overridden(&config, &layers)?;

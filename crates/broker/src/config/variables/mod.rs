@@ -52,6 +52,7 @@ pub fn review_variables(
             unread.insert(var.escape_debug().to_string(), (name, value.trim().trim_matches(['"', '\''])));
         }
     }
+
     let node = Node::new(config, unread.values().map(|(name, value)| (name.as_str(), *value)).collect());
     let mut errors = vec![];
     let mut others = vec![];
@@ -69,10 +70,12 @@ pub fn review_variables(
         }
         others.push(var.as_str());
     }
+
     let from_options = Source::Env { var: JAVA_OPTIONS.to_owned() };
     if config.values().stated(super::sasl::JAAS_FILE).is_some_and(|stated| stated.source == from_options) {
         others.retain(|var| *var != JAVA_OPTIONS);
     }
+
     let warning = (!others.is_empty()).then(|| {
         format!(
             "Norn takes no settings from {}: it has no such setting, or another source overrides it",
@@ -145,6 +148,7 @@ fn setting_of(var: &str) -> Option<String> {
     if let Some(listener) = name.strip_prefix("tls.").and_then(|rest| rest.strip_suffix(".client.auth")) {
         return Some(format!("listener.name.{listener}.ssl.client.auth"));
     }
+
     let is_meant = |known: &&str| {
         (is_for_security(known) || *known == "listeners")
             && strsim::damerau_levenshtein(known, &name) <= TYPOS_MAX
@@ -164,6 +168,7 @@ fn advice(config: &Config, name: &str) -> String {
     if let Some(other @ Source::Env { .. }) = config.values().stated(name).map(|stated| &stated.source) {
         return format!("change or unset {other}, which takes precedence");
     }
+
     let is_flag =
         config.values().stated(name).is_some_and(|stated| matches!(stated.source, Source::Flag { .. }));
     let flag =

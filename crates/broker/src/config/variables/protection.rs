@@ -95,6 +95,7 @@ impl<'a> Node<'a> {
         if own.is_none() && !is_for_peers {
             return Target { values, ..self.target(None) };
         }
+
         let gives = |protocol| own.is_none_or(|listener| self.protects(listener, protocol));
         let has_tls = gives(SecurityProtocol::Ssl);
         let has_login = gives(SecurityProtocol::SaslPlaintext);

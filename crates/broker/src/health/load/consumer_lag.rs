@@ -95,6 +95,7 @@ impl ConsumerLag {
         let first_start = offsets.len();
         offsets.extend(starts);
         is_partial |= !has_all_starts;
+
         let partitions: Vec<_> =
             offsets.iter().map(|offset| (offset.topic_id, offset.key.partition)).collect();
         let readable = readable_offsets(&self.controller, &partitions, clock::now() + STEP_TIMEOUT).await;

@@ -30,6 +30,7 @@ impl OpenFileMetrics {
         for (labels, stats) in &stats {
             ConstGauge::new(stats.open as i64).encode(family.encode_family(labels)?)?;
         }
+
         let mut counter = |name: &str, help: &str, value: fn(&CacheStats) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             for (labels, stats) in &stats {

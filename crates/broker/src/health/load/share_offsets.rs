@@ -36,6 +36,7 @@ pub(super) async fn read(
     if requests.is_empty() {
         return (vec![], is_complete);
     }
+
     let outcomes = ShareStates::new(controller.clone()).ask_all(requests.clone(), deadline).await;
     is_complete &= !outcomes.contains(&Err(StateError::Unavailable));
     let image = controller.image();

@@ -81,6 +81,7 @@ impl Mirrors {
                 break;
             }
         }
+
         let led = self.partitions.table().readable_offsets(partitions);
         let now = clock::now();
         let reports = led.into_iter().map(|((topic, index), readable)| {
@@ -109,6 +110,7 @@ impl Mirrors {
                 led.entry(leader).or_default().push((topic.id, index));
             }
         }
+
         let deadline = clock::now() + REPORT_TIMEOUT;
         let ask = |(leader, led)| self.ask::<Vec<(PartitionId, Copied)>>(leader, Call::Copied(led), deadline);
         for ((topic, index), copied) in

@@ -119,6 +119,7 @@ impl Mirrors {
             }
             first.get_or_insert(probed);
         }
+
         let Probed { cluster_id, report, acls } =
             first.ok_or_else(|| retry("all brokers are fenced".to_owned()))?;
         let mirror = Mirror {
@@ -173,12 +174,14 @@ impl Mirrors {
             let topics = topics.iter().map(|topic| forced(topic, &copies)).collect();
             self.record(MirrorRequest::Force { topics }, deadline).await?;
         }
+
         let image = self.controller.current_image(deadline).await?;
         if reply.waits.is_empty() && !order.dry_run {
             // A producer that starts right after the command must not meet a leader that still rejects it.
             let ids: Vec<_> = topics.iter().map(|topic| topic.id).collect();
             self.partitions.wait_until_usable(&ids, deadline.min(clock::now() + LEADERS_TIMEOUT)).await;
         }
+
         let mut status = describe(&image, mirror, &reply.report, &copies);
         status.topics.retain(|topic| order.topics.is_empty() || order.topics.contains(&topic.name));
         let answer = Answer { mirrors: vec![status], waits: reply.waits, ..Answer::default() };

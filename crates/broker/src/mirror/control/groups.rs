@@ -92,6 +92,7 @@ impl<'a> GroupReader<'a> {
             .retain(|group| group.protocol_type.as_str() != "share" && selection.has_group(&group.group_id));
         self.active.clear();
         self.unknown.clear();
+
         // Members come before offsets, since a member commits before it leaves.
         let mut by_type: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
         for group in groups
@@ -105,6 +106,7 @@ impl<'a> GroupReader<'a> {
                 self.read_members(broker, &kind, ids).await?;
             }
         }
+
         let ids: Vec<_> = groups.into_iter().map(|group| group.group_id).collect();
         self.read_offsets(broker, &ids).await?;
         if let Some(id) = std::mem::take(&mut self.unknown).first() {

@@ -84,6 +84,7 @@ impl Mailboxes {
         let report = Report { last_contact_ms, ..mailbox.report.clone() };
         let Some(order) = order else { return Some(Reply { report, ..Reply::default() }) };
         mailbox.pending.take_if(|pending| pending.until <= now);
+
         let is_new_order = mailbox.pending.is_none();
         let pending = mailbox.pending.get_or_insert_with(|| {
             mailbox.ordered.notify_one();
@@ -98,6 +99,7 @@ impl Mailboxes {
             return Some(Reply { report, waits, is_new_order });
         }
         pending.until = now + ORDER_LASTS;
+
         let waits = pending.waits.clone();
         mailbox.pending.take_if(|pending| pending.waits.is_empty());
         Some(Reply { report, waits, is_new_order })

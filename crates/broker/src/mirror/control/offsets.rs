@@ -63,6 +63,7 @@ pub(super) async fn store<'a>(
     if !all.is_empty() && mirrors.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
         (mirrors.create_offsets_topic)(clock::now() + STORE_TIMEOUT).await;
     }
+
     let image = mirrors.controller.image();
     let mut failed = vec![];
     let mut by_node: BTreeMap<Option<NodeId>, Vec<&GroupOffsets>> = BTreeMap::new();

@@ -266,6 +266,7 @@ impl Reader {
         if !findings.check(None, response.error_code, Operation::Describe, "the cluster") {
             return Err("the source does not list its ACLs".to_owned());
         }
+
         let mut acls = BTreeSet::new();
         let mut bytes = 0;
         for (of, it) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {

@@ -84,6 +84,7 @@ impl Round<'_> {
                 self.findings.error(None, &error);
             }
         }
+
         let readings = self.read(&image).await?;
         let (ready, offsets) = self.measure(&image, readings, began).await;
         late().await;
@@ -131,6 +132,7 @@ impl Round<'_> {
             self.memory.replaced_at = None;
             return Ok(());
         }
+
         let reason =
             one_line(&format!("the source is another cluster now: its id was {expected}, and is {seen}"));
         // The mirror's addresses may lead elsewhere while the leaders still fetch from the true source.
@@ -143,6 +145,7 @@ impl Round<'_> {
         if has_fetched || lasted < tolerance(self.mirrors.interval) {
             return Err(reason);
         }
+
         let mut halts = vec![];
         for (topic, origin) in self.mirrors.controller.image().topics_of_mirror(&self.mirror.name) {
             let halt =
@@ -257,10 +260,12 @@ impl Round<'_> {
         let mut names: Vec<_> = topics.iter().map(|(topic, _)| topic.name.to_string()).collect();
         // A broker lists only the groups that it coordinates. So all are listed only if each of their partitions is led.
         names.extend((has_groups && self.order.is_some()).then(|| OFFSETS_TOPIC.to_owned()));
+
         let mut all_ends = self.reader.ends(view, &names, self.findings).await;
         if all_ends.get(OFFSETS_TOPIC).is_some_and(|ends| ends.contains(&None)) {
             self.findings.obstacle(None, "some groups of the source have no coordinator");
         }
+
         let mut readings = BTreeMap::new();
         for (topic, origin) in topics {
             let Some((ends, source)) = all_ends.remove(&*topic.name).zip(found(&view.topics, &topic.name))
@@ -323,6 +328,7 @@ impl Round<'_> {
                 continue;
             };
             offsets.extend(GroupOffsets::of(topic, &reading.commits, copied));
+
             let tracker = self.memory.trackers.entry(topic.id).or_insert_with(|| Tracker::new(origin));
             tracker.observe(topic, reading, copied, now, wall);
             match tracker.ready(copied, began, (2 * interval).clamp(QUIET_MIN, QUIET_MAX)) {
@@ -389,6 +395,7 @@ impl Round<'_> {
         if ready.is_empty() || order.dry_run || !self.findings.waits(&order.topics).is_empty() {
             return Ok(());
         }
+
         // A broker that has lost its cluster still answers, with ends and offsets that no longer change.
         let names: Vec<_> = ready.keys().cloned().chain([OFFSETS_TOPIC.to_owned()]).collect();
         for broker in &self.view.brokers {
@@ -404,6 +411,7 @@ impl Round<'_> {
         if !self.findings.waits(&order.topics).is_empty() {
             return Ok(());
         }
+
         // The order is done only after the next round, which reads the ends again.
         self.findings.obstacle(None, "the source is checked for late records");
         if self.mirrors.mailboxes.order(self.mirror.id).as_ref() == Some(order) {

@@ -123,6 +123,7 @@ impl Supervisor {
                 Ok(Err(error)) => findings.error(None, &error),
                 Err(_) => findings.error(None, "the comparison with the source takes too long"),
             }
+
             let pause = if order.is_some() {
                 PROMOTION_PAUSE.min(self.mirrors.interval)
             } else {
@@ -154,10 +155,12 @@ impl Supervisor {
                 reader
             }
         };
+
         // The brokers take turns, since one that has lost its controller answers with old metadata and no error.
         if let Some(broker) = self.brokers.iter().nth(self.rounds as usize % self.brokers.len().max(1)) {
             reader.prefer(*broker).await;
         }
+
         let view = reader.view().await?;
         let memory = &mut self.memory;
         // Only what answers at the mirror's own addresses may halt its topics.
@@ -201,6 +204,7 @@ impl Supervisor {
         let waits = order.map(|order| (order.clone(), findings.waits(&order.topics)));
         self.mirrors.mailboxes.publish(self.mirror.id, report.clone(), *contact_at, waits);
         self.log_halts(&image);
+
         let health = self.health(&image);
         let name = &self.mirror.name;
         self.mirrors.board.mirrors.send_modify(|all| {

@@ -182,6 +182,7 @@ impl Copier {
                 self.cursors.insert(id, kept.unwrap_or_else(|| Cursor::new(local, original())));
             }
         }
+
         let rate = mirror.and_then(|mirror| mirror.options.rate);
         self.pace.set_rate(rate.map(|rate| rate / leaders.len().max(1) as u64), now);
         let used: BTreeSet<_> = self.cursors.values().filter_map(Cursor::broker).collect();
@@ -230,6 +231,7 @@ impl Copier {
         if is_due {
             self.lookup.began_at = Some(now);
         }
+
         let node = self.node.clone();
         let mirror = self.mirror.clone();
         let client = self.lookup.client.take();
@@ -350,6 +352,7 @@ impl Copier {
             let leader = said.and_then(|(_, leaders)| leaders.of(&cursor.original).map_err(explained));
             cursor.learn_leader(leader);
         }
+
         let Ok((client, Leaders { connector, addresses, .. })) = result else { return };
         let next = addresses.keys().find(|id| Some(**id) > self.lookup.turn).or(addresses.keys().next());
         self.lookup.client = Some(client);
@@ -404,6 +407,7 @@ impl Copier {
                 false => {}
             }
         }
+
         // A new client reads the mirror's file again, which may have a new password or key.
         if matches!(
             error,

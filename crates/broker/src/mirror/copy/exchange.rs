@@ -98,6 +98,7 @@ impl Exchange {
         let (response, permit) = connection.fetch(&fetch_request(asked, size), &budget).await?;
         ClientError::check(|| format!("{address} rejected a fetch"), response.error_code, None)?;
         connection.throttle(response.throttle_time_ms.min(THROTTLE_MS_MAX));
+
         let answers = convert_all(asked, response, permit.amount() as usize);
         if let Some(delay) = norn_env::fail_point!("mirror append is late") {
             clock::sleep(delay).await;
@@ -154,6 +155,7 @@ fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<An
         let name = by_id.unwrap_or(topic.topic.as_str());
         sent.extend(topic.partitions.iter().map(|data| ((name, data.partition_index), data)));
     }
+
     // Gaps and a split batch make the result longer than the response. The partitions beyond its length are fetched again.
     let mut space = bytes;
     let answers = asked.iter().map(|asked| {
@@ -171,6 +173,7 @@ fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
     if let Err(error) = accept(asked, data.error_code) {
         return Answer::Failed(error);
     }
+
     let [start, last_stable, high_watermark] =
         [data.log_start_offset, data.last_stable_offset, data.high_watermark]
             .map(|offset| Offset(offset.max(0)));
@@ -214,12 +217,14 @@ async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answe
         if !ids.contains(&asked.original.topic_id) {
             accept(asked, ErrorCode::InconsistentTopicId.code())?;
         }
+
         let (_, epoch, epoch_end) = epoch_ends[at];
         let (.., start) = starts[at];
         let (.., end) = ends[at];
         if !(Offset::ZERO..=end).contains(&start) {
             accept(asked, ErrorCode::OffsetNotAvailable.code())?;
         }
+
         let is_known = asked.at.epoch.0 >= 0 && epoch.0 >= 0 && epoch_end.0 >= 0;
         Ok::<_, ClientError>(SourceLog {
             leader_epoch: asked.leader_epoch,
@@ -246,6 +251,7 @@ async fn end_offsets(
     for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
         request.topics.push(OffsetForLeaderTopic::default().with_topic(name).with_partitions(partitions));
     }
+
     let response = connection.call(&request).await?;
     let mut found = BTreeMap::new();
     for topic in &response.topics {
@@ -271,6 +277,7 @@ async fn start_offsets(connection: &mut Connection, asked: &[Asked]) -> Result<O
     for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
         request.topics.push(ListOffsetsTopic::default().with_name(name).with_partitions(partitions));
     }
+
     let response = connection.call(&request).await?;
     let mut found = BTreeMap::new();
     for topic in &response.topics {

@@ -45,6 +45,7 @@ impl Local {
         if log.start >= log.end {
             return Ok(unknown);
         }
+
         let active = &log.segments[log.segments.len() - 1];
         let limit = norn_log::FilePosition { segment: active.base(), byte: active.size() };
         let read =

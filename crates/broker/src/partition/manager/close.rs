@@ -43,6 +43,7 @@ impl PartitionManager {
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
         self.background.clear();
         self.disk_space.free_reserves(&self.setup).await;
+
         let mut logs = BTreeMap::new();
         for (id, open) in std::mem::take(&mut self.open) {
             if !open.is_deleted {
@@ -53,6 +54,7 @@ impl PartitionManager {
             logs.insert(id, (open.log, open.dir));
         }
         self.table.publish_empty();
+
         let offline = self.offline.logs().map(LogId::to_string).collect();
         let mut report = CloseReport { offline, failed: vec![] };
         if !task::wait(|| "the partitions to close".into(), self.close_all(&mut logs, &mut report)).await {

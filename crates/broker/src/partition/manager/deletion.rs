@@ -167,12 +167,14 @@ mod tests {
                 renamed.push(deleter.free_name(&log(n), true).await.unwrap());
                 assert!(!dir.disk().exists(&log(n).dir_name()).await.unwrap());
             }
+
             let permit = deleter.removal.acquire(1).await;
             let mut removals = renamed.iter().map(|name| deleter.remove_files(name).boxed());
             let mut first = removals.next().unwrap();
             assert!(futures::poll!(&mut first).is_pending());
             let mut second = removals.next().unwrap();
             drop(permit);
+
             // Permits are fair: the second removal waits for the first.
             assert!(futures::poll!(&mut second).is_pending());
             assert_eq!(left(&dir).await, 3);

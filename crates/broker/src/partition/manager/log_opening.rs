@@ -186,6 +186,7 @@ async fn try_open(
     if norn_env::buggify!("a log is slow to open", 0.2) {
         clock::sleep(Duration::from_millis(500)).await;
     }
+
     let now = Millis(clock::wall_ms());
     let mut producers = ProducerTable::new();
     let mut hidden = BTreeSet::new();
@@ -199,6 +200,7 @@ async fn try_open(
             "truncated an incomplete write at the end of the log, which was never acknowledged"
         );
     }
+
     let corrupt = recovered.corrupt.iter().map(|range| range.first).collect();
     let is_incomplete = recovered.has_lost_records && replica.is_replicated;
     Ok(OpenedLog { log, producers, corrupt, hidden, is_incomplete })

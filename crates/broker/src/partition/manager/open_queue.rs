@@ -129,6 +129,7 @@ mod tests {
         while let Some(next) = queue.pop() {
             queue.begin(next, 0);
         }
+
         let mut opened = OPENING_MAX;
         // Directory 0 has too little space from now on.
         queue.end(0);

@@ -23,11 +23,13 @@ impl PartitionManager {
         if assigned_dir.is_some() && available.is_none() && (is_in_sync || self.setup.has_unopened_dirs) {
             return vec![];
         }
+
         // An unclean election names no directory. It abandons a log that is lost, not one whose disk fails for now.
         let is_unclean = partition.is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE);
         if assigned_dir.is_none() && is_unclean && self.setup.has_unopened_dirs {
             return vec![];
         }
+
         let mut dirs = self.emptiest_dirs();
         if let Some(position) = available.and_then(|assigned| dirs.iter().position(|dir| *dir == assigned)) {
             dirs[..=position].rotate_right(1);

@@ -39,6 +39,7 @@ impl PartitionManager {
                 }
             }
         }
+
         let broker_configs_changed = delta.concerns_configs_of(self.setup.node);
         if broker_configs_changed {
             self.configs.clear();
@@ -90,6 +91,7 @@ impl PartitionManager {
             norn_env::sometimes!("replica that has left is deleted");
             info!(%log, "the partition has moved to other brokers: deleting its replica here");
         }
+
         let has_failed =
             self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
         if has_failed || self.offline.get(id).is_some() {
@@ -99,6 +101,7 @@ impl PartitionManager {
         self.missing_logs.remove(&log);
         self.table.edit().remove(&log);
         self.stop_deleted(id);
+
         // A log that is open or being opened has its name reserved, and is deleted after that.
         if let Some(dir) = self.logs_on_disk.get(&log).copied().filter(|_| !self.names.is_reserved(&log)) {
             self.begin_deletion(log, dir);
@@ -137,6 +140,7 @@ impl PartitionManager {
             }
             self.offline.begin_reopening(id);
         }
+
         let config = self.config_of(topic);
         let Some(open) = self.open.get_mut(&id) else {
             // If the log is being opened already, its name is reserved, which prevents a second opening.
@@ -146,11 +150,13 @@ impl PartitionManager {
         if open.is_deleted {
             return;
         }
+
         // In this order: a smaller ISR may be too small for a new `min.insync.replicas`.
         if open.config != config {
             open.partition.control.configure(config.clone());
             open.config = config;
         }
+
         let tier = tier_of(&self.image, id);
         if open.assignment != assignment || open.tier.as_deref() != tier.as_ref() {
             open.partition.control.assign(assignment.clone(), tier);

@@ -61,6 +61,7 @@ impl PartitionManager {
             return;
         }
         self.names.reserve(&log, *first);
+
         let dirs = dirs.into_iter().map(|dir| (dir, self.setup.dirs[dir].clone())).collect();
         let origin = match existing {
             Some(_) => Origin::Found,
@@ -84,6 +85,7 @@ impl PartitionManager {
         self.logs_on_disk.insert(log.clone(), dir);
         self.report_directory(&log, dir);
         self.missing_logs.remove(&log);
+
         let image = self.image.clone();
         let (Some(topic), Some(assignment)) =
             (image.topic(log.topic_id), assigned_to(&image, id, self.setup.node).cloned())
@@ -180,6 +182,7 @@ impl PartitionManager {
         });
         self.tasks.spawn(format!("partition {log}"), async move { (id, actor::run(setup).await) });
         self.names.reserve(&log, dir);
+
         let open = OpenPartition {
             partition,
             published,

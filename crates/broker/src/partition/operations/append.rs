@@ -34,10 +34,12 @@ pub(in crate::partition) async fn append(
         }
         return;
     }
+
     // A shutdown sends its handover only to the partitions that lead when it begins.
     if let Some(handover) = state.standing.shutdown() {
         state.step(Event::HandOver(handover));
     }
+
     let mut write = Write::new(&state.context.config, clock::wall_ms(), requests.len());
     for request in requests {
         state.assign_offsets(request, &mut write);
@@ -68,6 +70,7 @@ pub(super) async fn write_and_await(
             written
         };
         state.step(Event::WriteStarted);
+
         let written = serve_during(state, writing).await;
         state.replication.keep(&state.context, &for_followers.unwrap_or_default());
         match written {

@@ -78,12 +78,14 @@ pub(super) async fn make_sparse(
     if view.is_truncated() {
         return Ok(false);
     }
+
     // The minimum over all replicas must outlive the tombstones that go because of it.
     let cleaned = state.replica.cleaned();
     let noted = Cleaned { sparse_end: cleaned.sparse_end.max(end), ..cleaned };
     if noted.is_any() && noted != stored_cleaned(log) {
         save(log, state, noted).await?;
     }
+
     let is_unchanged = !state.replica.is_writing();
     if is_unchanged {
         state.step(Event::Cleaned { offset: log.cleaning().cleaned, sparse_end: end });

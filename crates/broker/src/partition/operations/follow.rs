@@ -30,6 +30,7 @@ pub(in crate::partition) async fn append_received(
     if lacks_producers(log, state) && !Box::pin(seed_producers(log, state, &received)).await {
         return;
     }
+
     let ReceivedAppend { from, message, batches, permit: _permit } = received;
     trace!(log = %state.context.id, %from, ?message, "records of the leader");
     if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {
@@ -48,6 +49,7 @@ pub(in crate::partition) async fn append_received(
     if let Err(cause) = save_if_due(log, state).await {
         return state.log_failed(&cause);
     }
+
     let with_offset = |batch: Batch| {
         let at = batch.header.base_offset;
         (batch, at)
@@ -92,6 +94,7 @@ async fn write_received(log: &mut PartitionLog, batches: &[(Batch, Offset)]) -> 
         // This replica led without a record, in an epoch that may be above that of the records that follow.
         log.truncate_to(log.end()).await?;
     }
+
     let start = log.start();
     let end = log.end();
     let first = batches.first().map_or(end, |(batch, _)| batch.header.base_offset);

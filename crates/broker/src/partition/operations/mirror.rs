@@ -26,12 +26,14 @@ pub(in crate::partition) async fn append_mirrored(
         return reject(request.reply, error);
     }
     norn_env::sometimes!("mirror appends records");
+
     let MirroredAppend { epoch, run, permit: _permit, deadline, reply } = request;
     let mut write = Write::new(&state.context.config, clock::wall_ms(), 1);
     write.log_append_time = None;
     for batch in run.batches() {
         state.appender.add_mirrored(&mut state.producers, batch, &mut write);
     }
+
     let first = run.first;
     let last = state.appender.next_offset().plus(-1);
     let response = PendingResponse { reply, log_append_time: None, is_duplicate: false };

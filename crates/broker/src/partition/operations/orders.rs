@@ -20,6 +20,7 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
     if let Some(partition) = state.leadership.take_deferred() {
         state.assign(partition);
     }
+
     let LogUpdates { epoch, high_watermark, flushed, config } = state.log.take_updates();
     if let Some(config) = config {
         log.set_config(config);

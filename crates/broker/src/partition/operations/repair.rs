@@ -30,6 +30,7 @@ pub(super) async fn repair(
     if let Some(first) = headers.first().filter(|_| needs_replay) {
         prepare_replay(log, state, first.base_offset).await?;
     }
+
     let Some(repaired) = serve_during(state, log.repair(replacement)).await else { return Ok(()) };
     if repaired? {
         norn_env::sometimes!("corrupt records replaced by those of another replica");
@@ -105,6 +106,7 @@ pub(super) async fn rewrite(
         }
     }
     state.repairs.stop();
+
     // That search ends the repair, or finds what is left of the range: the log may have changed, or the disk may be full.
     state.repairs.search_again(offset);
     state.search_replicas();

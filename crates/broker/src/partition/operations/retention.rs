@@ -62,6 +62,7 @@ async fn delete_before(
     if policy.compact && !policy.delete && !state.context.is_mirrored() {
         return Err(ErrorCode::PolicyViolation);
     }
+
     let start = state.replica.bounds().delete_before(before)?;
     let deleted = serve_during_deletion(state, log.delete_before(start)).await;
     match deleted {
@@ -101,10 +102,12 @@ pub(in crate::partition) async fn enforce_retention(
     if let Some(cause) = log.check_write_backs().err().filter(|_| !state.availability.is_offline()) {
         return state.log_failed(&cause);
     }
+
     // A segment that lacks its newest records seems older than it is.
     if state.availability.is_offline() || state.repairs.is_restoring() {
         return;
     }
+
     let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
     let now = clock::wall_ms();
     let expired = state.producers.expire_below(state.expiry.active_from(), Millis(now), ttl_ms);
@@ -115,6 +118,7 @@ pub(in crate::partition) async fn enforce_retention(
         state.expiry.ask(&state.context, &state.replica);
     }
     state.appender.expire_markers(Millis(now));
+
     // A deletion from before the topic was tiered leaves the active segment, for which local retention sees no records.
     let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
     if state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients() {
@@ -124,6 +128,7 @@ pub(in crate::partition) async fn enforce_retention(
         }
     }
     renew_snapshot(log, state);
+
     // Of a tiered partition only the leader decides what expires, in `crate::tier`.
     let limit = if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark };
     let deleted = serve_during_deletion(state, log.retain(now, limit)).await;

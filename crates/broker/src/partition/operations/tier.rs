@@ -71,6 +71,7 @@ pub(super) async fn seed_producers(
         // The replica takes no records of it.
         return !continues;
     }
+
     let first = received.batches.first().map_or(log.end(), |batch| batch.header.base_offset);
     let Some(producers) = ask_leader(state, received.from, epoch, first).await else { return false };
     norn_env::sometimes!("producers of a tier seeded from the leader");

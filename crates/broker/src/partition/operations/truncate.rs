@@ -24,6 +24,7 @@ pub(super) async fn truncate(
         state.log_start_changed(log);
         return Ok(());
     }
+
     let from = log.end();
     let removes_all = end == log.start();
     let Some(reached) = serve_during(state, log.truncate_to(end)).await else { return Ok(()) };
@@ -57,11 +58,13 @@ pub(super) async fn restart(
         && partition.is_some_and(|it| it.is_electable(node))
         && (log.start()..=from).contains(&start);
     let earlier = earlier_producers(state, start).filter(|_| is_prefix && state.producers.end() >= start);
+
     // The empty log of a restored topic has lost nothing.
     if is_elected && state.tiering.is_on() && from > Offset::ZERO {
         norn_env::sometimes!("log begins anew at the tier");
         warn!(log = %state.context.id, %from, %start, "the log does not continue the remote storage, and begins anew at its end");
     }
+
     let Some(restarted) = serve_during(state, log.restart(start)).await else { return Ok(()) };
     restarted?;
     log.record_high_watermark(start);
@@ -97,6 +100,7 @@ async fn truncated(
         ),
     }
     norn_env::sometimes!("follower truncated its log");
+
     let mut hidden = BTreeSet::new();
     state.expiry.raise(state.producers_active_from());
     state.expiry.truncated(end);

@@ -21,11 +21,13 @@ pub(super) fn assemble(
     if certificates.is_empty() {
         return Err(Cause::KeyWithoutCertificate);
     }
+
     let parse = |der: CertificateDer<'static>| Some((Certificate::parse(&der).ok()?, der));
     let mut others: Vec<_> = certificates.into_iter().filter_map(parse).collect();
     if others.is_empty() {
         return Err(Cause::Corrupt("its certificate is malformed"));
     }
+
     let matching = others.iter().enumerate().find_map(|(at, (facts, _))| Some((at, key_for(&key, facts)?)));
     let (own, key) = matching.unwrap_or((0, key));
     let mut chain = vec![others.remove(own)];
@@ -66,6 +68,7 @@ fn with_public_point(key: &PrivateKeyDer<'_>, certificate: &Certificate) -> Opti
     if scalar.tag() != Tag::OctetString || optional.iter().any(|field| field.tag() == PUBLIC_KEY_FIELD) {
         return None;
     }
+
     // Java 8 writes the scalar as an integer of any length. The point is a byte and two coordinates of the right length.
     let digits: Vec<u8> = scalar.value().iter().copied().skip_while(|byte| *byte == 0).collect();
     let zeros = (info.subject_public_key.raw_bytes().len() / 2).checked_sub(digits.len())?;

@@ -29,6 +29,7 @@ pub(super) fn read<'a>(content: &'a [u8], password: Option<&str>) -> Result<(Ent
         2 => true,
         _ => return Err(Cause::Corrupt("its version of JKS is unknown")),
     };
+
     let mut entries = Entries::default();
     let mut keys = Vec::new();
     let mut others = Vec::new();
@@ -49,6 +50,7 @@ pub(super) fn read<'a>(content: &'a [u8], password: Option<&str>) -> Result<(Ent
             _ => return Err(Cause::Corrupt("an entry is of an unknown kind")),
         }
     }
+
     let covered = &content[..content.len() - reader.rest.len()];
     let digest = reader.take(DIGEST_BYTES)?;
     if let Some(password) = password {

@@ -87,6 +87,7 @@ impl Expected {
         {
             return Err(TokenError::Audience(quoted(&claims[audience_claim])));
         }
+
         let expires_ms = time_ms(&claims, "exp")?;
         let latest_ms = expires_ms.saturating_add(self.clock_skew_ms);
         if now_ms >= latest_ms {
@@ -98,6 +99,7 @@ impl Expected {
                 return Err(TokenError::Early(begins_ms));
             }
         }
+
         let subject = claims[&self.subject_claim].as_str().filter(|subject| !subject.trim().is_empty());
         Ok(Token {
             subject: subject.ok_or_else(|| TokenError::Claim(self.subject_claim.clone()))?.to_owned(),
@@ -120,6 +122,7 @@ fn verified_claims(token: &str, keys: &KeySet) -> Result<Value, TokenError> {
     if !header["crit"].is_null() {
         return Err(TokenError::Critical);
     }
+
     let signature = decode(signature).ok_or(TokenError::Malformed)?;
     match keys.verify(header["kid"].as_str(), algorithm, signed.as_bytes(), &signature) {
         Signature::Valid => object(claims),

@@ -104,6 +104,7 @@ fn the_key_decides_which_signatures_are_valid() {
     assert!(matches!(with_header(json!({"alg": "HS256"})), Err(TokenError::Algorithm(_))));
     assert!(matches!(with_header(json!({"alg": "none"})), Err(TokenError::Algorithm(_))));
     assert_eq!(with_header(json!({"crit": ["b64"]})), Err(TokenError::Critical));
+
     let of_another_key = Signer::new("a").token(json!({}), json!({}));
     assert!(matches!(validate(&of_another_key, json!({})), Err(TokenError::Signature(_))));
     let valid = signer.token(json!({}), json!({}));
@@ -115,6 +116,7 @@ fn the_key_decides_which_signatures_are_valid() {
     ] {
         assert!(validate(&valid, key).is_err());
     }
+
     let valid: Vec<&str> = valid.split('.').collect();
     let root = signer.token(json!({}), json!({"sub": "root"}));
     let changed = [valid[0], root.split('.').nth(1).unwrap(), valid[2]].join(".");

@@ -27,6 +27,7 @@ pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<H
         return None;
     };
     warn!("the first user is created later: {too_low}");
+
     let controller = controller.clone();
     Some(task::spawn("first user", async move {
         let mut images = controller.images();

@@ -84,6 +84,7 @@ impl Logins {
         let node = sasl::node(config.values());
         let families = LoginMetrics::default();
         metrics.register_with(|registry| families.register(registry));
+
         // Half of the threads remain for the clients that have logged in.
         let hashing =
             Budget::new("the threads that check passwords", (config.threads().workers as u64 / 2).max(1));

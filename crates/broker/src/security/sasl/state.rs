@@ -206,6 +206,7 @@ impl Login {
                 "the client has sent {sent} instead of {key:?}; check its security.protocol"
             ));
         }
+
         // The decoder's own text might quote a password.
         let malformed = |error: RequestError| match error {
             RequestError::Version { .. } => error.to_string(),

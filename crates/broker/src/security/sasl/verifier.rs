@@ -67,6 +67,7 @@ impl Verifier {
         if in_jaas.is_some_and(|known| crypto::equal(known, &given)) {
             return Ok(Identity { user, credential: None, valid_for: None });
         }
+
         let image = self.controller.catch_up().await;
         // The false credentials of an unknown user take as long as real ones.
         let candidates = ScramMechanism::ALL.map(|mechanism| (mechanism, look_up(&image, &user, mechanism)));

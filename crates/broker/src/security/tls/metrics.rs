@@ -70,12 +70,14 @@ impl Collector for TlsMetrics {
         self.of_keys(&mut encoder, expiry, |keys| {
             ConstGauge::new(keys.current().certificate.not_after_ms / 1000)
         })?;
+
         let reloads = (
             "norn_tls_reloads",
             "Times that the listener has begun to use changed key or trust files",
             Counter,
         );
         self.of_keys(&mut encoder, reloads, |keys| ConstCounter::new(keys.reloads().0))?;
+
         let failing = (
             "norn_tls_reload_failing",
             "1 while the listener's files are invalid, and it keeps its former keys",

@@ -61,6 +61,7 @@ impl NodeTls {
                 has_sasl: config.protocol_of(name).has_sasl(),
             });
         }
+
         let peers = PeerTransport::load(config).await?;
         let has_peer_port = config.quorum.is_some();
         if has_peer_port && peers.is_open() && config::asks_for_security(config.values(), &config.listeners) {
@@ -70,6 +71,7 @@ impl NodeTls {
                  {name}:SSL in listener.security.protocol.map, and without peer.tls.optional"
             );
         }
+
         let tls = NodeTls { listeners, peers, has_peer_port, http: OnceLock::new() };
         let mut tasks = Tasks::new();
         for (activity, keys) in tls.all() {
@@ -110,6 +112,7 @@ impl NodeTls {
             let refusal = (!chain.is_empty()).then(|| keys.until_refused(chain).boxed());
             Ok(Accepted { stream, user, refusal, open: activity.opened(true) })
         });
+
         // A probe of the port closes its connection without a byte.
         if let Some(error) =
             accepted.as_ref().err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)

@@ -102,6 +102,7 @@ impl ShareStates {
             let Ok(current) = self.controller.current_image(deadline).await else { return };
             image = current;
         }
+
         let count = image.topic_by_name(SHARE_STATE_TOPIC).map(|topic| topic.partition_count());
         let mut by_node: BTreeMap<NodeId, (Vec<usize>, BTreeSet<PartitionIndex>)> = BTreeMap::new();
         for (position, ((key, request), outcome)) in requests.iter().zip(outcomes.iter_mut()).enumerate() {
@@ -119,11 +120,13 @@ impl ShareStates {
                 }
             }
         }
+
         let mut calls = Vec::with_capacity(by_node.len());
         for (node, (positions, coordinators)) in &by_node {
             let asked = positions.iter().map(|position| requests[*position].clone()).collect();
             calls.push(self.call(*node, coordinators, asked, deadline));
         }
+
         let answers = join_all(calls).await;
         for ((positions, _), answer) in by_node.values().zip(answers) {
             for (position, outcome) in positions.iter().zip(answer.unwrap_or_default()) {

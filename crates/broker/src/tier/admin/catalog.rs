@@ -111,6 +111,7 @@ pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claim
             names.truncate(PAGE);
         }
     }
+
     // A copy from a backup shares its folder with its original, whose claims are higher than any that this metadata has.
     let image = context.controller.current_image(store.deadline()).await?;
     if let Some(own) = image.tier_store() {

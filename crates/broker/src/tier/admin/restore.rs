@@ -41,6 +41,7 @@ pub(super) async fn restore(context: &TierContext, asked: &Restore) -> Result<Re
     if context.controller.image().tier_store().is_some_and(|store| store.is_superseded) {
         return Err(TierError::Superseded(context.store.objects.location().to_owned()).into());
     }
+
     let warnings = adapt(context, asked, &mut stored);
     let id = TopicId(Uuid::from_bytes(rand::uuid_bytes()));
     let topic = CreatableTopic {

@@ -42,6 +42,7 @@ pub async fn all(run: &mut Run) {
     log_dirs(run).await;
     replica_log_dirs(run).await;
     acls(run).await;
+
     // `isolation.rs` aborts a transaction.
     for version in versions_of(ApiKey::WriteTxnMarkers) {
         run.ask(version, "empty", WriteTxnMarkersRequest::default()).await;
@@ -102,6 +103,7 @@ async fn log_dirs(run: &mut Run) {
         let request = DescribeLogDirsRequest::default().with_topics(Some(vec![topic(TOPIC), topic(MISSING)]));
         let some = run.ask(version, "some", request).await.unwrap();
         assert_eq!((some.error_code, some.results.len()), (0, 1), "version {version}");
+
         let topics = &some.results[0].topics;
         assert_eq!((topics.len(), topics[0].partitions.len()), (1, 2), "version {version}: each once");
         let all = DescribeLogDirsRequest::default().with_topics(None);
@@ -260,6 +262,7 @@ async fn quorum(run: &mut Run) {
         };
         let other = run.ask(version, "another log", of(TOPIC)).await.unwrap();
         assert_eq!(other.topics[0].partitions[0].error_code, UNKNOWN_TOPIC, "version {version}");
+
         let response = run.ask(version, "metadata", of("__cluster_metadata")).await.unwrap();
         let partition = &response.topics[0].partitions[0];
         let [voter] = partition.current_voters.as_slice() else { panic!("{partition:?}") };
@@ -370,6 +373,7 @@ async fn features(run: &mut Run) {
         let of = |update| UpdateFeaturesRequest::default().with_feature_updates(vec![update]);
         let same = run.ask(version, "same level", of(update("metadata.version", 25))).await.unwrap();
         assert_eq!((same.error_code, same.results.len()), (0, usize::from(version < 2)), "version {version}");
+
         let unknown = run.ask(version, "unknown", of(update("flying", 1))).await.unwrap();
         assert_eq!(unknown.error_code, INVALID_UPDATE_VERSION, "version {version}");
         let message = unknown.error_message.unwrap();

@@ -46,6 +46,7 @@ async fn join(run: &mut Run, version: i16) -> Group {
     if version >= 1 {
         join = join.with_rebalance_timeout_ms(30_000);
     }
+
     let mut joined = loop {
         let joined = run.ask(version, "join", join.clone()).await.unwrap();
         if joined.error_code != COORDINATOR_LOAD_IN_PROGRESS {
@@ -122,6 +123,7 @@ async fn leave_and_delete(run: &mut Run, version: i16, group: Group) {
         ]),
     };
     run.ask(leave_version, "empty", LeaveGroupRequest::default()).await;
+
     let left = run.ask(leave_version, "leave", leave).await.unwrap();
     assert_eq!(left.error_code, 0, "version {leave_version}");
     let delete_version = version.min(*versions_of(ApiKey::DeleteGroups).end());

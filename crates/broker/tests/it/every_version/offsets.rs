@@ -90,6 +90,7 @@ async fn fetch(run: &mut Run) {
             }
             continue;
         }
+
         let topics = [TOPIC, MISSING].map(|name| {
             OffsetFetchRequestTopics::default()
                 .with_topic_id(id_of(run, name))

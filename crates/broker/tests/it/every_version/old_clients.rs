@@ -41,6 +41,7 @@ pub async fn all(run: &mut Run) {
         (client.old_commit("committed", TOPIC, 4).await, client.old_commit("committed", MISSING, 4).await),
         (0, 3)
     );
+
     let topic =
         OffsetFetchRequestTopic::default().with_name(topic_name(TOPIC)).with_partition_indexes(vec![0]);
     let committed = OffsetFetchRequest::default().with_group_id(GroupId(str_bytes("committed")));

@@ -98,6 +98,7 @@ impl Client {
         body.put_i32(set.len() as i32);
         body.put_slice(set);
         self.send_body(ApiKey::Produce, version, &body).await;
+
         let mut response = self.receive_body().await;
         get_topic(&mut response, topic, 1);
         let _index = response.get_i32();
@@ -164,6 +165,7 @@ impl Client {
         body.put_i64(timestamp);
         body.put_i32(10);
         self.send_body(ApiKey::ListOffsets, 0, &body).await;
+
         let mut response = self.receive_body().await;
         get_topic(&mut response, topic, 1);
         let _index = response.get_i32();
@@ -185,6 +187,7 @@ impl Client {
         body.put_i64(-1);
         put_string(&mut body, "note");
         self.send_body(ApiKey::OffsetCommit, 1, &body).await;
+
         let mut response = self.receive_body().await;
         get_topic(&mut response, topic, 1);
         assert_eq!((response.get_i32(), response.len()), (0, 2));

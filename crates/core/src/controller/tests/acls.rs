@@ -68,6 +68,7 @@ fn acls_are_a_set_that_a_snapshot_restores() {
     }
     assert_eq!(cluster.image().acls().len(), 2);
     assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
+
     let deleted = cluster.ask(Request::DeleteAcls { acls: vec![acl("a"), acl("c"), acl("b"), acl("a")] });
     assert_eq!(codes(deleted), [None, Some(ErrorCode::ResourceNotFound), None, None]);
     assert!(cluster.image().acls().is_empty());

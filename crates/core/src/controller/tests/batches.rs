@@ -139,6 +139,7 @@ fn an_item_that_makes_the_batch_too_large_is_rejected_and_leaves_nothing_written
     };
     let asking = cluster.ask_for(header(1, 1, 0, 0), create_all((0..200).map(topic).collect()));
     assert_eq!(asking.batches.len(), 1);
+
     let Response::Topics(topics) = &asking.response else { panic!() };
     let created = topics.iter().take_while(|topic| topic.is_ok()).count();
     assert!((100..200).contains(&created), "{created}: {:?}", topics[created]);
@@ -160,12 +161,14 @@ fn validate_only_writes_nothing_and_sees_earlier_items_of_its_own_request() {
     let exists = |name: &str| Err(failed(ControllerError::TopicExists { name: name.to_owned() }));
     assert!(topics[0].is_ok());
     assert_eq!(topics[1..], [exists("t"), exists("there")]);
+
     let grown = |total| PartitionsToCreate { name: "there".to_owned(), total, assignments: None };
     let request = Request::CreatePartitions { topics: vec![grown(4), grown(4)], validate_only: true };
     let Response::Items(items) = cluster.ask(request) else { panic!() };
     assert!(items[0].is_ok());
     let no_increase = ControllerError::NoIncrease { name: "there".to_owned(), current: 4, asked: 4 };
     assert_eq!(items[1], Err(failed(no_increase)));
+
     let wanted = Wanted::Edited(vec![edit("retention.ms", ConfigOp::Set, Some("5"))]);
     let resources = vec![ResourceEdits { target: ConfigTarget::Topic("there".to_owned()), wanted }];
     let request = Request::AlterConfigs { resources, validate_only: true };

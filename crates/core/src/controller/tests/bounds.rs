@@ -24,6 +24,7 @@ fn a_value_that_is_too_long_is_rejected_with_kafkas_words() {
     let check = |value: &str| bounds::check_topic(&image, "u", &[], &configs(value));
     assert_eq!(check(&long[1..]), Ok(()));
     assert_eq!(check(&long), Err(ControllerError::ConfigValueTooLong));
+
     let change = |value: &str| ConfigChange { name: "x".into(), value: Some(value.into()) };
     let check = |value: &str| bounds::check_configs(&image, &ConfigMap::new(), &[change(value)]);
     assert_eq!(check(&long[1..]), Ok(()));
@@ -67,6 +68,7 @@ fn a_full_image_takes_only_what_makes_it_smaller() {
     }
     assert!(cluster.image().bytes() > IMAGE_BYTES_MAX);
     cluster.elect();
+
     let failure = cluster.create(plain("u")).unwrap_err();
     assert_eq!(failure.code, ErrorCode::PolicyViolation);
     assert!(failure.message.contains("134217728 bytes"), "{failure}");

@@ -141,6 +141,7 @@ fn a_replica_is_where_its_broker_says() {
     assert_eq!(items, [Ok(()), Err(failed(errors[0].clone())), Err(failed(errors[1].clone()))]);
     cluster.ask(unfence(1, epoch.0));
     assert_eq!((cluster.led(2).0, cluster.led(2).3), (Some(1), vec![1]));
+
     // The same while it serves: a new log did not fit where it was assigned.
     let mut cluster = with_two_directories();
     cluster.ask(set_directories(1, 1, &[10]));
@@ -198,6 +199,7 @@ fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest(
     assert_eq!(cluster.led(2), (Some(1), 0, 0, vec![1]), "nobody else has it");
     assert_eq!(cluster.led(3), (Some(2), 0, 1, vec![2]));
     assert_eq!(cluster.ask_for(None, shut_down(1, 1)).batches, [], "once is enough");
+
     // The other one goes too: what it leads alone stays with it.
     cluster.ask(shut_down(2, 2));
     assert_eq!(cluster.led(1), (Some(2), 1, 1, vec![2]));
@@ -207,6 +209,7 @@ fn a_broker_that_shuts_down_hands_over_what_others_can_lead_and_serves_the_rest(
     );
     cluster.fence(1);
     assert_eq!(cluster.led(2), (None, 1, 1, vec![1]));
+
     let error = ControllerError::ShuttingDown { node: NodeId(1) };
     assert_eq!(cluster.fail(unfence(1, 1)), failed(error), "never in this incarnation");
     cluster.start(register(1, 7));

@@ -55,6 +55,7 @@ fn bad_edits_are_rejected_with_kafkas_codes() {
     assert_eq!(rejected(&[set("retention.ms", Some("-2"))]), ErrorCode::InvalidConfig);
     assert_eq!(rejected(&[set("retention.ms", None)]), ErrorCode::InvalidRequest);
     assert_eq!(rejected(&[edit("retention.ms", ConfigOp::Append, Some("1"))]), ErrorCode::InvalidConfig);
+
     let twice = [set("retention.ms", Some("1")), set("retention.ms", Some("2"))];
     assert_eq!(rejected(&twice), ErrorCode::InvalidRequest);
     let lags = [set("min.compaction.lag.ms", Some("9")), set("max.compaction.lag.ms", Some("8"))];

@@ -225,6 +225,7 @@ fn a_stopping_broker_keeps_its_registration_until_it_is_fenced_and_cannot_return
         Failure::from(NodeError::TooLate { node })
     );
     world.cluster.ask_for(header(4, 4, 0, 0), end_shutdown(4, 4));
+
     // The broker itself asks, as the controller that it may have been.
     world.cluster.ask_for(header(4, 4, 1, 0), change(NodeRequest::Unregister { node }));
     assert_eq!(world.cluster.fail(register(4, 40)), Failure::from(NodeError::Leaving { node }));
@@ -294,6 +295,7 @@ proptest! {
                 _ => world.supervise(),
             }
         }
+
         let image = world.cluster.image().clone();
         for broker in image.brokers().filter(|broker| broker.fenced && !image.is_stopping(broker.node)) {
             world.cluster.start(register(broker.node.0, 1_000));

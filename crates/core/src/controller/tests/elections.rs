@@ -22,6 +22,7 @@ fn the_first_replica_is_elected_if_it_is_in_sync() {
     assert_eq!(elected(&mut cluster, Election::Preferred, 1), not_needed);
     cluster.fence(1);
     assert_eq!(cluster.led(1), (Some(2), 1, 1, vec![2, 3]));
+
     let not_available = Err(failed(ControllerError::PreferredLeaderNotAvailable));
     assert_eq!(elected(&mut cluster, Election::Preferred, 1), not_available);
     cluster.ask(unfence(1, 1));
@@ -61,6 +62,7 @@ fn a_topic_that_permits_it_is_led_by_a_replica_that_was_not_in_sync() {
     tick(&mut cluster);
     assert_eq!((cluster.led(1).0, cluster.led(1).3), (Some(2), vec![2]));
     assert_eq!((cluster.led(2).0, cluster.led(2).3), (None, vec![1]));
+
     // Its setting changes later, while no broker comes or goes.
     let permit = edit("unclean.leader.election.enable", ConfigOp::Set, Some("true"));
     cluster.ask(alter_topic("refuses", &[permit]));
@@ -83,6 +85,7 @@ fn an_unclean_election_begins_a_partition_anew_whose_only_disk_is_lost() {
         .create(CreatableTopic { assignments: by_hand(&[&[1]]), id: id(1), configs, ..plain("permits") })
         .unwrap();
     cluster.assign("refuses", 2, &[&[1]]).unwrap();
+
     // The broker is back before the next tick.
     tick(&mut cluster);
     replace_disk(&mut cluster);

@@ -117,6 +117,7 @@ impl World {
                 if aimed {
                     aim(&image, &mut request);
                 }
+
                 let header = sender.and_then(|node| {
                     self.next_counter += 1;
                     let epoch = image.broker(NodeId(node))?.epoch.0;
@@ -170,6 +171,7 @@ impl World {
         if let Request::RegisterBroker(registration) = &request {
             self.registrations.insert(registration.incarnation, registration.clone());
         }
+
         let before = self.speculative().clone();
         let actions = self.cluster.request(header, request.clone());
         let ticket = Ticket(self.cluster.tickets);
@@ -178,6 +180,7 @@ impl World {
         let wrote = actions.iter().any(|action| matches!(action, Action::Propose { .. }));
         let known = header.is_some_and(|header| self.is_known(&before, &header));
         assert!(!(known && wrote), "what is known is not carried out again");
+
         let items = if known { None } else { self.speculative.ask(before.image(), &request) };
         assert!(wrote || *self.speculative() == before, "what changes is written");
         let mut answered = vec![];
@@ -214,6 +217,7 @@ impl World {
         assert!(after <= self.committed, "an answer follows all that it was decided on");
         assert_eq!(confirm, !wrote, "an answer that wrote nothing needs the lead confirmed");
         assert!(!(wrote && matches!(response, Response::Failed(_))), "a request that fails writes nothing");
+
         let succeeded = match &response {
             Response::Topics(topics) => Some(topics.iter().map(Result::is_ok).collect()),
             Response::Items(items) => Some(items.iter().map(Result::is_ok).collect()),
@@ -222,6 +226,7 @@ impl World {
         if let Some(items) = items {
             assert_eq!(succeeded, Some(items), "as the naive model says");
         }
+
         let Some(RequestId { node, broker_epoch, counter }) = id else { return };
         let live = self.cluster.image().broker(node).is_some_and(|broker| broker.epoch == broker_epoch);
         match self.outcomes.get(&(node.0, broker_epoch.0, counter)) {

@@ -117,6 +117,7 @@ fn check_move(old: &Partition, new: &Partition, min_isr: usize) {
         );
         return;
     }
+
     let is_known = |node: &NodeId| old.original().contains(node) || new.isr.contains(node);
     assert!(new.replicas.iter().all(is_known), "an added replica is in sync at the end");
     if removed().any(|node| old.original().contains(node)) {

@@ -231,6 +231,7 @@ impl Cluster {
                 other => take(other),
             }
         }
+
         let count = proposed.len();
         for (number, (batch, entry)) in (1..).zip(proposed) {
             batches.push(self.commit(&entry));

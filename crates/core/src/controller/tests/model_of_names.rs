@@ -66,6 +66,7 @@ impl Names {
         if asked.name.contains(' ') || self.topics.keys().any(collides) {
             return false;
         }
+
         let mut configs = BTreeMap::new();
         for (name, value) in &asked.configs {
             let value = value.as_ref().expect("no setting without a value is generated");
@@ -74,6 +75,7 @@ impl Names {
             }
             configs.insert(name.clone(), value.clone());
         }
+
         let (partitions, factor) = match asked.assignments.first() {
             None => {
                 let partitions = if asked.partitions == -1 { 2 } else { asked.partitions as usize };

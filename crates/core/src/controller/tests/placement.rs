@@ -31,6 +31,7 @@ proptest! {
             twin.create(asked.clone()).unwrap();
             cluster.create(asked).unwrap();
             prop_assert_eq!(&twin.state, &cluster.state);
+
             let topic = cluster.image().topic_by_name(&format!("t{index}")).unwrap();
             for (_, partition) in topic.partitions() {
                 let replicas = &partition.replicas;
@@ -62,6 +63,7 @@ proptest! {
                 let _ = cluster.create(asked).unwrap();
             }
         }
+
         let mut replicas: BTreeMap<NodeId, usize> = (1..=brokers).map(|node| (NodeId(node), 0)).collect();
         let mut preferred = replicas.clone();
         for (_, partition) in cluster.image().topics().flat_map(|topic| topic.partitions()) {
@@ -70,6 +72,7 @@ proptest! {
             }
             *preferred.get_mut(&partition.replicas[0]).unwrap() += 1;
         }
+
         let spread = |counts: &BTreeMap<NodeId, usize>| {
             counts.values().max().unwrap() - counts.values().min().unwrap()
         };
@@ -91,6 +94,7 @@ proptest! {
         for node in up + 1..=brokers {
             cluster.fence(node);
         }
+
         let replication_factor = factor.min(brokers as i16);
         cluster.create(CreatableTopic { partitions, replication_factor, ..plain("t") }).unwrap();
         cluster.item(grow("t", partitions + added, None)).unwrap();

@@ -232,10 +232,12 @@ proptest! {
             cluster.moving();
         }
         prop_assert_eq!(&State::restore(cluster.state.snapshot(64)).unwrap(), &cluster.state);
+
         let target = cluster.partition(1, 0).target().to_vec();
         for node in 1..=BROKERS {
             run(&mut cluster, Op::Restart(node));
         }
+
         let replicas = cluster.moving().0;
         prop_assert!(cluster.set_isr(&replicas));
         if cluster.moving().1 == Some(MoveWait::Handover) {

@@ -11,6 +11,7 @@ fn an_isr_changes_only_as_its_leader_last_knew_it() {
         Response::PartitionChanged { leader_epoch: LeaderEpoch(0), partition_epoch: PartitionEpoch(1) };
     assert_eq!(cluster.ask(alter_isr(1, 0, 0, &[(1, 1), (2, 2)])), changed);
     assert_eq!(cluster.led(1), (Some(1), 0, 1, vec![1, 2]));
+
     let stale = ControllerError::StalePartitionEpoch { current: PartitionEpoch(1) };
     let rejected = [
         (alter_isr(1, 0, 0, &[(1, 1)]), stale),
@@ -26,6 +27,7 @@ fn an_isr_changes_only_as_its_leader_last_knew_it() {
         assert_eq!(cluster.led(1), (Some(1), 0, 1, vec![1, 2]));
     }
     cluster.fence(3);
+
     let ineligible = ControllerError::IneligibleReplica { node: NodeId(3) };
     assert_eq!(cluster.fail(alter_isr(1, 0, 1, &[(1, 1), (3, 3)])), failed(ineligible.clone()));
     cluster.ask(unfence(3, 3));
@@ -44,6 +46,7 @@ fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
     for (name, topic) in [("a", 1), ("b", 2), ("c", 3)] {
         cluster.assign(name, topic, &[&[1, 2]]).unwrap();
     }
+
     let shrink = |(topic, partition_epoch)| crate::controller::IsrChange {
         topic: id(topic),
         partition: PartitionIndex(0),
@@ -53,6 +56,7 @@ fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
     };
     let request = Request::AlterPartitions { changes: [(1, 0), (2, 7), (3, 0), (1, 0)].map(shrink).into() };
     assert_eq!(request.level(), crate::metadata::FeatureLevel::GROUPS);
+
     let asking = cluster.ask_for(None, request);
     let Response::Items(items) = &asking.response else { panic!("{:?}", asking.response) };
     assert_eq!(items.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true, false]);
@@ -85,6 +89,7 @@ fn a_change_is_decided_on_those_that_are_in_flight() {
     let stale = cluster.request(None, alter_isr(1, 0, 0, &[(1, 1), (2, 2)]));
     assert!(stale.is_empty(), "its answer waits for what it was decided on");
     cluster.commit(entry);
+
     let answers = cluster.step(Event::Committed { batch: *batch });
     let [Action::Answer { confirm: false, .. }, Action::Answer { response, confirm: true, .. }] =
         &answers[..]
@@ -125,6 +130,7 @@ fn a_replica_that_left_too_small_an_isr_can_be_elected() {
     cluster.ask(unfence(2, 2));
     assert_eq!((cluster.led(1).0, cluster.led(1).3), (Some(2), vec![2]));
     assert_eq!(eligible(&cluster), [3]);
+
     let (_, leader_epoch, partition_epoch, _) = cluster.led(1);
     cluster.ask(alter_isr(1, leader_epoch, partition_epoch, &[(2, -1), (1, 1)]));
     assert!(eligible(&cluster).is_empty(), "two are in sync");
@@ -277,11 +283,13 @@ fn a_partition_whose_logs_are_all_offline_has_no_leader_until_one_is_open_again(
     assert_eq!((leader, eligible(&cluster)), (Some(2), vec![1]));
     cluster.ask(resign(1, 2, 2, leader_epoch));
     assert_eq!((cluster.led(1).0, cluster.led(1).3), (None, vec![2]), "broker 1 has resigned already");
+
     let before = cluster.led(1);
     cluster.ask(unfence(3, 3));
     assert_eq!(cluster.led(1), before, "broker 3 has not been in sync to the end");
     cluster.ask(online(1, 1, 1));
     assert_eq!((cluster.led(1).0, cluster.led(1).3, eligible(&cluster)), (Some(1), vec![1], vec![2]));
+
     // The next life of a broker opens all its logs.
     let leader_epoch = cluster.led(1).1;
     cluster.ask(resign(1, 1, 1, leader_epoch));

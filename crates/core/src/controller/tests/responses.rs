@@ -64,6 +64,7 @@ fn an_outcome_that_is_too_long_loses_its_texts_and_nothing_else() {
     let encoded = topics(&long, &configs).encode();
     assert!(encoded.len() < 1 << 20, "{}", encoded.len());
     assert_eq!(Response::decode(&encoded), topics("", &[]));
+
     let short = topics("x", &configs);
     assert_eq!(Response::decode(&short.encode()), short);
     let items = |text: &str| Response::Items(vec![Err(failure(text)); 1_100]);

@@ -113,6 +113,7 @@ fn a_sender_that_never_says_what_it_has_is_stopped() {
     for counter in 0..count {
         cluster.ask_for(header(1, 1, counter, 0), Request::Barrier);
     }
+
     let asking = cluster.ask_for(header(1, 1, count, 0), Request::Barrier);
     let many = ControllerError::TooManyUnanswered { node: NodeId(1), count: OUTCOMES_MAX };
     assert_eq!((asking.response, asking.batches), (Response::Failed(failed(many)), vec![]));
@@ -141,6 +142,7 @@ fn a_deposed_controller_answers_everything_pending_as_unknown_and_decides_nothin
         .collect();
     assert_eq!(tickets, [cluster.tickets - 1, cluster.tickets]);
     assert!(!cluster.controller.is_leading());
+
     let actions = cluster.request(None, Request::Barrier);
     assert!(matches!(&actions[..], [Action::NotController { ticket }] if ticket.0 == cluster.tickets));
     assert!(cluster.step(Event::Committed { batch: 0 }).is_empty());

@@ -36,12 +36,14 @@ fn bad_counts_are_rejected_with_kafkas_codes() {
         let asked = CreatableTopic { partitions, ..plain("t") };
         assert_eq!(code(cluster.create(asked)), ErrorCode::InvalidPartitions);
     }
+
     let asked = CreatableTopic { partitions: 10_001, ..plain("t") };
     assert_eq!(code(cluster.create(asked)), ErrorCode::PolicyViolation);
     for replication_factor in [0, -2, 3] {
         let asked = CreatableTopic { replication_factor, ..plain("t") };
         assert_eq!(code(cluster.create(asked)), ErrorCode::InvalidReplicationFactor);
     }
+
     let asked = CreatableTopic { replication_factor: 3, ..plain("t") };
     assert_eq!(
         cluster.create(asked).unwrap_err().message,
@@ -110,6 +112,7 @@ fn an_assignment_by_hand_is_taken_whole_or_not_at_all() {
         let failure = cluster.create(by_hand(pairs)).unwrap_err();
         assert_eq!(failure.code, ErrorCode::InvalidReplicaAssignment, "{failure}");
     }
+
     let asked = by_hand(&[(0, &[1])]);
     let counted = CreatableTopic { partitions: 1, ..asked.clone() };
     assert_eq!(code(cluster.create(counted)), ErrorCode::InvalidRequest);
@@ -137,6 +140,7 @@ fn a_new_topics_settings_are_checked() {
     ] {
         assert_eq!(code(cluster.create(with(name, value))), ErrorCode::InvalidConfig, "{name}");
     }
+
     let failure = cluster.create(with("nope", Some("1"))).unwrap_err();
     assert_eq!(failure.message, "Unknown topic config name: nope");
     let created = cluster.create(with("retention.ms", Some(" 1000 "))).unwrap();
@@ -154,6 +158,7 @@ fn partitions_only_grow_and_are_added_once() {
         assert_eq!(code(cluster.item(grow("plain", total, None))), ErrorCode::InvalidPartitions);
     }
     assert_eq!(code(cluster.item(grow("other", 4, None))), ErrorCode::UnknownTopicOrPartition);
+
     let uneven = [grow("plain", 6, Some(&[&[2, 1]])), grow("plain", 5, Some(&[&[2]]))];
     for request in uneven {
         assert_eq!(code(cluster.item(request)), ErrorCode::InvalidReplicaAssignment);
@@ -206,6 +211,7 @@ fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
     };
     let request = create_all((1..=11).map(wide).collect());
     cluster.tickets += 1;
+
     let ticket = Ticket(cluster.tickets);
     let capacity = Some(LogCapacity { node: NodeId(1), logs_max: 3 });
     let actions = cluster.step(Event::Requested(Asked { ticket, header: None, capacity, request }));

@@ -32,6 +32,7 @@ impl ConsumerGroup {
         if self.is_empty() {
             return self.yield_to_classic(slot, request, ctx);
         }
+
         let subscription = classic_format::subscription(&request.protocols, ctx.topics);
         let Some(subscription) = subscription.ok().filter(|_| self.supports(&request)) else {
             return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol);
@@ -47,6 +48,7 @@ impl ConsumerGroup {
                 return ctx.reject_join(slot, id, ErrorCode::MemberIdRequired);
             }
         }
+
         let metadata = MemberMetadata {
             rebalance_timeout_ms: request.rebalance_timeout_ms(),
             instance_id: request.instance_id,
@@ -65,6 +67,7 @@ impl ConsumerGroup {
             return ctx.reject_join(slot, request.member_id, refusal.code);
         }
         ctx.timers.cancel(&self.rebalance_timer(&id));
+
         let asked = Asked { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
         self.answer_or_hold(&id, asked, true, ctx);
         self.advance(ctx);
@@ -132,6 +135,7 @@ impl ConsumerGroup {
             Err(error) => return ctx.reject_sync(slot, error),
         };
         self.keep_session(id, member, ctx);
+
         // A member that must give up partitions needs its assignment for that.
         if member.current.epoch < self.state.head().target.epoch
             && member.current.state != MemberState::Unrevoked
@@ -139,6 +143,7 @@ impl ConsumerGroup {
             return ctx.reject_sync(slot, ErrorCode::RebalanceInProgress);
         }
         ctx.timers.cancel(&self.rebalance_timer(id));
+
         let assigned = partitions_of(&member.current.assigned);
         let response = SyncResponse {
             error: None,

@@ -16,6 +16,7 @@ impl ConsumerGroup {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
+
         // The head of a closing group has only tombstones.
         let state = if self.closing.is_some() { self.state.committed() } else { self.state.head() };
         let epoch = request.generation;
@@ -25,11 +26,13 @@ impl ConsumerGroup {
         if epoch < 0 && (state.members.is_empty() || is_anonymous) {
             return Ok(());
         }
+
         let member = state.members.get(&request.member_id).ok_or(ErrorCode::UnknownMemberId)?;
         // The version that knows that error is the first with member epochs.
         if !in_transaction && !member.is_classic() && !request.knows_group_id_not_found {
             return Err(ErrorCode::UnsupportedVersion);
         }
+
         let current = &member.current;
         let mut partitions = (request.topics.iter())
             .flat_map(|topic| topic.partitions.iter().map(|commit| (topic.topic_id, commit.partition)));

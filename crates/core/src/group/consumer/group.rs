@@ -246,6 +246,7 @@ impl ConsumerGroup {
             (&old.topic_names, &old.pattern, &old.assignor)
                 == (&metadata.topic_names, &metadata.pattern, &metadata.assignor)
         };
+
         // A job that is running knows only the replaced id.
         let needs_target =
             !old.is_some_and(|old| is_alike(&old.metadata)) || (replaced.is_some() && head.needs_target());
@@ -263,6 +264,7 @@ impl ConsumerGroup {
             records.push(ConsumerRecord::Member(id.clone(), Some(Arc::new(metadata))));
         }
         records.extend(needs_target.then(|| head.next_epoch()));
+
         let records = Record::of_consumer_group(&self.id, records);
         if !records.is_empty() {
             check_fits(&records, "the member", ctx.config)?;
@@ -309,10 +311,12 @@ impl ConsumerGroup {
         if let Some(member) = head.members.get(id) {
             self.keep_session(id, member, ctx);
         }
+
         // After a rollback no target is under way, so the request would wait in vain.
         if !may_wait || !head.needs_target() || self.planner.is_paused() {
             return self.answer(id, asked, ctx);
         }
+
         let until = self.held.hold(id.clone(), asked, head.group.epoch, ctx.now);
         let timer = self.timer(ConsumerTimer::Release);
         if !ctx.timers.is_set(&timer) {
@@ -347,6 +351,7 @@ impl ConsumerGroup {
             self.stage(id, [ConsumerRecord::Current(id.clone(), Some(member.current.clone()))]);
             ctx.timers.cancel(&self.rebalance_timer(id));
         }
+
         let response = match asked.api {
             Api::Heartbeat { needs_assignment } => {
                 if member.current.state == MemberState::Unrevoked {

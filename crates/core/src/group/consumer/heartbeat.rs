@@ -21,6 +21,7 @@ pub(super) fn validate_lengths(request: &ConsumerHeartbeat) -> Result<(), Refusa
     if request.group_id.is_empty() || request.member_id.is_empty() {
         return invalid("GroupId and MemberId can't be empty.".to_owned());
     }
+
     let fields = [
         ("GroupId", Some(&request.group_id)),
         ("MemberId", Some(&request.member_id)),
@@ -69,6 +70,7 @@ impl ConsumerGroup {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
+
         let head = self.state.head();
         let id = &request.member_id;
         if request.member_epoch != JOIN_EPOCH {
@@ -77,6 +79,7 @@ impl ConsumerGroup {
                 .map_err(|code| self.unknown(code, request))?;
             return validate_epoch(&member.current, request).map(|()| None);
         }
+
         let is_member = head.members.contains_key(id);
         let members_max = ctx.config.consumer.members_max;
         match request.instance_id.as_ref().and_then(|instance| Some((instance, head.instance(instance)?))) {
@@ -162,6 +165,7 @@ impl ConsumerGroup {
             }
             None => self.remove_member(id, RemovalCause::Left, ctx),
         }
+
         let answer = HeartbeatAnswer {
             member_id: id.clone(),
             member_epoch: request.member_epoch,
@@ -199,11 +203,13 @@ fn validate_epoch(current: &CurrentAssignment, request: &ConsumerHeartbeat) -> R
     if received < JOIN_EPOCH || received == known {
         return Ok(());
     }
+
     let claims_assigned = (request.owned.as_ref())
         .is_some_and(|owned| partitions(owned).all(|partition| current.assigned.contains_key(&partition)));
     if received < known && received == current.previous_epoch && claims_assigned {
         return Ok(());
     }
+
     let relation = if received > known { "greater" } else { "smaller" };
     let text = format!(
         "The consumer group member has a {relation} member epoch ({received}) than the one known by the group coordinator \

@@ -66,6 +66,7 @@ fn ensure_group(
         classic.map(|_| Record::Group { group: id.clone(), value: None }).into_iter().collect();
     records.extend(Record::of_consumer_group(id, migration::upgraded(classic, ctx)?));
     check_fits(&records, "the group", ctx.config)?;
+
     let mut group = ConsumerGroup::new(id.clone(), State::default(), Origin::New(None));
     group.state.stage(None, records);
     let replaced = group.admit(request, ctx)?;
@@ -151,6 +152,7 @@ fn roll_back(groups: &mut Groups, id: &Arc<str>, cause: ErrorCode, ctx: &mut Ste
     }
     group.is_too_large_to_downgrade |= group.closing.take().is_some() && error::is_too_large(cause);
     group.waiting_since.clear();
+
     let members = &group.state.head().members;
     group.unconfirmed.retain(|member| members.contains_key(member));
     group.planner.pause(group.state.head());

@@ -65,6 +65,7 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
             partitions(&assignment).filter(|it| owned.insert(*it)).map(|it| (it, epoch)).collect();
         members.push((member, subscription, assigned));
     }
+
     let mut records = Vec::new();
     for (member, subscription, assigned) in members {
         // A cooperative member owns the partitions that the leader has taken from it, until it joins again.
@@ -98,6 +99,7 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
     if state.classic_members < count || count > ctx.config.members_max {
         return None;
     }
+
     let first = state.members.values().next().filter(|_| ctx.config.consumer.migration.allows_downgrade())?;
     let protocol =
         &first.protocols().iter().find(|protocol| state.protocols.count(&protocol.name) == count)?.name;

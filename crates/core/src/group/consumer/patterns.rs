@@ -98,6 +98,7 @@ impl Patterns {
         let kind = if new.is_empty() { JobKind::LaterSlice } else { JobKind::FirstSlice };
         let mut passes: Vec<_> = self.unfinished.iter().collect();
         passes.sort_by_key(|(_, pass)| pass.slices);
+
         let continued = passes
             .into_iter()
             .map(|(pattern, pass)| (pattern.clone(), Some((pass.names.clone(), pass.next))));

@@ -80,6 +80,7 @@ impl Planner {
         if self.is_paused {
             return;
         }
+
         let head = state.head();
         self.patterns.retain(&head.patterns);
         let unused = head.resolved.keys().filter(|pattern| !head.patterns.contains(pattern));
@@ -100,6 +101,7 @@ impl Planner {
             self.last_matched_patterns = false;
             return;
         }
+
         let group = self.group.clone();
         let job = ctx.next_job();
         self.job = Some(job);
@@ -173,6 +175,7 @@ impl Planner {
         if !head.patterns.contains(&pattern) {
             return;
         }
+
         let known = head.resolved.get(&pattern).map_or(&none, |known| &known.topics);
         let change = |topics: BTreeSet<Arc<str>>| {
             let resolved = Arc::new(ResolvedPattern { topics, resolved_at });

@@ -20,6 +20,7 @@ pub(super) fn next(
     if state.has_its_target(member) || may_own(current, &current.revoking, claimed) {
         return None;
     }
+
     let (mut assigned, revoking): (Owned, Owned) = current
         .assigned
         .iter()
@@ -28,6 +29,7 @@ pub(super) fn next(
     if may_own(current, &revoking, claimed) {
         return Some(CurrentAssignment { state: MemberState::Unrevoked, assigned, revoking, ..*current });
     }
+
     let mut member_state = MemberState::Stable;
     for partition in partitions(&member.target) {
         if current.assignment_epoch(&partition).is_some() || !state.is_owned(&partition) {

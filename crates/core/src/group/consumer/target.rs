@@ -24,6 +24,7 @@ pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics
             },
         ));
     }
+
     let members: Vec<_> = (state.members.iter().zip(subscription_of))
         .map(|((id, member), number)| assignor::Member {
             id,

@@ -98,6 +98,7 @@ impl ConsumerRecord {
         if let Some(name) = name {
             key.string(name);
         }
+
         let mut value = Writer::new(0);
         match self {
             Self::Epoch(Some(epoch)) => write_epoch(&mut value, epoch.epoch, epoch.metadata_hash),

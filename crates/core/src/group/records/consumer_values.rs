@@ -80,10 +80,12 @@ impl MemberMetadata {
         writer.compact_string(&self.client_id);
         writer.compact_string(&self.client_host);
         write_names(writer, &self.topic_names);
+
         // Kafka writes an empty pattern for none.
         writer.compact_string(self.pattern.as_deref().unwrap_or_default());
         writer.i32(self.rebalance_timeout_ms);
         writer.compact_nullable_string(self.assignor.as_deref());
+
         // A null is written too, since Kafka reads a missing field as a classic member.
         let classic = Writer::field(|field| {
             field.i8(i8::from(self.classic.is_some()));
@@ -163,6 +165,7 @@ impl CurrentAssignment {
         let assigned = read_owned(reader, epoch.max(0))?;
         let revoking = read_owned(reader, epoch.max(0))?;
         reader.skip_tags(true)?;
+
         // A member in an unknown state keeps its partitions, and is reconciled with its next heartbeat.
         let state = match state {
             _ if !revoking.is_empty() => MemberState::Unrevoked,

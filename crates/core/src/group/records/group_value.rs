@@ -67,6 +67,7 @@ impl GroupValue {
         if !(0..=VERSION_MAX).contains(&version) {
             return Err(RecordError::UnknownVersion { format: "GroupMetadataValue", version });
         }
+
         let flexible = version >= 4;
         let protocol_type = reader.string(flexible)?;
         let generation = reader.i32()?;

@@ -85,6 +85,7 @@ impl OffsetValue {
         if !(0..=VERSION_MAX).contains(&version) {
             return Err(RecordError::UnknownVersion { format: "OffsetCommitValue", version });
         }
+
         let flexible = version >= 4;
         let offset = Offset(reader.i64()?);
         let leader_epoch = if version >= 3 { LeaderEpoch(reader.i32()?) } else { LeaderEpoch::NONE };

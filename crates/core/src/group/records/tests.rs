@@ -68,6 +68,7 @@ fn offsets_of_every_version_are_read() {
             assert_eq!(value.encode(), unhex(hex), "version {version} is written as Kafka writes it");
         }
     }
+
     let without_tags =
         OffsetValue::decode(&unhex("00040000000000000000ffffffff01000000000000000000")).unwrap().0;
     assert_eq!((without_tags.leader_epoch, without_tags.topic_id), (LeaderEpoch::NONE, TopicId::NONE));

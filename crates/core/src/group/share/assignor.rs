@@ -54,11 +54,13 @@ pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Ass
             subscribers.entry(*topic_id).or_default().push(member);
         }
     }
+
     let mut pools: BTreeMap<Vec<usize>, Vec<(TopicId, PartitionIndex)>> = BTreeMap::new();
     for (topic_id, of_topic) in subscribers {
         let partitions = assignable.get(&topic_id).into_iter().flatten();
         pools.entry(of_topic).or_default().extend(partitions.map(|partition| (topic_id, *partition)));
     }
+
     let mut assigned = vec![Assignment::new(); members.len()];
     for (pool, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
         let topics: Vec<TopicId> =
@@ -106,6 +108,7 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
             }
         }
     }
+
     // Round by round, so that neighbouring partitions go to different members.
     let mut free: Vec<usize> = vec![];
     let mut open: Vec<usize> = (0..bins).collect();
@@ -116,6 +119,7 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
         }
         free.extend(&open);
     }
+
     let mut free = free.into_iter().chain((0..bins).filter(|bin| sizes[*bin] <= size).take(larger));
     bin_of
         .into_iter()

@@ -176,9 +176,11 @@ impl Storage {
         if !fits {
             ctx.actions.push(Action::Share(ShareAction::ReportOverflow { group: self.group.clone() }));
         }
+
         let mut ensured = std::mem::take(&mut self.unchecked);
         ensured.retain(|(topic_id, partition)| intent.contains(*topic_id, *partition));
         ensured.extend(keys(&intent.initializing));
+
         // The partition's leader raises a start offset to the log start.
         let ensure = |key| (key, StateChange::Ensure(intent.needs_all_records(key).then_some(Offset::ZERO)));
         let mut changes: Vec<_> = ensured.into_iter().map(ensure).collect();

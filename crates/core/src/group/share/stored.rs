@@ -71,6 +71,7 @@ impl StoredPartitions {
         if self.contains(topic_id, partition) {
             return true;
         }
+
         let bytes = PARTITION_BYTES + if self.names.contains_key(&topic_id) { 0 } else { topic_bytes(name) };
         let Some(left) = space.checked_sub(bytes) else { return false };
         *space = left;

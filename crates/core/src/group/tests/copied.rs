@@ -102,6 +102,7 @@ proptest! {
             prop_assert!(stored(&world) >= before);
         }
         world.drain();
+
         let expected = stored(&world).max(Some((8, LeaderEpoch::NONE)));
         world.step(copy(8, false));
         world.drain();

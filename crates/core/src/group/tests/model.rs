@@ -170,6 +170,7 @@ impl Model {
         let generation = client.generation;
         let asked = Asked::Sync { group: group.clone(), member_id: member_id.clone(), generation };
         let slot = self.ask(asked);
+
         // Each leader's sync has a different assignment, so that a mixture of two would be found.
         let assign = |member: &Arc<str>| (member.clone(), Bytes::from(format!("{member} by {}", slot.0)));
         let assignments = if client.leads { client.others.iter().map(assign).collect() } else { vec![] };
@@ -300,6 +301,7 @@ impl Model {
         if join.error.is_some_and(|error| error != ErrorCode::MemberIdRequired) {
             return;
         }
+
         let leads = join.error.is_none() && !join.members.is_empty() && !join.skip_assignment;
         if join.error.is_none() {
             let generation = self.generation(&group, join.generation);
@@ -315,6 +317,7 @@ impl Model {
             assert_eq!(*protocol, join.protocol_name, "two protocols in {generation:?}");
             assert!(!leads || join.leader == join.member_id, "only the leader hears of all members");
         }
+
         let others = join.members.into_iter().map(|member| member.member_id).collect();
         let member_id = join.member_id;
         let generation = join.generation;

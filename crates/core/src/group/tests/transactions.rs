@@ -226,6 +226,7 @@ proptest! {
         for op in ops {
             model.run(op);
         }
+
         // Once all transactions have ended, everything expires.
         for producer in 0..3 {
             model.run(Op::Marker { producer, is_commit: true });

@@ -79,6 +79,7 @@ impl TryFrom<NodeChangesFields> for Record {
         if !is_in_order {
             return Err(Invalid("its nodes or partitions are not in order".to_owned()));
         }
+
         let balance = value_of(&BALANCES, balance)?;
         let mut changes = NodeChanges { balance, balances, ..NodeChanges::default() };
         for DepartureFields { node, stage } in departures {

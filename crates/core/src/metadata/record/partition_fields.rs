@@ -97,10 +97,12 @@ impl PartitionFields {
         if self.directories.len() != self.replicas.len() {
             return Err(Invalid("it has not as many directories as replicas".to_owned()));
         }
+
         let are_replicas = self.original.iter().chain(&self.target).all(|node| self.replicas.contains(node));
         if self.original.is_empty() != self.target.is_empty() || !are_replicas {
             return Err(Invalid("its reassignment does not fit its replicas".to_owned()));
         }
+
         let moving = Reassignment { original: nodes(self.original), target: nodes(self.target) };
         let partition = Partition {
             replicas: nodes(self.replicas),

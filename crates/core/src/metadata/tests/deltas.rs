@@ -96,15 +96,18 @@ proptest! {
         for n in 1..TOPICS {
             log.apply(create(n, (n % 37) as usize + 1)).unwrap();
         }
+
         let mut images = vec![Image::default(), log.image().clone()];
         for change in changes {
             let records = records(log.image(), change);
             log.apply(records).unwrap();
             images.push(log.image().clone());
         }
+
         let old = &images[from.index(images.len())];
         let new = &images[to.index(images.len())];
         prop_assert_eq!(ImageDelta::between(old, new), compared(old, new));
+
         // As after a snapshot that was installed: nothing is shared.
         let restored = State::restore(log.state.snapshot(1 << 20)).unwrap();
         prop_assert_eq!(ImageDelta::between(restored.image(), log.image()), ImageDelta::default());

@@ -150,6 +150,7 @@ fn one_record_has_one_encoding() {
         let decoded = Batch::decode(&encoded(number, 1, &body));
         assert!(matches!(decoded, Err(RecordError::Malformed { .. })), "{decoded:?}");
     }
+
     // A listener's name without its endpoint.
     let (number, body) = with_listener(|listener| listener[..11].to_vec());
     let without = Batch::decode(&encoded(number, 1, &body));

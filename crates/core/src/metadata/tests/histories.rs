@@ -251,6 +251,7 @@ proptest! {
             prop_assert_eq!(&follower, &log.state);
             prop_assert_eq!(follower.digest(), log.state.digest());
             prop_assert!(follower.snapshot(usize::MAX).eq(log.state.snapshot(usize::MAX)));
+
             let mut recounted = log.image().clone();
             recounted.recount();
             prop_assert_eq!(log.image(), &recounted);

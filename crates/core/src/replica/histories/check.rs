@@ -72,6 +72,7 @@ impl Check {
         if known != node {
             return Err(format!("one-leader-per-epoch: {known:?} and {node:?} lead in epoch {epoch}"));
         }
+
         // Of a leader that learns of its epoch late, only what was committed before the first later one led: nothing is
         // committed in its epoch any more.
         let mut committed = lead.committed;
@@ -86,6 +87,7 @@ impl Check {
                 disk.start
             ));
         }
+
         let missing = (disk.start..committed as i64)
             .find(|offset| disk.get(*offset) != self.committed.get(*offset as usize));
         let Some(offset) = missing else { return Ok(()) };

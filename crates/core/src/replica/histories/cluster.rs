@@ -51,6 +51,7 @@ impl Cluster {
             let broker_epoch = cluster.register(registration);
             cluster.unfence(*node, broker_epoch);
         }
+
         let topic = CreatableTopic {
             name: "t".to_owned(),
             id: TOPIC,
@@ -81,6 +82,7 @@ impl Cluster {
             effective_edits: Ok,
         });
         controller.step(Event::Elected { term: 1, state: state.clone() }, &mut vec![]);
+
         let index = state.image().applied();
         let mut cluster = Cluster {
             controller,

@@ -16,6 +16,7 @@ impl World {
             return Ok(());
         }
         self.totals.crashes += u64::from(is_counted);
+
         let has_power = is_async || (!node.has_failed && self.dice.one_in(3));
         node.disk.crash(!has_power, &mut self.dice);
         node.producing = None;
@@ -43,12 +44,14 @@ impl World {
             self.totals.late_registrations += 1;
             self.register_late(at);
         }
+
         let node = &mut self.nodes[at];
         if is_wiped {
             self.totals.wiped += 1;
             node.disk_number += 1;
             node.disk = Disk::default();
         }
+
         // Decided only here, since another replica may have been lost while this one was down.
         let has_lost_power = is_async && can_lose && !is_wiped && self.dice.one_in(3);
         let node = &mut self.nodes[at];
@@ -74,9 +77,11 @@ impl World {
         if is_wiped || has_lost_power {
             self.cluster.eligible.remove(&node.id);
         }
+
         let replica = Replica::new(node.id, self.settings, node.disk.open());
         node.high_watermark = replica.bounds().high_watermark.0;
         node.replica = Some(replica);
+
         // No state from before its own registration.
         node.next_image = self.cluster.images.len() - 1;
         node.first_image = node.next_image;

@@ -29,6 +29,7 @@ impl World {
                 self.start_node(at)?;
             }
         }
+
         let acked = self.check.acked;
         for round in 0..HEAL_ROUNDS {
             self.now_ms += 20;
@@ -41,6 +42,7 @@ impl World {
                 return Ok(());
             }
         }
+
         let difference = self.difference(absent);
         let partition = self.cluster.partition();
         let has_acked = self.check.acked > acked;
@@ -106,6 +108,7 @@ impl World {
         if partition.isr.len() + usize::from(absent.is_some()) < partition.replicas.len() {
             return Some("not all are in sync".to_owned());
         }
+
         let Some(leader) = partition.leader.map(|leader| (leader.0 - 1) as usize) else {
             return Some("nobody leads".to_owned());
         };

@@ -84,6 +84,7 @@ impl World {
             }
             self.nodes[from].has_resigned = is_offline && self.nodes[from].incarnation == incarnation;
         }
+
         let outcome = match is_done {
             _ if is_answer_lost => AlterOutcome::Unknown,
             true => AlterOutcome::Committed,

@@ -101,6 +101,7 @@ impl World {
         let mut settings = Settings::new(flush_mode, min_isr);
         settings.lag_time_max = Duration::from_millis(300);
         settings.write_time_max = Duration::from_millis(600);
+
         #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
         let start = Instant::now();
         World {
@@ -185,6 +186,7 @@ impl World {
             return self.round();
         }
         self.digest = self.digest.wrapping_mul(31).wrapping_add(choice ^ self.now_ms);
+
         let is_up = self.nodes[at].replica.is_some();
         let kind = STEP_KINDS.partition_point(|end| *end <= choice);
         if self.seldom[kind] && !self.dice.one_in(8) {
@@ -253,6 +255,7 @@ impl World {
         if next > newest {
             return Ok(());
         }
+
         let next = if self.dice.one_in(3) { newest } else { next };
         self.nodes[at].next_image = next + 1;
         let partition = self.cluster.images[next].clone();
@@ -285,6 +288,7 @@ impl World {
             return Ok(());
         };
         let first = self.nodes[at].disk.end();
+
         // Where all before it were deleted, they were committed: other replicas may have them yet.
         let before = self.nodes[at].disk.get(first - 1).or(self.check.committed.get((first - 1) as usize));
         let mut last = before.copied();
@@ -326,10 +330,12 @@ impl World {
         if node.has_failed || node.hangs_until > self.now_ms || node.replica.is_none() {
             return Ok(());
         }
+
         let Some(write) = node.disk.take_write(&mut self.dice) else { return Ok(()) };
         if let Write::Append { at, records } = &write {
             self.check.wrote(node.id, &node.disk, *at, records)?;
         }
+
         let event = node.disk.apply(write);
         let produced = node.producing.take();
         self.event(at, event)?;
@@ -374,6 +380,7 @@ impl World {
                 self.note(|_| format!("    {action:?}"));
                 self.perform(at, action, &mut arrived, &mut events)?;
             }
+
             let node = &mut self.nodes[at];
             let is_synced = node.replica.as_ref().is_some_and(Replica::needs_syncs) && !node.has_failed;
             if is_synced && node.disk.start_flush() {
@@ -398,6 +405,7 @@ impl World {
         if let Some(action) = actions.first() {
             return Err(format!("liveness: node {} has left undone: {action:?}", at + 1));
         }
+
         // What a failed log has of the last operation is not known before its next start.
         let is_known = !replica.is_writing() && !self.nodes[at].has_failed;
         if !is_known || epochs == self.nodes[at].disk.epochs() {

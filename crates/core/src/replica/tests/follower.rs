@@ -25,6 +25,7 @@ fn diverged_from(
     };
     let mut node = Node::new(sync(), 0);
     node.replica = Replica::new(ME, settings(flush_mode, 1), log);
+
     let Event::Assigned(partition) = partition(Some(2), 4, 9, &[1, 2], &[1, 2]) else { unreachable!() };
     let last_unclean_epoch = LeaderEpoch(last_unclean_epoch);
     node.step(Event::Assigned(Arc::new(Partition { last_unclean_epoch, ..(*partition).clone() })));
@@ -80,6 +81,7 @@ fn the_leader_learns_once_that_the_disk_of_a_follower_does_not_respond() {
     node.step(Event::Received { from: NodeId(2), message: open });
     assert_eq!(node.replica.next_deadline(), None);
     node.step(Event::FlushStarted);
+
     let due = node.replica.next_deadline();
     assert_eq!(due, Some(node.now + sync().write_time_max));
     let mut tick = |now| {
@@ -168,6 +170,7 @@ fn empty_log_begins_anew_with(
     if has_acknowledged {
         node.acked(2, 5, 9);
     }
+
     let from = NodeId(2);
     node.step(Event::Connected { node: from, broker_epoch: BrokerEpoch(7) });
     let body = Body::Ready { last: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(9) } };
@@ -219,6 +222,7 @@ fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
     let received = |body| Event::Received { from: NodeId(2), message: Message { id, body } };
     node.step(received(Body::Open { partition_epoch: PartitionEpoch(9) }));
     assert_eq!(node.replica.followed(), None);
+
     let sent = sent_for(&mut node, received(Body::Append(append)));
     assert_eq!(node.replica.followed().map(|followed| followed.leader), Some(NodeId(2)));
     (node, sent)

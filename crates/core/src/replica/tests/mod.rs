@@ -117,6 +117,7 @@ impl Node {
         if self.replica.leads_in().is_some() && !self.opened.contains_key(&from) {
             actions = self.step(Event::Connected { node: from, broker_epoch: BrokerEpoch(7) });
         }
+
         let attempt = self.opened.get(&from).map_or(0, |id| id.attempt);
         let id = OpenId { leader_epoch: LeaderEpoch(epoch), attempt };
         let log_start = self.replica.bounds().start;
@@ -125,6 +126,7 @@ impl Node {
             actions.extend(node.step(Event::Received { from, message: Message { id, body } }));
         };
         say(self, Body::Ready { last });
+
         // Each acknowledgement may have more records sent.
         for _ in 0..3 {
             let flushed = self.sent.get(&from).map_or(log_start, |sent| Offset(end).min(*sent));

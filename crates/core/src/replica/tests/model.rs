@@ -249,6 +249,7 @@ impl History {
                 other => panic!("{other:?}"),
             }
         }
+
         let high_watermark = node.replica.bounds().high_watermark;
         // It may wait a moment for followers that are about to join the ISR.
         let joining = model.ends.iter().filter(|(node, _)| !model.isr.contains(node)).map(|(_, end)| *end);
@@ -258,6 +259,7 @@ impl History {
         model.high_watermark = high_watermark.0;
         assert_eq!(node.replica.waiting(), model.waiting.len());
         assert_eq!(model.overdue(node.now, *ticked), None, "someone waits for nothing");
+
         let next = node.replica.next_deadline();
         let deadlines = model.waiting.values().map(|(_, _, _, deadline)| *deadline);
         assert!(deadlines.min().is_none_or(|deadline| next <= Some(deadline) && next.is_some()));

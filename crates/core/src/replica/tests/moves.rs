@@ -115,6 +115,7 @@ fn without_syncs_an_added_replica_still_acknowledges_only_what_it_has_synced() {
     };
     node.step(from_leader(Body::Append(append)));
     assert!(node.replica.needs_syncs());
+
     let mut acknowledged = |event| {
         let mut actions = vec![];
         node.replica.step(event, node.now, &mut actions);

@@ -39,6 +39,7 @@ fn a_follower_serves_in_the_isr_once_its_log_matches_the_leaders_of_this_epoch()
         node.step(Event::Received { from: leader, message });
     }
     assert_eq!(node.replica.following(), Some(Following { leader, epoch }));
+
     let mut serves_after = |event| {
         node.step(event);
         node.replica.following().is_some()

@@ -172,6 +172,7 @@ fn a_disk_is_slow_only_beside_all_others_and_most_of_the_time() {
     assert!(stays(sync(), &[[FAST * 19, FAST / 10, FAST / 10]]));
     assert!(stays(sync(), &[[SLOW, FAST, FAST], [FAST; 3]]));
     assert!(stays(Settings { slow_disk_factor: 0, ..sync() }, &[[SLOW, FAST, FAST]]));
+
     let mut mostly = [[SLOW, FAST, FAST]; 10];
     mostly[8] = [SLOW; 3];
     assert!(!stays(sync(), &mostly));

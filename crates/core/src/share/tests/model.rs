@@ -166,6 +166,7 @@ impl World {
             return;
         };
         assert_eq!(Some(plan.ranges[0].start.0 as usize), first, "the lowest available offset comes first");
+
         let spans = self.read(&plan);
         let is_busy = (0..self.end().0).any(|at| self.holds(holder, at));
         let claim = Claim { holder, is_first: true, batch_size: 4 };
@@ -264,10 +265,12 @@ impl World {
         let expiry =
             |record: &Record| if let Record::Locked { until, .. } = record { Some(*until) } else { None };
         assert_eq!(self.real.next_expiry(), self.records.iter().filter_map(expiry).min());
+
         // The last batch may begin just below the limit.
         assert!(self.real.in_flight() < self.settings.share_record_locks_max + 6);
         let progress = self.real.progress();
         assert!(progress.is_valid() && progress.batches.len() <= 2 * self.real.in_flight(), "{progress:?}");
+
         // The log may have changed at both ends since the state was stored.
         for margin in [0, 3] {
             let readable = Offset(self.log_start + margin)..self.end().plus(-margin).max(Offset::ZERO);

@@ -89,6 +89,7 @@ impl World {
                 Request::Add { producer, partitions: vec![partition(choice as i32 % 3)], is_version_2 }
             }
         };
+
         // The first version cannot tell a late request from a new one.
         if is_version_2 && matches!(request, Request::End { .. }) {
             self.old_requests.push(request.clone());
@@ -111,6 +112,7 @@ impl World {
             return;
         }
         client.pending = None;
+
         let label = (index, client.number);
         match (request, response) {
             (Request::Add { producer, partitions, .. }, Ok(_)) => {

@@ -144,6 +144,7 @@ impl Rig {
             assert_eq!(&decoded, record);
             loader.apply(decoded, Offset(offset as i64));
         }
+
         let mut actions = vec![];
         std::mem::replace(&mut self.coordinator, loader.finish_loading(self.now, self.wall))
             .unload(&mut actions);

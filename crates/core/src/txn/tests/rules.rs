@@ -100,6 +100,7 @@ fn the_next_transaction_waits_for_the_markers_and_shares_a_batch_with_the_comple
     let added = [1, 2].map(|index| rig.send(add(next, index)));
     assert!(rig.appends.is_empty());
     rig.finish_markers();
+
     let states: Vec<State> =
         rig.appends[0].1.iter().map(|record| record.value.as_ref().unwrap().state).collect();
     assert_eq!(states, [State::CompleteCommit, State::Ongoing]);
@@ -305,6 +306,7 @@ fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
     rig.send(end(second, true, 2));
     rig.write_all();
     rig.fail_over(0, true);
+
     let aborted_until = Some(first.epoch);
     assert_eq!(
         testimony(&rig, first, 0),

@@ -277,6 +277,7 @@ impl CachedFile {
         if !cache.table().begin_change(id, cache.write_backs.in_flight() > 0) {
             Box::pin(cache.make_space(id)).await;
         }
+
         let guard = Guard { cache, id, end: Table::end_change };
         let open = {
             let mut table = cache.table();

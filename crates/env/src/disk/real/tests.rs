@@ -14,6 +14,7 @@ fn a_directory_that_cannot_be_created_reports_the_obstacle() {
     let dangling = format!("{} is a symbolic link to /nowhere/at/all, which does not exist", link.display());
     assert_eq!(refused(&link), dangling);
     assert_eq!(refused(&link.join("below")), dangling);
+
     let own = dir.path().join("loop");
     std::os::unix::fs::symlink(&own, &own).unwrap();
     let error = refused(&own);
@@ -52,6 +53,7 @@ fn a_range_that_is_not_cached_is_detected() {
         file.write_at(0, vec![vec![7; len as usize].into()]).await.unwrap();
         file.sync_data().await.unwrap();
         assert!(file.is_cached(0, len));
+
         // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
         let known = (0..1000).any(|_| {
             // SAFETY: a call without pointers.

@@ -55,6 +55,7 @@ pub(super) fn persist_some(disk: &mut Image, dirty: Vec<Change>, rng: &Stream) -
     if dirty.is_empty() {
         return loss;
     }
+
     let luck = Luck::draw(dirty.len(), rng);
     if let Luck::Scattered(survival) = luck {
         return scatter(disk, dirty, survival, rng);
@@ -128,12 +129,14 @@ fn scatter(disk: &mut Image, dirty: Vec<Change>, survival: f64, rng: &Stream) ->
                     }
                     loss.bytes += (piece.len() - left) as u64;
                 }
+
                 let lost = loss.bytes - lost_before;
                 loss.torn_writes += u64::from(lost > 0 && lost < bytes.len() as u64);
                 reach = reach.max(end);
             }
         }
     }
+
     // The new length may have survived without the data, which reads as zeros then.
     if reach > disk.len() && rng.chance(0.25) {
         disk.set_len(reach);

@@ -250,6 +250,7 @@ impl File {
         let full = self.0.full.clone();
         let len = length(&bufs);
         pos.checked_add(len).filter(|end| i64::try_from(*end).is_ok()).ok_or_else(|| errno(libc::EINVAL))?;
+
         let underway = Underway { root: root.clone(), full: full.clone(), ino, pos, bufs: bufs.clone() };
         self.submit(DiskOp::Write, Some(underway), move |node, failure| {
             let free = node.free(&root);

@@ -86,6 +86,7 @@ impl Process {
         }
         submitted.due().await;
         submitted.take_effect();
+
         let result = submitted.result.take().unwrap_or_else(|| Err(errno(libc::EIO)));
         // Whether a file exists is an answer.
         let has_failed = result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
@@ -159,6 +160,7 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
         if self.has_caller {
             self.record(DiskEnd::Abandoned);
         }
+
         let Some(effect) = self.effect.take() else { return };
         let here = !self.detached
             && Handle::try_current().is_ok()
@@ -168,6 +170,7 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
         if !here || (node::current() != 0 && Handle::current().is_exit(madsim::plugin::node())) {
             return;
         }
+
         let mut rest = Submitted {
             process: self.process.clone(),
             op: self.op,

@@ -119,6 +119,7 @@ fn synced_data_survives_power_losses_and_the_rest_is_lost_in_every_way() {
             })
             .await;
             host.lose_power();
+
             let left = host.content("log").await.unwrap();
             assert_eq!(left[..synced], content[..synced]);
             assert!(left.iter().zip(&content).all(|(left, written)| *left == 0 || left == written));
@@ -128,6 +129,7 @@ fn synced_data_survives_power_losses_and_the_rest_is_lost_in_every_way() {
             nothing += u32::from(left.len() == synced);
             torn += u32::from(!zeros && (left.len() - synced) % 1300 != 0 && left.len() < content.len());
         }
+
         let seen = (all, nothing, torn, holes);
         assert!(all > 5 && nothing > 5 && torn > 5 && holes > 5, "{seen:?}");
         let stats = DiskCtl::current().stats(host.key);
@@ -344,6 +346,7 @@ fn a_dropped_write_completes_unless_the_process_dies() {
             assert_eq!(DiskCtl::current().read_raw(0, "/data/f", 0, 9).len(), 0);
             assert_eq!(DiskCtl::current().files(0)[0].len, 6);
         }
+
         let host = Host::new();
         host.run(begin).await;
         Handle::current().pause(host.id);
@@ -393,6 +396,7 @@ fn after_a_failed_sync_that_of_a_new_handle_succeeds_without_the_data() {
                 })
                 .await;
             host.lose_power();
+
             let left = host.content("f").await.unwrap();
             lost += u32::from(left != vec![b'b'; 4096]);
             shown += u32::from(seen != left);
@@ -463,15 +467,18 @@ fn a_stall_of_one_path_leaves_the_others_alone() {
         host.start(|disk| async move {
             put(&disk, "slow/f", "late").await;
         });
+
         let start = now();
         host.run(|disk| async move {
             put(&disk, "fast", "x").await.sync_data().await.unwrap();
         })
         .await;
         assert!(now() - start < Duration::from_secs(1));
+
         let slow =
             host.run(|disk| async move { disk.open_file("slow/f", Open::Create).await.unwrap() }).await;
         assert!(now() >= until);
+
         // A stall can be ended early: its operations continue.
         ctl.stall(host.key, "/data/slow", now() + Duration::from_secs(3600));
         let before = now();
@@ -524,6 +531,7 @@ fn flipped_bits_affect_durable_bytes_only_and_are_read() {
         assert!(ctl.flip_bit(host.key, "/data/f", 10, 3));
         assert!(!ctl.flip_bit(host.key, "/data/f", 60, 3));
         assert!(!ctl.flip_bit(host.key, "/data/missing", 0, 3));
+
         let left = host.content("f").await.unwrap();
         assert_eq!(left[10], 8);
         assert_eq!(ctl.read_raw(host.key, "/data/f", 10, 1)[0], 8);

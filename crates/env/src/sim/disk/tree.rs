@@ -296,6 +296,7 @@ impl Tree {
                 places.extend(change.places().into_iter().cloned());
             }
         }
+
         let mut unnames = false;
         for (change, due) in std::mem::take(&mut self.changes).into_iter().zip(due) {
             if due {
@@ -305,6 +306,7 @@ impl Tree {
                 self.changes.push(change)
             }
         }
+
         // The search examines every name.
         if unnames {
             self.forget_unnamed();
@@ -460,6 +462,7 @@ impl Tree {
                 }
             }
             self.files.retain(|ino, node| node.opens > 0 || named[*ino as usize]);
+
             let before = self.dirs.len();
             self.dirs.retain(|ino, _| named[*ino as usize]);
             if self.dirs.len() == before {

@@ -54,6 +54,7 @@ impl Node {
         if self.name_watchers.is_empty() {
             return operation(self);
         }
+
         let before = self.volume(root).tree.changes_made();
         let result = operation(self);
         let tree = &self.volumes[root].tree;
@@ -96,6 +97,7 @@ mod tests {
             disk.open_file("log/a", Open::Read).await.unwrap();
             disk.rename("log/a", "log/b").await.unwrap();
             disk.remove("log/b").await.unwrap();
+
             let changes: Vec<_> = std::iter::from_fn(|| watch.try_recv().ok()).into_iter().collect();
             let shown: Vec<_> = changes.iter().map(|change| (change.operation(), change.name())).collect();
             assert_eq!(shown, [("creation", "log"), ("creation", "a"), ("renaming", "b"), ("removal", "b")]);

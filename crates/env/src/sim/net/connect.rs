@@ -48,6 +48,7 @@ impl State {
         } else if host.listeners.contains_key(&addr.port()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         let id = self.next_id();
         let listening = Listening { id, ip: addr.ip(), open: false, queue: VecDeque::new(), wakers: vec![] };
         let host = self.hosts.get_mut(&node).expect("looked up above");
@@ -150,6 +151,7 @@ impl State {
         if !self.passes(src, dst) {
             return Syn::Lost;
         }
+
         let listeners = &self.hosts[&dst].listeners;
         let hears = |listening: &&Listening| {
             listening.open && (listening.ip.is_unspecified() || listening.ip == to.ip())
@@ -161,12 +163,14 @@ impl State {
         if listening.queue.len() >= self.config.backlog {
             return Syn::Lost;
         }
+
         let id = self.next_id();
         let window = |state: &Self| state.random.range(state.config.window.clone()).max(1) as usize;
         let pipes = [Pipe::new(window(self), self.now), Pipe::new(window(self), self.now)];
         let conn = Conn { ends: [End::new(src, from), End::new(dst, to)], pipes };
         self.conns.insert(id, conn);
         self.stats.connected += 1;
+
         let host = self.hosts.get_mut(&dst).expect("looked up above");
         let listening = host.listeners.get_mut(&to.port()).expect("looked up above");
         listening.queue.push_back(id);

@@ -55,6 +55,7 @@ impl State {
             self.stats.random_resets += 1;
             return self.break_both(id);
         }
+
         let conn = self.conns.get_mut(&id).expect("looked up above");
         let pipe = &mut conn.pipes[side];
         let end = &mut conn.ends[1 - side];

@@ -79,15 +79,18 @@ impl Links {
         if src == dst {
             return random.duration(LOOPBACK_MIN..LOOPBACK_MAX);
         }
+
         let link = self.get(src, dst);
         let mut delay = random.duration(config.latency.clone());
         if link.slower != PLAIN.slower {
             delay = delay.mul_f64(link.slower);
         }
+
         // A spike is a queue somewhere on the way, which distance does not lengthen.
         if random.chance(config.spike_probability) {
             delay += random.duration(config.spike.clone());
         }
+
         let loss = link.loss.max(config.loss);
         let mut lost = 0;
         while lost < LOST_IN_A_ROW_MAX && random.chance(loss) {

@@ -22,11 +22,13 @@ pub(crate) async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     if host == "localhost" {
         return Ok(vec![(Ipv4Addr::LOCALHOST, 0).into()]);
     }
+
     let world = world();
     let asking = node::current();
     if let Some((delay, until)) = world.net.with(|state| state.hosts[&asking].slow_lookups) {
         clock::sleep_until(until.min(clock::now() + delay)).await;
     }
+
     let Some(named) = world.names.resolve(asking, host) else { return Ok(vec![]) };
     Ok(world.net.with(|state| {
         let has_dead_address = state.hosts[&named].dead_address_until.is_some_and(|until| state.now < until);

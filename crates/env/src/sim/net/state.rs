@@ -149,6 +149,7 @@ impl State {
         if !end.open || !end.held || pipe.fin_sent {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
+
         let total: usize = bufs.iter().map(Bytes::len).sum();
         let n = total.min(pipe.capacity - pipe.used);
         if n == 0 && total > 0 {
@@ -168,6 +169,7 @@ impl State {
             self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
         let mut cuts = piece.map_or_else(|| self.cuts(n), |piece| (piece..n).step_by(piece).collect());
         cuts.push(n);
+
         let ends = self.conns[&id].ends.each_ref().map(|end| end.addr);
         let mut at = 0;
         for cut in cuts {
@@ -197,6 +199,7 @@ impl State {
         if n < 2 {
             return vec![];
         }
+
         let count = match self.random.below(16) {
             0..=8 => 0,
             9..=12 => 1,
@@ -278,6 +281,7 @@ impl State {
             self.acknowledge(id, 1 - side);
             return Poll::Ready(Ok(n));
         }
+
         let end = &mut conn.ends[side];
         if let Some(error) = end.error.take() {
             return Poll::Ready(Err(error.into()));
@@ -344,6 +348,7 @@ impl State {
         end.held = false;
         self.dropped.extend(end.reader.take());
         self.dropped.extend(end.writer.take());
+
         let unread = conn.pipes[1 - side].unread();
         conn.pipes[1 - side].forget_received();
         if end.open {

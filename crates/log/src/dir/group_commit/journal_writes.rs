@@ -120,14 +120,17 @@ impl Planner {
         if self.journal.is_some() || self.is_full {
             return;
         }
+
         let Some(record) = self.unrecorded.due(now) else { return };
         if self.has_pending_high_watermarks {
             return;
         }
+
         let (recorded, entries) = self.to_record();
         if entries.is_empty() {
             return self.unrecorded.sync_begun(&recorded);
         }
+
         let pieces = encode_group_commit(&entries);
         let unsynced = match record {
             Record::Write => self.ring.plan_unsynced(pieces.clone()),
@@ -144,6 +147,7 @@ impl Planner {
         } else {
             self.unrecorded.write_begun();
         }
+
         let files = BTreeMap::new();
         let logs = Vec::new();
         self.begin_write(JournalWrite { write, entries, files, logs, synced }, now, actions);

@@ -129,6 +129,7 @@ impl World {
         for n in 0..ring_files {
             files.push(Some(disk.open_file(&n.to_string(), Open::Create).await.unwrap()));
         }
+
         let ring = Ring::new(config, files, 0, 1);
         let planner = Planner::new("data".into(), config, ring, LogStates::new(), BTreeSet::new());
         let queue = Arc::new(Queue::default());
@@ -157,6 +158,7 @@ impl World {
                 failed: false,
             });
         }
+
         let cached = BTreeMap::new();
         let synced = BTreeMap::new();
         let under_way = Vec::new();
@@ -174,6 +176,7 @@ impl World {
                     return;
                 }
                 self.next_byte = self.next_byte.wrapping_add(1);
+
                 let bytes = Bytes::from(vec![self.next_byte; usize::from(len)]);
                 let position = log.cached.len() as u64;
                 log.cached.extend_from_slice(&bytes);
@@ -221,6 +224,7 @@ impl World {
             log.must_save_epochs = true;
             return;
         }
+
         let started = EpochChange::Started { epoch, start: Offset(log.cached.len() as i64) };
         // Without a checkpoint file, the first change is that the log has no other epochs.
         let missing = log.changes.is_empty().then_some(EpochChange::Truncated { end: Offset::ZERO });
@@ -318,6 +322,7 @@ impl World {
             let taken = self.queue.take(|log| self.planner.accepts(log));
             self.step(Event::Submitted(taken));
         }
+
         let deadline = self.planner.next_deadline().filter(|_| !self.is_offline);
         assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
         let submit = Submit(self.queue.clone());
@@ -343,6 +348,7 @@ impl World {
                     FileOperation::Truncate { len } => content.truncate(*len as usize),
                 }
             }
+
             let state = plan.logs.get(&log.name).cloned().unwrap_or_default();
             let flushed = state.flushed.end.0 as usize;
             for (what, end) in [("acknowledged", log.acked), ("recorded as flushed", flushed)] {
@@ -351,6 +357,7 @@ impl World {
             }
             assert!(state.high_watermark() <= state.flushed.end, "{}", log.name);
             assert!(state.high_watermark().0 <= log.high_watermark, "{}", log.name);
+
             let mut epochs = log.epochs_file.clone();
             state.epochs.apply(&mut epochs);
             let prefixes = log.epochs_acked..=log.changes.len();
@@ -401,6 +408,7 @@ impl Log {
         if self.epoch_tickets.is_empty() && std::mem::take(&mut self.must_save_epochs) {
             self.save_epochs(submit);
         }
+
         let must_record = self.truncation.as_mut().and_then(|(_, ticket)| ticket.now_or_never());
         if let Some(outcome) = must_record {
             let (len, _) = self.truncation.take().unwrap();
@@ -416,6 +424,7 @@ impl Log {
             let change = FileChange::Truncated { segment: SEGMENT, len: len as u64, end };
             self.truncated = Some(submit.change_file(self.key, change));
         }
+
         let must_record = self.truncated.as_mut().and_then(|ticket| ticket.now_or_never());
         if must_record.is_some() {
             self.truncated = None;
@@ -432,6 +441,7 @@ async fn drive(ops: Vec<Op>, ring_files: usize) {
         world.check(&world.cached, true);
         world.check(&world.synced, false);
     }
+
     // Everything ends once the disk answers.
     for _ in 0..10_000 {
         world.now += Duration::from_millis(1);

@@ -259,6 +259,7 @@ impl Planner {
                 return Ok(());
             }
         }
+
         let logs = ready.len();
         self.begin_copy(&mut ready, now, actions);
         let mut has_space = Ok(());
@@ -288,6 +289,7 @@ impl Planner {
                 }
             }
         }
+
         let syncs = self.waiting_syncs.len();
         tracing::debug!(dir = self.dir, logs, copied, syncs, "group commit begun");
         if !self.group.is_empty() {
@@ -405,6 +407,7 @@ impl Planner {
         let error = SyncError::new(format!("sync of segment {} of {name} failed: {error}", segment.0));
         self.failed.insert(name.clone(), error.clone());
         self.recovered.remove(name);
+
         // A log remains in its group commit until its last I/O completes, so that its removal does not overtake that.
         let of_log = |commit: &LogCommit| commit.log == *name && !commit.deletes;
         for (log, commit) in self.commits.iter_mut().filter(|(_, commit)| of_log(commit)) {

@@ -161,6 +161,7 @@ impl Queue {
                     state.unopenable.remove(&name);
                 }
             }
+
             let first = state.waiting.is_empty();
             state.urgent |= !matches!(item, Submission::Epochs(..));
             state.waiting.entry(log).or_default().push(item);
@@ -331,6 +332,7 @@ mod tests {
             queue.push(log, opened());
             queue.push(log, Submission::Delete(oneshot::channel().0));
         }
+
         let mut sizes = Vec::new();
         while let [(_, name, items)] = &queue.take(|_| true)[..] {
             assert_eq!(&**name, "a-0");

@@ -68,6 +68,7 @@ impl GroupCommitTask {
                 break self.sync_all().await.map(|()| !self.planner.has_failed());
             }
             shown.show(|| [("commits", usize::from(!self.planner.is_idle() || !self.queue.is_empty()))]);
+
             let event = self.next_event(&mut closing, closed).await;
             closed |= matches!(event, Event::Closing);
             if let Err(error) = self.step(event) {
@@ -88,6 +89,7 @@ impl GroupCommitTask {
             let newest = self.queue.take_high_watermarks();
             self.step(Event::HighWatermarks(newest))?;
         }
+
         let gathering = !closed && !self.queue.is_urgent() && !self.queue.is_empty();
         let until = gathering.then(|| *self.gathering.get_or_insert_with(|| clock::now() + GATHERING));
         self.gathering = until.filter(|until| clock::now() < *until);

@@ -200,6 +200,7 @@ mod tests {
         for n in 0..100 {
             unrecorded.add(&name(n), 1, now);
         }
+
         let mut recorded = BTreeSet::new();
         for _ in 0..15 {
             let next = unrecorded.next_logs(10 * record_bytes(&name(0)));

@@ -80,6 +80,7 @@ async fn lower_flushed(files: &Files, log: &str, state: &mut LogState) {
     if rewritten.any(|rewritten| rewritten.end >= end) {
         return;
     }
+
     let segments = listed.iter().filter_map(|file| Some((parse_name(&file.name, LOG_SUFFIX)?, file.len)));
     let last = segments.filter(|(base, _)| *base <= segment).max();
     if let Some((base, _)) = last.filter(|last| *last < (segment, position)) {

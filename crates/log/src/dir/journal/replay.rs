@@ -66,6 +66,7 @@ pub(in crate::dir) async fn read_plan(
     if !files.disk.exists(DIR).await.map_err(files.error("looking up", DIR))? {
         return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
     }
+
     let JournalContent { frames, corruptions, newest } = read_files(files, config).await?;
     report.newest_file = newest.map(|(_, path)| path);
     report.frames = frames.len() as u64;
@@ -119,6 +120,7 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
             content.add_file(files, path, &bytes, next)?;
         }
     }
+
     let lost = (0..config.files)
         .map(ring_files::path)
         .filter(|path| content.newest.is_some() && !paths.contains(path));
@@ -147,6 +149,7 @@ impl JournalContent {
             }
             self.newest =
                 self.newest.take().max(scan.frames.last().map(|last| (last.sequence, path.to_owned())));
+
             // Behind corrupt bytes, what looks like a frame may be a part of a producer's record.
             let is_from_start = at == 0;
             for Frame { sequence, at, payload } in scan.frames {
@@ -192,6 +195,7 @@ pub(in crate::dir) async fn write_segment(
     if !files.disk.exists(&path).await.map_err(files.error("looking up", &path))? {
         return Ok(());
     }
+
     let file = files.disk.open_file(&path, Open::Write).await.map_err(files.error("opening", &path))?;
     let mut length = file.len().await.map_err(files.error("reading", &path))?;
     for operation in operations {

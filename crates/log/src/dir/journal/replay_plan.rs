@@ -296,6 +296,7 @@ mod tests {
                     }
                 }
             }
+
             let kept = durable_len + lose.index(file.len() - durable_len + 1);
             let after = on(&file[..kept], changes.clone());
             prop_assert_eq!(&after, &file);

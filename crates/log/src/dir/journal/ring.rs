@@ -197,6 +197,7 @@ impl Ring {
         if !next.dirty.is_empty() || self.is_preparing {
             return None;
         }
+
         let file = next.file.clone()?;
         let file_len = next.len;
         // An unsynced frame at the end of the active file keeps its sequence.
@@ -206,12 +207,14 @@ impl Ring {
         let live_from = others.map(|(_, file)| file.first_sequence).min().unwrap_or(sequence);
         let checkpoint = [entry::encode_checkpoint(live_from, logs)];
         self.wanted_len = self.config.file_bytes_for(checkpoint[0].len());
+
         let mut buffers = vec![frames::header(sequence, &checkpoint)];
         buffers.extend(checkpoint);
         if let Some(pieces) = &commit {
             buffers.push(frames::header(sequence + 1, pieces));
             buffers.extend(pieces.iter().cloned());
         }
+
         let len: u64 = buffers.iter().map(|piece| piece.len() as u64).sum();
         let last = sequence + u64::from(commit.is_some());
         let checkpoint = Some((sequence, live_from));
@@ -239,6 +242,7 @@ impl Ring {
             self.live_from = live_from;
             self.live.retain(|_, sequence| *sequence >= live_from);
         }
+
         let active = &mut self.files[write.index];
         active.position += write.len;
         self.next_sequence = write.sequence + 1;
@@ -310,11 +314,13 @@ impl Ring {
         if self.files[next].file.is_none() && (wanted || self.active.is_some()) {
             return Some(BackgroundTask::Prepare(next, 0..self.wanted_len));
         }
+
         // Only a free file grows, so that a failure does not keep its segments from being synced.
         let RingFile { file, len, dirty, .. } = &self.files[next];
         if file.is_some() && *len < self.wanted_len && dirty.is_empty() && !self.is_rotating {
             return Some(BackgroundTask::Prepare(next, *len..self.wanted_len));
         }
+
         let active = self.active?;
         // The oldest comes first.
         let sealed = self.files[active + 1..].iter().chain(&self.files[..active]);
@@ -396,6 +402,7 @@ mod tests {
                 );
             }
             assert!(ring.background_task(false, |_| true).is_none(), "its sync has begun");
+
             let Some(BackgroundTask::Sync { before, .. }) = ring.background_task(false, |_| false) else {
                 panic!("no sync is due")
             };
@@ -411,6 +418,7 @@ mod tests {
         for n in 0..2 {
             open.push(Some(disk.open_file(&format!("{n}"), Open::Create).await.unwrap()));
         }
+
         let config = JournalConfig { files: 2, file_bytes: 1000 };
         let mut ring = Ring::new(config, open, 0, 4);
         let mut files = Files::default();
@@ -427,6 +435,7 @@ mod tests {
             let synced = unsynced.is_none();
             let write = unsynced.or_else(|| ring.plan(pieces, &logs)).expect("nothing is dirty");
             let part = truncate_at.index(write.buffers.concat().len() + 1);
+
             // The power goes while it is written, with or without what was not synced before.
             for base in [&files.durable, &files.cached] {
                 let mut left = base.clone();

@@ -50,6 +50,7 @@ pub(in crate::dir) async fn open_ring(
     let newest = newest.and_then(|newest| (0..config.files).find(|index| path(*index) == newest));
     let first =
         first_file(files, JournalConfig { file_bytes: wanted_len, ..config }, &mut found, newest, logs).await;
+
     // The last process may have newest valid frames that it never synced and that this start has not seen. Their
     // sequences are skipped, so that such a frame is never taken for a new one.
     let mut ring = Ring::new(config, vec![None; config.files], first, next_sequence + SEQUENCES_UNSURE);
@@ -90,6 +91,7 @@ async fn first_file(
     if let Some(other) = others.find(|index| found[*index].is_some() && Some(*index) != newest) {
         return other;
     }
+
     let newest = newest.filter(|newest| found[*newest].is_some());
     if newest.is_none() && logs.is_empty() {
         return next;

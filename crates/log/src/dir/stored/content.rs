@@ -103,6 +103,7 @@ mod tests {
                 }
             }
             prop_assert_eq!(replayed_len(file.len() as u64, &operations), replayed.len() as u64);
+
             let expected: Vec<_> = replayed.into_iter().skip(at).take(len).collect();
             let mut window: Vec<_> = file.into_iter().skip(at).collect();
             window.resize(expected.len(), 0);

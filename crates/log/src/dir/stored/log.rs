@@ -114,6 +114,7 @@ impl<'a> StoredLog<'a> {
                 return Ok(reached);
             }
         }
+
         let mut has_ended = false;
         for (at, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(at + 1).map(|next| next.base);

@@ -74,6 +74,7 @@ fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
         corrupt_frames(root.path(), |sequence, newest| sequence == newest).await;
         let (dir, task) = open(root.path()).await;
         crash(dir, task).await;
+
         let (dir, _task) = open(root.path()).await;
         assert!(dir.is_journal_corrupt, "the start that found it ended before it had opened a log");
         dir.close().await.unwrap();
@@ -145,6 +146,7 @@ fn a_log_gets_nothing_of_a_former_one_whose_deletion_the_journal_has_lost() {
             if !has_power {
                 disk.remove(crate::dir::LOCK).await.unwrap();
             }
+
             let file = segment(root.path(), "t-0").await;
             file.truncate(0).await.unwrap();
             file.write_at(0, vec![new.clone()]).await.unwrap();

@@ -33,12 +33,14 @@ fn a_directory_of_another_process_cluster_node_or_format_is_rejected_with_advice
         assert!(matches!(dir.join_cluster("other").await, Err(DirError::OtherCluster { .. })));
         dir.close().await.unwrap();
         assert!(matches!(task.await, Ok(Ok(()))));
+
         let other = DirConfig { cluster_id: Some("other".to_owned()), ..config() };
         let refused = LogDir::open(Disk::open(root.path()).unwrap(), other).await.err().unwrap();
         assert!(matches!(refused, DirError::OtherCluster { found, .. } if found == "ours"));
         let other = DirConfig { node_id: 2, ..config() };
         let rejected = LogDir::open(Disk::open(root.path()).unwrap(), other).await.err().unwrap();
         assert!(matches!(rejected, DirError::OtherNode { found: 1, expected: 2, .. }));
+
         let files = Files { disk: Disk::open(root.path()).unwrap() };
         let ours = String::from_utf8(files.read("meta.properties").await.unwrap().unwrap().to_vec()).unwrap();
         for (version, advice) in
@@ -61,6 +63,7 @@ fn a_directory_belongs_to_no_cluster_until_it_joins_one_and_keeps_what_is_noted(
         assert_eq!((&dir.meta().cluster_id, dir.meta().had_metadata_log), (&None, false));
         dir.join_cluster("ours").await.unwrap();
         dir.note_metadata_log().await.unwrap();
+
         let noted = dir.meta().clone();
         assert_eq!((noted.cluster_id.as_deref(), noted.had_metadata_log), (Some("ours"), true));
         // As a kill would: nothing is closed.

@@ -17,6 +17,7 @@ fn the_checkpoint_has_all_logs_however_long_their_names_are() {
         for n in 0..LOGS {
             Writer::open(&dir, &name(n)).await.append(b"0123456789").await.await.unwrap();
         }
+
         // The whole ring is written again, so that only checkpoints have the other logs.
         let mut busy = Writer::open(&dir, "busy-0").await;
         for _ in 0..400 {

@@ -12,6 +12,7 @@ fn only_a_machine_that_starts_anew_loses_what_was_not_synced() {
         let (dir, task) = open(root.path()).await;
         assert!(!lost(&dir), "a new directory has nothing to lose");
         crash(dir, task).await;
+
         let (dir, task) = open(root.path()).await;
         assert!(!lost(&dir), "the process was killed, and the machine went on");
         crash(dir, task).await;
@@ -22,6 +23,7 @@ fn only_a_machine_that_starts_anew_loses_what_was_not_synced() {
             assert!(!dir.close().await.unwrap().has_marker, "the marker would hide it");
             drop(task);
         }
+
         let (dir, task) = open(root.path()).await;
         dir.note_boot().await.unwrap();
         crash(dir, task).await;

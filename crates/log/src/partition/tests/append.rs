@@ -14,6 +14,7 @@ fn appended_records_are_readable_at_every_offset_and_size() {
             append(&mut log, 1 + n % 4, 30 + 10 * (n % 7) as usize, 0).await;
         }
         assert!(log.segments.len() > 3);
+
         let end = log.end().0;
         for max in [1, 150, 400, 1000, 1 << 20] {
             for from in 0..end {
@@ -119,6 +120,7 @@ fn a_lookup_by_timestamp_finds_the_exact_record() {
         for _ in 0..40 {
             append(&mut log, 3, 50, 0).await;
         }
+
         // The timestamp of a record is 1000 plus its offset.
         for offset in 0..log.end().0 {
             let hit =
@@ -133,6 +135,7 @@ fn a_lookup_by_timestamp_finds_the_exact_record() {
             log.view().offset_for_timestamp(1000 + log.end().0, &Decoding::default()).await.unwrap(),
             None
         );
+
         let max = log.view().max_timestamp(&Decoding::default()).await.unwrap().unwrap();
         assert_eq!(max.offset.0, log.end().0 - 1);
         log.delete_before(Offset(50)).await.unwrap();

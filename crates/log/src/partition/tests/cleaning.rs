@@ -135,6 +135,7 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
                 model.extend(first..log.end().0);
             }
             log.roll().await.unwrap();
+
             let view = begin(&mut log).await;
             let end = log.end();
             let removed: BTreeSet<_> = model.iter().copied().filter(|_| random.chance(0.6)).collect();
@@ -151,6 +152,7 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
             left.retain(|name, _| !name.ends_with(".index") || random.chance(0.7));
             drop(log);
             restore(&root, left).await;
+
             let recovered;
             (log, recovered) = open(&root, &small(), Some(0)).await;
             assert_eq!(

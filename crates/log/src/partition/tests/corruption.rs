@@ -115,6 +115,7 @@ fn an_offset_beyond_the_limit_of_a_segment_is_corruption() {
         bytes[places[3].1.end - 1] ^= 1;
         bytes[places[4].1.start + 1] ^= 1;
         write_raw(&root, &segment_name(0), bytes).await;
+
         // Records from here on may be readable or not.
         let (log, _) = open(&root, &config, Some(end / 2)).await;
         assert_eq!(log.end(), Offset(end));
@@ -133,6 +134,7 @@ async fn flip_under_and_read(root: PathBuf, byte: usize, bit: u8) {
     for _ in 0..BATCHES {
         append_synced(&mut log, 2, 60, 0).await;
     }
+
     let mut bytes = read_raw(&root, &segment_name(0)).await;
     let (base, range) = places(&bytes)[5].clone();
     bytes[range.start + byte] ^= 1 << bit;
@@ -182,6 +184,7 @@ fn a_flipped_bit_in_other_files_corrupts_no_record() {
                 }
             }
             log.delete_before(Offset(5)).await.unwrap();
+
             let end = log.close().await.unwrap().0;
             let mut names = files(&root, "").await;
             names.retain(|name| !name.ends_with(".log"));
@@ -282,6 +285,7 @@ fn the_visitor_learns_nothing_of_corrupt_batches_that_its_snapshot_covers() {
         log.store_producer_snapshot(Bytes::new()).await.unwrap();
         append_synced(&mut log, 2, 60, 5).await;
         log.close().await.unwrap();
+
         let mut bytes = read_raw(&root, &segment_name(0)).await;
         let flipped = places(&bytes)[BATCHES as usize - 2].1.start + 70;
         bytes[flipped] ^= 1;
@@ -321,6 +325,7 @@ fn a_verified_read_returns_no_batch_whose_header_has_changed_since_it_was_writte
         for _ in 0..3 {
             append_synced(&mut log, 10, 500, 2).await;
         }
+
         let original = read_raw(&root, &segment_name(0)).await;
         let file = open_raw(&root, &segment_name(0)).await;
         let middle = places(&original)[1].1.clone();

@@ -108,6 +108,7 @@ impl World {
             // A real process's writes do not continue after its death.
             clock::sleep(Duration::from_millis(20)).await;
         }
+
         let _ = (&mut self.task).await;
         (self.dir, self.task) = open_dir(&self.root).await;
         for (at, expected) in expected.into_iter().enumerate() {
@@ -184,12 +185,14 @@ fn an_epoch_that_the_journal_has_lost_is_read_from_the_records() {
         }
         world.logs.clear();
         world.task.abort();
+
         let _ = (&mut world.task).await;
         let disk = Disk::open(&world.root).unwrap();
         for file in disk.list(".journal").await.unwrap() {
             disk.remove(&format!(".journal/{}", file.name)).await.unwrap();
         }
         (world.dir, world.task) = open_dir(&world.root).await;
+
         let (log, report) = world.dir.open_log(id(0), small(), &mut |_: Visit<'_>| {}).await.unwrap();
         assert!(report.epochs_from_records);
         assert_eq!(log.epochs().len(), 2);

@@ -75,6 +75,7 @@ async fn history(root: &Path, saves_epochs: bool) -> (Files, Vec<EpochStart>) {
         }
     }
     log.delete_before(Offset(20)).await.unwrap();
+
     let epochs = log.epochs().to_vec();
     dir.close_log(log).await.unwrap();
     dir.close().await.unwrap();
@@ -121,6 +122,7 @@ async fn verdict_after(
             disk.remove(&entry.name).await.unwrap()
         }
     }
+
     let (older, epochs) = history(&root, saves_epochs).await;
     let mut files = copy(&root).await;
     change(&mut files, &older);

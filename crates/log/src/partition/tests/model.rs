@@ -283,6 +283,7 @@ impl World {
         let target = self.at_part(part);
         let end = self.log().truncate_to(Offset(target)).await.unwrap().0;
         assert!(end <= target && target - end < 6);
+
         // The batch that contains the log start offset may be removed completely.
         self.end = end;
         self.durable = self.durable.min(end);
@@ -293,6 +294,7 @@ impl World {
             self.start = end;
             assert_eq!(self.log().start().0, end);
         }
+
         // A follower may next get records of the epoch that its log ends with now.
         self.epoch = match part % 2 {
             0 => self.epoch + 1,
@@ -336,6 +338,7 @@ impl World {
         assert_eq!((log.start().0, log.end().0, log.flushed_offset().0), (start, end, self.durable));
         let mut epochs = self.epochs.clone();
         epochs.truncate_from_start(Offset(start));
+
         // Whether a log without records knows the epoch before its start is not specified.
         assert!(**log.epochs.cache() == epochs || start == end, "{:?}, not {epochs:?}", log.epochs());
         let read = read_from(log, start, max).await;
@@ -345,6 +348,7 @@ impl World {
             assert_eq!(record.value.as_ref().unwrap().len(), value_len, "offset {}", record.offset);
             assert_eq!(log.epochs.cache().epoch_at(record.offset), Some(LeaderEpoch(epoch)));
         }
+
         let middle = start + (end - start) / 2;
         if middle < end {
             let hit =

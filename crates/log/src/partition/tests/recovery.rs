@@ -37,6 +37,7 @@ fn batches_of_a_closed_segment_that_belong_to_the_next_one_are_truncated() {
             [own.clone(), read_raw(&root, &segment_name(next)).await].concat(),
         )
         .await;
+
         let (log, _) = open(&root, &small(), None).await;
         assert_eq!(offsets_from(&log, 0, 600).await, (0..=next).collect::<Vec<_>>());
         assert_eq!(read_raw(&root, &segment_name(0)).await, own);
@@ -81,6 +82,7 @@ fn a_log_continues_after_each_kind_of_start() {
             for _ in 0..7 {
                 append_synced(&mut log, 2, 60, n).await;
             }
+
             let end = log.end().0;
             let point = match n % 3 {
                 0 => {
@@ -222,6 +224,7 @@ fn missing_first_segments_are_a_loss_and_no_deletion() {
             while log.segments.len() < 4 {
                 append_synced(&mut log, 2, 60, 0).await;
             }
+
             let start = log.start().0;
             let end = log.end().0;
             let bases: Vec<i64> = log.segments.iter().map(|s| s.base().0).collect();
@@ -231,6 +234,7 @@ fn missing_first_segments_are_a_loss_and_no_deletion() {
             let lost: Vec<_> = report.corrupt.iter().map(|range| (range.first.0, range.next.0)).collect();
             assert_eq!(lost, [(start, bases[1])]);
             assert_eq!((log.start().0, log.end().0), (start, end));
+
             let read = fetch(&log.view(), start, 100, limit(&log)).await;
             assert!(matches!(read, Err(ReadError::Corrupt { next, .. }) if next.0 == bases[1]), "{read:?}");
             assert_eq!(offsets_from(&log, bases[1], 500).await, (bases[1]..end).collect::<Vec<_>>());
@@ -273,6 +277,7 @@ fn lost_or_wrong_indexes_are_rebuilt() {
                     }
                 }
             }
+
             let (log, report) = open(&root, &small(), None).await;
             assert!(report.scanned_bytes > 0 && report.truncated_bytes == 0 && report.corrupt.is_empty());
             assert_eq!(offsets_from(&log, 0, 500).await, (0..end).collect::<Vec<_>>());
@@ -291,6 +296,7 @@ fn epochs_survive_with_their_file_and_without() {
             }
         }
         log.assign_epoch(LeaderEpoch(12), log.end()).await.unwrap();
+
         let mut expected = (**log.epochs.cache()).clone();
         expected.truncate_from_end(log.end());
         log.close().await.unwrap();
@@ -361,6 +367,7 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
             }
         }
         assert_eq!(files(&root, ".snapshot").await.len(), 2);
+
         let end = log.close().await.unwrap();
         for lost in 0..3 {
             let mut at = None;
@@ -373,6 +380,7 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
             let (log, report) = PartitionLog::open(options(&root, &small(), None), &mut visit).await.unwrap();
             let expected = snapshots.iter().rev().nth(lost).copied().filter(|_| lost < 2);
             assert_eq!((at, report.producer_snapshot), (expected, expected));
+
             let from = expected.map_or(0, |at| at.0);
             assert_eq!(batches, (from..end.0).step_by(2).collect::<Vec<_>>());
             log.close().await.unwrap();
@@ -436,6 +444,7 @@ fn removed_segments_that_reappear_after_a_power_loss_are_removed_again() {
         for _ in 0..60 {
             append(&mut log, 2, 50, 0).await;
         }
+
         let first = segment_name(0);
         let bytes = read_raw(&root, &first).await;
         log.set_config(LogConfig { retention_bytes: Some(3000), ..small() });
@@ -443,6 +452,7 @@ fn removed_segments_that_reappear_after_a_power_loss_are_removed_again() {
         let deleted = log.retain(0, end).await.unwrap();
         assert!(deleted.segments > 2);
         drop(log);
+
         // Only the first removed file has reappeared: there is a gap between it and the rest.
         write_raw(&root, &first, bytes).await;
         for last_shutdown in [Some(end.0), None] {

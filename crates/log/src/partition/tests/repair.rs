@@ -76,6 +76,7 @@ proptest! {
                     at -= bytes.len();
                 }
             }
+
             let (mut log, _) = open(&root, &small(), recovers.then_some(2 * BATCHES)).await;
             repair_all(&mut log, &whole, max).await;
             assert_whole(&root, log, &whole).await;
@@ -96,6 +97,7 @@ proptest! {
                 _ => bytes.resize(len, 0x5a),
             }
             write_raw(&root, name, bytes).await;
+
             let (mut log, _) = open(&root, &small(), Some(2 * BATCHES)).await;
             let replacements = repair_all(&mut log, &whole, max).await;
             assert!(replacements > 0 || kept >= len);
@@ -124,12 +126,14 @@ fn records_that_are_appended_meanwhile_stay() {
             for _ in 0..5 {
                 append_synced(&mut log, 2, 60, 0).await;
             }
+
             let whole = read_raw(&root, &segment_name(0)).await;
             let len = whole.len() / 5;
             let mut bytes = whole.clone();
             // The last batch of the segment that is written.
             bytes[4 * len + 70] ^= 1;
             write_raw(&root, &segment_name(0), bytes).await;
+
             let view = log.view();
             let range = view.corrupt_range(Offset(8)).await.unwrap().unwrap();
             let replacement = view.replacement(&range, &Bytes::copy_from_slice(&whole[4 * len..])).unwrap();
@@ -141,6 +145,7 @@ fn records_that_are_appended_meanwhile_stay() {
             assert!(log.repair(replacement).await.unwrap());
             append_synced(&mut log, 2, 60, 0).await;
             assert_eq!(offsets_from(&log, 0, 3000).await, (0..16).collect::<Vec<_>>());
+
             let end = log.close().await.unwrap();
             let (log, report) = open(&root, &LogConfig::default(), Some(end.0)).await;
             assert!(report.corrupt.is_empty(), "{report:?}");
@@ -162,6 +167,7 @@ fn a_corrupt_first_header_is_replaced_without_an_index() {
         bytes[..61].fill(0);
         write_raw(&root, &segment_name(0), bytes).await;
         assert!(files(&root, ".index").await.is_empty());
+
         let (mut log, report) = open(&root, &LogConfig::default(), Some(2 * BATCHES)).await;
         assert_eq!(report.corrupt.len(), 1);
         assert_eq!(log.view().corrupt_range(Offset(2)).await.unwrap(), None);
@@ -180,6 +186,7 @@ fn a_first_segment_that_is_lost_after_its_repair_is_a_loss_and_no_deletion() {
         let (mut log, _) = open(&root, &small(), None).await;
         assert_eq!(repair_all(&mut log, &whole, 0).await, 1);
         log.close().await.unwrap();
+
         // The segment that takes the place of a lost one can be lost too, before or after its own repair.
         for repairs in [false, true, false] {
             Disk::open(&root).unwrap().remove(&format!("t-0/{}", segment_name(0))).await.unwrap();
@@ -270,6 +277,7 @@ fn only_the_lost_records_are_accepted() {
         let mut bytes = read_raw(&root, &name).await;
         bytes[2 * len + 70] ^= 1;
         write_raw(&root, &name, bytes).await;
+
         let (mut log, _) = open(&root, &small(), None).await;
         let view = log.view();
         assert_eq!(view.corrupt_range(Offset(3)).await.unwrap(), None);
@@ -290,6 +298,7 @@ fn only_the_lost_records_are_accepted() {
         ] {
             assert!(batches(&other).is_none(), "{other:?}");
         }
+
         let replacement = batches(&whole[2 * len..]).unwrap();
         assert_eq!(replacement.next_offset(), Offset(6));
         // After a truncation, other records may be there.

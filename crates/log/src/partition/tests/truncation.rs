@@ -28,6 +28,7 @@ fn a_truncated_log_ends_at_a_batch_boundary_and_continues_there() {
             append_synced(&mut log, 1, 33, 20).await;
             assert_eq!(read_from(&log, end, 500).await[0].value.as_ref().unwrap().len(), 33);
             assert_eq!(log.truncate_to(Offset(end)).await.unwrap().0, end);
+
             let point = if target % 2 == 0 {
                 Some(end)
             } else {
@@ -37,6 +38,7 @@ fn a_truncated_log_ends_at_a_batch_boundary_and_continues_there() {
             if point.is_none() {
                 log.close().await.unwrap();
             }
+
             let (log, _) = open(&root, &small(), point.map(|p: i64| p)).await;
             assert_eq!(offsets_from(&log, 0, 500).await, (0..end).collect::<Vec<_>>());
             log.close().await.unwrap();
@@ -54,6 +56,7 @@ fn other_records_at_the_place_of_truncated_ones_are_not_corrupt() {
         for n in 0..50 {
             append_synced(&mut log, 1, 33 + n, 20).await;
         }
+
         let mut truncated = 0;
         for offset in 0..80 {
             match before.locate(Offset(offset), 100, limit, true).await {
@@ -80,6 +83,7 @@ fn a_log_that_begins_anew_is_empty_wherever_it_begins() {
             assert_eq!((log.start().0, log.end().0, log.epochs()), (start, start, &[][..]));
             append_synced(&mut log, 1, 33, epoch + 2).await;
             assert_eq!(offsets_from(&log, start, 500).await, [start]);
+
             let log = if start == 7 {
                 log.close().await.unwrap();
                 open(&root, &small(), Some(start + 1)).await.0
@@ -168,6 +172,7 @@ fn a_ticket_from_before_a_truncation_does_not_cover_later_records() {
         for _ in 0..20 {
             append(&mut log, 2, 60, 5).await;
         }
+
         let durable = early.await.unwrap();
         assert_eq!(durable, Offset(50));
         log.synced(durable);
@@ -189,6 +194,7 @@ fn deleted_records_do_not_return_after_a_restart() {
         assert!(matches!(below, Err(ReadError::OutOfRange { .. })));
         assert_eq!(offsets_from(&log, 31, 300).await, (31..80).collect::<Vec<_>>());
         log.close().await.unwrap();
+
         let (mut log, _) = open(&root, &small(), None).await;
         assert_eq!(log.start(), Offset(31));
         assert!(matches!(log.delete_before(Offset(81)).await, Err(LogError::OutOfRange { .. })));
@@ -227,6 +233,7 @@ fn retention_by_size_keeps_at_least_what_is_configured() {
         assert_eq!((deleted.start, log.start()), (log.segments[0].base(), log.segments[0].base()));
         assert_eq!(files(&root, ".log").await.len(), log.segments.len());
         assert!(log.epochs.cache().epoch_at(log.start()).is_some());
+
         let start = log.start();
         log.close().await.unwrap();
         assert_eq!(open(&root, &config, None).await.0.start(), start);
@@ -243,6 +250,7 @@ fn retention_by_time_uses_the_timestamps_of_the_records() {
         let first_ts = log.segments[0].max_timestamp();
         let deleted = log.retain(first_ts + 101, log.end()).await.unwrap();
         assert_eq!(deleted.segments, 1);
+
         let rest = log.segments.len();
         let deleted = log.retain(5000, log.end()).await.unwrap();
         assert_eq!(deleted.segments, rest);

@@ -90,6 +90,7 @@ impl StatusPage {
             }
         };
         monitor.measure().await;
+
         let (at, snapshot) = read();
         let snapshot = Arc::new(snapshot.with_rates(&earlier, at - earlier_at));
         *self.latest.lock() = Some((at, snapshot.clone()));

@@ -72,6 +72,7 @@ impl Fetcher {
             return Ok(fetched);
         };
         self.refresh_at = clock::now();
+
         let goes_on =
             if self.is_behind { self.retry.failed(error) } else { self.retry.pause_after(error).await };
         if matches!(goes_on, Err(ClientError::GaveUp { .. })) {

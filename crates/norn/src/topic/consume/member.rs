@@ -88,6 +88,7 @@ impl Member {
             self.id = joined.member_id.clone();
         }
         self.check(joined.error_code)?;
+
         // The join may have been held beyond the deadline of earlier trouble.
         let anew = Retry::new(self.timeout);
         self.generation = joined.generation_id;
@@ -157,6 +158,7 @@ impl Member {
         if self.id.is_empty() {
             return;
         }
+
         let request = LeaveGroupRequest::default().with_group_id(self.group_id());
         let id = self.id.clone();
         let leave = async {

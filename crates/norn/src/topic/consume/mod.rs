@@ -81,6 +81,7 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
     for topic in &topics {
         partitions.extend(leaders.select(topic, &asked.partition)?);
     }
+
     let layout = if asked.json {
         Layout::Json
     } else {
@@ -97,6 +98,7 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
         return read.map(|()| String::new());
     }
     reader.assign(&partitions, Offsets::new(), None).await?;
+
     let (_never, mut rebalance) = task::shutdown();
     while reader.read(&mut interrupted, &mut rebalance).await? == Ended::Changed {
         if asked.partition.is_empty() && !range.is_limited() {

@@ -71,6 +71,7 @@ impl Printer {
             return Ok(!self.is_closed);
         }
         self.bytes += buffer.len() as u64;
+
         let write = move || io::stdout().write_all(&buffer).and_then(|()| io::stdout().flush());
         let written = task::blocking("write standard output", write).await;
         self.is_closed = written.is_err();

@@ -128,6 +128,7 @@ impl Reader {
             } else if self.fetcher.leaders.total() != partitions {
                 return Ok(Ended::Changed);
             }
+
             let fetched = norn_env::select! {
                 () = interrupted.signaled() => return Ok(Ended::Done),
                 () = rebalance.signaled() => return Ok(Ended::Changed),
@@ -160,6 +161,7 @@ impl Reader {
         if changed.is_empty() {
             return Ok(true);
         }
+
         let Fetcher { client, timeout, .. } = &mut self.fetcher;
         let Err(error) = retrying(*timeout, async || committer.commit(client, &changed).await).await else {
             committed.extend(changed);

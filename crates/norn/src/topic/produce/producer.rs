@@ -114,6 +114,7 @@ impl Producer {
         if is_stale {
             self.leaders = Leaders::read(&mut self.client, [self.topic.as_str()], Operation::Write).await?;
         }
+
         let mut batches = Vec::new();
         for (partition, queue) in self.queues.iter_mut().filter(|(_, queue)| !queue.is_empty()) {
             let data = PartitionProduceData::default().with_index(partition.1);
@@ -123,6 +124,7 @@ impl Producer {
             let indexes = batches.iter().map(|(_, data)| data.index);
             transaction.add(&mut self.client, self.options, &self.topic, indexes).await?;
         }
+
         let transactional_id = self.transaction.as_ref().map(Transaction::transactional_id);
         let request = |topics: ByTopic<PartitionProduceData>| {
             let topics = topics
@@ -208,6 +210,7 @@ async fn find_or_create(client: &mut Client, topic: &str, timeout: Duration) -> 
         Err(error) if is_unknown(&error) || error.is_temporary() => {}
         found => return found,
     }
+
     let mut retry = Retry::new(timeout);
     let deadline = clock::now() + CREATION_TIMEOUT;
     loop {

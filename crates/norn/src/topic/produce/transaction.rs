@@ -62,6 +62,7 @@ impl Transaction {
         if new.is_empty() {
             return Ok(());
         }
+
         let added =
             AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(new.clone());
         let request = AddPartitionsToTxnRequest::default()

@@ -156,6 +156,7 @@ impl SetWriter {
         if offset < self.next {
             return skip_to(plain, end).map(|()| None);
         }
+
         let start = self.messages.len();
         self.messages.put_i64(offset.0);
         self.messages.put_u64(0); // size and CRC
@@ -171,12 +172,14 @@ impl SetWriter {
                 self.messages.put_i64(header.max_timestamp);
             }
         }
+
         let mut len = self.format.overhead();
         for _key_then_value in 0..2 {
             let field_len = plain.varint()?;
             if field_len < -1 {
                 return Err(WireError::NegativeLength.into());
             }
+
             let mut left = field_len.max(0) as usize;
             len += left;
             if plain.position() + left as u64 > end {

@@ -139,6 +139,7 @@ proptest! {
         for record in records.iter_mut().step_by(2) {
             record.headers.push(Header { key: "name".into(), value: record.key.clone() });
         }
+
         let options = BatchOptions { compression: codec, ..BatchOptions::default() };
         let batches: Vec<u8> = records.chunks(per_batch).flat_map(|some| stored(some, options)).collect();
         let from = from.index(per_batch.min(records.len()));

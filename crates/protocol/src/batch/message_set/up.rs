@@ -59,6 +59,7 @@ pub fn up_convert(set: &Bytes, now: i64, bytes_max: usize) -> Result<Batch, UpCo
             codec = first;
         }
     }
+
     let mut writer = BatchWriter::new(codec, now, bytes_max)?;
     let mut decompressed = 0;
     for message in Outer::new(set) {
@@ -153,6 +154,7 @@ fn wrapped(message: &Bytes) -> Result<Option<(Compression, Bytes)>, BatchError> 
     if prefix.codec == Compression::None {
         return Ok(None);
     }
+
     let mut reader = Reader::new(message);
     let mut value = || -> Result<Bytes, WireError> {
         reader.take(prefix.format.overhead() - 8)?;
@@ -219,6 +221,7 @@ impl BatchWriter {
         if prefix.codec != Compression::None {
             return Err(malformed.into());
         }
+
         let timestamp = match prefix.format {
             Format::V0 => self.now,
             Format::V1 => i64::from_be_bytes(self.field(plain, &mut crc)?),
@@ -229,6 +232,7 @@ impl BatchWriter {
         if !(-1..=contents).contains(&key_len) {
             return Err(BatchError::BadLength((prefix.len - SIZE_END) as i32).into());
         }
+
         let value_bytes = contents - key_len.max(0);
         self.begin_record(timestamp, key_len, value_bytes)?;
         self.copy(plain, key_len.max(0), &mut crc)?;
@@ -254,6 +258,7 @@ impl BatchWriter {
         put_varlong(&mut self.fields, timestamp.checked_sub(base).ok_or(malformed)?);
         put_varint(&mut self.fields, self.count);
         put_varint(&mut self.fields, key_len);
+
         let before_key = self.fields.len();
         // The lengths of null and of an empty value take one byte each.
         put_varint(&mut self.fields, value_bytes);
@@ -316,6 +321,7 @@ impl BatchWriter {
         if bytes.len() > self.bytes_max {
             return Err(UpConvertError::TooLarge);
         }
+
         let mut header = BatchHeader {
             base_offset: Offset::ZERO,
             length: 0,

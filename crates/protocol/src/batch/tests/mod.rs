@@ -150,6 +150,7 @@ proptest! {
         let mut bytes = BytesMut::new();
         let encode = oracle::RecordEncodeOptions { version: 2, compression };
         oracle::RecordBatchEncoder::encode(&mut bytes, &theirs, &encode).unwrap();
+
         // The crate starts another batch where a sequence wraps to a negative number.
         let mut read = Vec::new();
         for batch in Batch::split_all(bytes.freeze()).unwrap() {
@@ -286,6 +287,7 @@ fn an_invalid_header_is_rejected() {
     for magic in [0, 1, 3, -1] {
         assert_eq!(parse(&|h| h.magic = magic), BatchError::BadMagic(magic));
     }
+
     // A v1 message is shorter than a v2 header; the error must name its magic.
     let mut short = vec![0; 34];
     short[16] = 1;

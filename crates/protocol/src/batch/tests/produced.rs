@@ -24,6 +24,7 @@ proptest! {
         let mut bytes = BytesMut::from(&bytes[..]);
         let at = HEADER_LEN + at.index(bytes.len() - HEADER_LEN);
         bytes[at] ^= 1 << bit;
+
         let header = BatchIter::new(&bytes).next().unwrap().unwrap().0;
         let batch = altered(&Batch { header, bytes: bytes.freeze() }, |header| {
             header.max_timestamp = lie.unwrap_or(header.max_timestamp);

@@ -58,6 +58,7 @@ fn beginning(
         let first = ledger.events.iter().find_map(loaded).or(ledger.locks.keys().next().copied());
         return first.map(|first| (first, Duration::ZERO));
     }
+
     // A group that has lost the list of its partitions does not delete their state.
     let is_certain = |reset: &&Reset| reset.acked.is_some() && !may_have_lost(log, ctx, OFFSETS_TOPIC);
     let last = ledger.resets.values().rfind(is_certain);
@@ -80,6 +81,7 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     {
         return Records::new();
     }
+
     // Each replica also cleans in its own way.
     let is_kept = |offset: i64| {
         let committed = keys.0.get(tp).and_then(|records| records.get(&offset));
@@ -115,6 +117,7 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
             _ => {}
         }
     }
+
     let may_finish = |lock: &Lock| {
         let is_final = lock.ack.is_some_and(|ack| matches!(ack.kind, AckType::Accept | AckType::Reject));
         // Without the facts of leaders, lost responses may have used up the other deliveries.

@@ -34,6 +34,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             _ => {}
         }
     }
+
     let mut problems = vec![];
     for (tp, found) in &partitions {
         problems.extend(found.records.iter().filter_map(|record| {

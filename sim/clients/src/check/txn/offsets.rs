@@ -28,6 +28,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -
             all.entry((group, tp)).or_default().push(written);
         }
     }
+
     let mut problems = vec![];
     for event in events(log) {
         let TxnEvent::OffsetFetched { group, tp, found, is_stable, lookup } = event else { continue };

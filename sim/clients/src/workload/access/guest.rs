@@ -144,6 +144,7 @@ impl<'a> Visit<'a> {
         if self.is_stored {
             self.realm.record(AccessEvent::UserServed { client, broker, user: user.clone(), span });
         }
+
         let Some(is_allowed) = ask.is_allowed(code) else { return };
         let (operation, resource) = ask.needs();
         let host = (self.realm.host_of)(client as usize).to_string();

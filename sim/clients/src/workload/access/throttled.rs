@@ -71,11 +71,13 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
     for (quota, rate) in rates {
         changes::make(realm, &mut actor.cluster, &leader, Rule::Quota(quota), rate).await.then_some(())?;
     }
+
     let quota = if changes_topics { Quota::Mutations } else { Quota::Produce };
     let meter = Meter::open(&actor.cluster, realm, leader.broker(), quota).await?;
     if changes_topics {
         return meter.change_topics(actor).await;
     }
+
     let mut written = meter.produce(actor, id, bytes_per_s as usize / 2).await?;
     let _op = actor.begin("read to the end under a quota");
     while !written.is_empty() {

@@ -67,6 +67,7 @@ pub async fn slow_requests(session: &mut Session) -> Result<(), Stop> {
         clock::now() - began < SLOW_PEER_STAYS.start,
         "a small request waits for the memory of large ones",
     )?;
+
     let _ = clock::timeout_at(began + 2 * SLOW_PEER_STAYS.end, peers.join_next()).await;
     let stayed = clock::now() - began;
     ensure(

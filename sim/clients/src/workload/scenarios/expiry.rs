@@ -43,6 +43,7 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
     let asked = TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
     let request = DescribeProducersRequest::default().with_topics(vec![asked]);
     produce(session, None, sequenced(idle, 0, 0)).await?;
+
     let used = clock::now();
     for sequence in 0.. {
         produce(session, None, sequenced(active, 0, sequence)).await?;
@@ -69,6 +70,7 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     let staying = commit_request(&session.name, 1);
     commit(session, None, (4, staying)).await?;
     commit(session, None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
+
     let used = clock::now();
     let asked = OffsetFetchRequestTopic::default()
         .with_name(topic_name(&session.name))
@@ -100,6 +102,7 @@ pub async fn segments(session: &mut Session) -> Result<(), Stop> {
         produce(session, None, batch).await?;
     }
     session.set((TOPIC, &name), "retention.bytes", Some(&(kept * len).to_string())).await?;
+
     let deadline = clock::now() + session.duration("log.retention.check.interval.ms").await? + KNOWN_WITHIN;
     let request = list_offset(&name, EARLIEST);
     let mut start = 0;

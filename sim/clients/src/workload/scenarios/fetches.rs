@@ -51,12 +51,14 @@ pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     for partition in [0, 1].repeat(written as usize) {
         produce_to(session, partition, None, plain()).await?;
     }
+
     let mut positions = [0, 0];
     fetch(session, &mut Fetcher::new(VERSION, false), &mut positions, 1 << 20).await?;
     ensure(
         positions == [written; 2],
         format!("a fetch with room brings {positions:?} of {written} records each"),
     )?;
+
     let mut fetcher = Fetcher::new(VERSION, true);
     let mut positions = [0, 0];
     for _ in 0..written {

@@ -33,6 +33,7 @@ pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
         // The follower may run an older build.
         return Ok(());
     }
+
     let offset = produce(session, None, plain()).await?;
     for _ in 1..ATTEMPTS {
         if read_from_follower(session, offset).await.is_ok() {
@@ -56,12 +57,14 @@ async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), St
     let follower = fetch(session, leader, &rack, offset).await?.preferred_read_replica;
     let is_right = partition.isr_nodes.contains(&follower) && rack_of(follower).as_ref() == Some(&rack);
     ensure(is_right, format!("a consumer in rack {} is sent to node {}", rack.as_str(), follower.0))?;
+
     let read = fetch(session, follower, &rack, offset).await?;
     let records = decode_batches(&read.records.unwrap_or_default(), offset).records.len();
     ensure(
         records == 1,
         format!("a follower serves {records} records of one, with error {}", read.error_code),
     )?;
+
     let error = fetch(session, follower, &rack, offset + 2).await?.error_code;
     ensure(
         error == OFFSET_NOT_AVAILABLE,

@@ -57,6 +57,7 @@ async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
     ] {
         session.expect(Some(error), (3, request), |r| r.error_code).await?;
     }
+
     let mut verbose = commit_request(name, 0);
     verbose.topics[0].partitions[0].committed_metadata = Some("x".repeat(4_097).into());
     for (error, request) in [
@@ -67,11 +68,13 @@ async fn without_group(session: &mut Session, name: &str) -> Result<(), Stop> {
     ] {
         commit(session, Some(error), request).await?;
     }
+
     let unknown = Some(UnknownMemberId);
     let id = || group_id(name);
     session.expect(unknown, (2, HeartbeatRequest::default().with_group_id(id())), |r| r.error_code).await?;
     session.expect(unknown, (2, SyncGroupRequest::default().with_group_id(id())), |r| r.error_code).await?;
     session.expect(unknown, (2, LeaveGroupRequest::default().with_group_id(id())), |r| r.error_code).await?;
+
     // None of the rejected requests has created the group.
     session
         .expect(Some(GroupIdNotFound), (0, OffsetDeleteRequest::default().with_group_id(id())), |r| {
@@ -88,6 +91,7 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     let id = || group_id(name);
     let again = session.expect(None, (3, join(name).with_member_id(member())), |r| r.error_code).await?;
     ensure(again.generation_id == generation, "a repeated JoinGroup begins another generation")?;
+
     let of_member = |generation| {
         commit_request(name, 0).with_member_id(member()).with_generation_id_or_member_epoch(generation)
     };
@@ -103,6 +107,7 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     ] {
         session.expect(error, (5, request), |r| r.error_code).await?;
     }
+
     let consumer = join(name).with_protocol_type("consumer".into());
     session.expect(Some(InconsistentGroupProtocol), (3, consumer), |r| r.error_code).await?;
     commit(session, Some(UnknownMemberId), (8, commit_request(name, 0))).await?;
@@ -110,6 +115,7 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     commit(session, Some(UnknownMemberId), (8, of_member(generation).with_member_id("zombie".into())))
         .await?;
     commit(session, None, (8, of_member(generation))).await?;
+
     let stable = ListGroupsRequest::default().with_states_filter(vec!["Stable".into()]);
     let listed = session.expect(None, (4, stable), |r| r.error_code).await?.groups;
     let offsets = OffsetDeleteRequest::default().with_group_id(id());
@@ -117,6 +123,7 @@ async fn with_member(session: &mut Session, name: &str) -> Result<(), Stop> {
     ensure(listed.iter().any(|group| group.group_id == id()), "a stable group is not listed as such")?;
     let delete = DeleteGroupsRequest::default().with_groups_names(vec![id()]);
     session.expect(Some(NonEmptyGroup), (1, delete.clone()), |r| r.results[0].error_code).await?;
+
     let leave = LeaveGroupRequest::default().with_group_id(id()).with_member_id(member());
     session.expect(None, (2, leave), |r| r.error_code).await?;
     session.expect(None, (1, delete), |r| r.results[0].error_code).await.map(drop)

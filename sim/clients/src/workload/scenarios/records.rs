@@ -63,9 +63,11 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
             format!("sequence {sequence} of epoch {epoch} has the offset {offset}"),
         )?;
     }
+
     let name = session.name.clone();
     let next = || sequenced(1, 1, 1);
     session.set((TOPIC, &name), "cleanup.policy", Some("compact")).await?;
+
     // Some of so many records have no key.
     produce(session, Some(InvalidRecord), BatchSpec { count: 20, compression: Compression::None, ..next() })
         .await?;

@@ -37,6 +37,7 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
             })
             .await?;
     }
+
     let cursor = Cursor::default().with_topic_name(topic_name(&name));
     let all =
         DescribeTopicPartitionsRequest::default().with_cursor(Some(cursor)).with_response_partition_limit(9);

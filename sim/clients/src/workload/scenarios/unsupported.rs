@@ -31,6 +31,7 @@ pub async fn features(session: &mut Session) -> Result<(), Stop> {
             .with_feature_updates(vec![update.with_upgrade_type(upgrade_type)]);
         session.expect(Some(InvalidUpdateVersion), (1, request), |r| r.error_code).await?;
     }
+
     let all = ListConfigResourcesRequest::default();
     session
         .expect(Some(UnsupportedVersion), (1, all.clone().with_resource_types(vec![99])), |r| r.error_code)

@@ -35,6 +35,7 @@ impl Consumer {
         if partitions.is_empty() {
             return vec![];
         }
+
         let chosen = actor.cluster.rng().pick(partitions);
         let (connection, _) = actor.cluster.leader(&chosen.topic, chosen.partition).await;
         let broker = connection.broker();
@@ -43,6 +44,7 @@ impl Consumer {
             return vec![];
         }
         self.informed.insert(broker);
+
         let leader = |tp: &TopicPartition| actor.cluster.leader_of(&tp.topic, tp.partition);
         let wanted = partitions.iter().filter(|tp| leader(tp) == leader(chosen)).cloned().collect();
         let goes_on =
@@ -50,6 +52,7 @@ impl Consumer {
         let open = self.sessions.remove(&broker).filter(goes_on);
         let mut session = open.unwrap_or_else(|| Session::new(actor, connection.clone()));
         session.connection = connection;
+
         let is_apart = actor.cluster.rng().chance(ACKNOWLEDGED_APART);
         let acquired = if is_apart && session.acknowledge(actor, &self.group).await.is_none() {
             None

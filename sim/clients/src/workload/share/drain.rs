@@ -29,6 +29,7 @@ async fn drain(actor: &mut Actor, group: ShareGroupPlan) {
         let end = latest(actor, &tp).await;
         bounds.insert(tp, (-1, end));
     }
+
     let max_bytes = TRANSFERRED_IN_TIME;
     let plan =
         SharePlan { group, max_records: 2_000, max_bytes, max_wait_ms: 300, fussy_percent: 0, resets: false };

@@ -52,6 +52,7 @@ impl Group {
             ids.extend(consumed.map(|topic| (topic.name, topic.id)));
             actor.cluster.pause().await;
         }
+
         let mut id = [0; 16];
         actor.cluster.rng().fill(&mut id);
         let member_id = BASE64_URL_SAFE_NO_PAD.encode(id).into();
@@ -130,6 +131,7 @@ impl Group {
         if actor.history().now() < self.next_heartbeat {
             return Ok(());
         }
+
         let topics = (!self.is_in_step).then(|| self.ids.keys().map(|name| topic_name(name)).collect());
         let request = self.heartbeat(self.epoch).with_subscribed_topic_names(topics);
         self.is_in_step = false;
@@ -137,6 +139,7 @@ impl Group {
         if answer.as_ref().is_err_and(|error| EVICTED.iter().any(|evicted| evicted.code() == *error)) {
             self.forget_membership();
         }
+
         let response = answer?;
         self.epoch = response.member_epoch;
         self.is_in_step = true;

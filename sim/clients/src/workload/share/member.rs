@@ -29,6 +29,7 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
     if all.is_empty() {
         return;
     }
+
     let is_greedy = actor.cluster.rng().chance(GREEDY);
     let mut consumer = Consumer::new(actor, plan).await;
     // The last offset that this process has acquired in each partition.
@@ -45,6 +46,7 @@ pub async fn run(actor: &mut Actor, plan: SharePlan) {
             consumer.leave(actor).await;
             consumer = Consumer::new(actor, consumer.plan).await;
         }
+
         let assigned = &consumer.group.assigned;
         // A successor of a topic may have partitions that the next one lacks.
         let wanted: Vec<_> = all

@@ -53,6 +53,7 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
     for tp in &partitions {
         group.record(actor, tp, ShareEvent::ResetSent { reset, to, at: actor.history().now() });
     }
+
     let answer = match kind {
         0 => delete_group(actor, group).await,
         1 => delete(actor, group, &tp.topic).await,

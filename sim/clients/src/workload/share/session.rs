@@ -76,6 +76,7 @@ impl Session {
         if ranges.map(|range| range.last_offset + 1 - range.first_offset).sum::<i64>() > most {
             actor.unexpected(format!("a ShareFetch has acquired more than its limit of {most} records"));
         }
+
         let call = self.answered(actor, group, (ShareFetchRequest::KEY, response.error_code), span)?;
         let mut acquired = vec![];
         let mut quiet = self.partitions.clone();
@@ -97,10 +98,12 @@ impl Session {
                 acquired.extend(offsets.map(|offsets| (tp, offsets)));
             }
         }
+
         // An incremental response leaves out the partitions without news.
         for tp in quiet {
             group.record(actor, &tp, ShareEvent::Fetched { call, deliveries: vec![], lock: Duration::ZERO });
         }
+
         let lock_ms = response.acquisition_lock_timeout_ms;
         if !acquired.is_empty() && lock_ms as u64 != plan.group.lock_ms {
             actor.unexpected(format!("locks of {} ms are said to last {lock_ms} ms", plan.group.lock_ms));
@@ -131,6 +134,7 @@ impl Session {
         };
         let topics = by_topic(group, named.into_iter(), partition)
             .map(|(id, partitions)| FetchTopic::default().with_topic_id(id).with_partitions(partitions));
+
         // A partition that is named for its acknowledgements would join the session.
         let unwanted: BTreeSet<_> =
             self.partitions.iter().chain(sent.keys()).filter(|tp| !wanted.contains(*tp)).collect();
@@ -172,6 +176,7 @@ impl Session {
             note_error(actor, group, (ShareFetchRequest::KEY, part.error_code), tp);
             return None;
         }
+
         let mut deliveries = vec![];
         for range in part.acquired_records {
             let offsets = range.first_offset..=range.last_offset;
@@ -191,6 +196,7 @@ impl Session {
             let records = batches.of_transactions;
             actor.record_txn(TxnEvent::Acquired { client, tp: tp.clone(), records, at });
         }
+
         let acks = self.acks.entry(tp.clone()).or_default();
         acks.decide(actor.cluster.rng(), plan, &deliveries, batches.bad.is_none(), at);
         let offsets =

@@ -28,6 +28,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     {
         return true;
     }
+
     // No record is that old.
     let from_start = if plan.lock_ms.is_multiple_of(3) { "by_duration:P30D" } else { "earliest" };
     let isolation = if plan.read_committed { "read_committed" } else { "read_uncommitted" };

@@ -85,6 +85,7 @@ impl Classic {
         if !self.is_cooperative {
             self.owned.clear();
         }
+
         let members = self.membership.join_group(actor, connection, self.subscription()).await?;
         let assignments = self.assign(actor, seat, members);
         let (bytes, span) = self.membership.sync_group(actor, connection, assignments).await?;
@@ -94,6 +95,7 @@ impl Classic {
         let listed = Some(assigned.iter().cloned().collect());
         let broker = connection.broker();
         actor.record(Event::Group(GroupEvent::Accepted { membership, assigned: listed, broker, span }));
+
         // The next generation gives away what a cooperative member has revoked.
         self.number = self.owned.is_subset(&assigned).then_some(membership);
         self.owned = assigned;
@@ -130,6 +132,7 @@ impl Classic {
             })
             .collect();
         let mut all = seat.committed_partitions();
+
         // A migration must cope with a topic that may not exist.
         all.push(TopicPartition::new(&SHORT_LIVED.into(), 0));
         let assignment = |(at, member): (usize, &JoinGroupResponseMember)| {
@@ -165,6 +168,7 @@ impl Classic {
         if error != 0 {
             return Err(JoinError::Error(error));
         }
+
         // A coordinator that loads accepts any heartbeat, as Kafka's does.
         if connection.opened() == self.synced_on {
             let broker = connection.broker();

@@ -66,6 +66,7 @@ impl Consumer {
             UNSUPPORTED_VERSION => return Err(CallError::Unsupported),
             _ => return Err(CallError::Lost),
         }
+
         let next_heartbeat = clock::now() + self.member.interval;
         if seat.wants_commit(actor).await {
             self.commit(actor, seat, connection).await?;
@@ -77,6 +78,7 @@ impl Consumer {
         if seat.is_over(actor) {
             return Ok(Some(End::Left));
         }
+
         let revoked = self.member.revoked();
         self.releases_at = (!revoked.is_empty())
             .then(|| self.releases_at.unwrap_or_else(|| clock::now() + revocation_time(actor)));

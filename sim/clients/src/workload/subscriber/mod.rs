@@ -25,6 +25,7 @@ pub async fn run(actor: &mut Actor, role: GroupRole) {
         GroupRole::Administer { group } => return admin::run(actor, &plan, &group).await,
     };
     actor.cluster.expect_success();
+
     let topics = TopicIds::of(actor, &LASTING).await;
     let instance = is_static.then(|| format!("instance-{}", actor.cluster.client()));
     let mut seat = Seat::new(group.into(), instance, plan);

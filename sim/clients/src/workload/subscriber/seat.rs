@@ -118,6 +118,7 @@ impl Seat {
         if offsets.is_empty() {
             return Ok(None);
         }
+
         let error =
             send_commit_from(floor, actor, connection, by, &offsets).await?.record_response(actor).await?;
         if error == 0 {

@@ -105,6 +105,7 @@ impl Copier {
         if self.committed.is_none() && !partitions.is_empty() {
             self.committed = offsets::fetch(actor, &mut self.caller, &partitions, true).await;
         }
+
         let Some((committed, lookup)) = self.committed.take() else { return actor.think().await };
         self.reader.positions.clone_from(&committed);
         self.reader.poll(actor, 100).await;
@@ -162,6 +163,7 @@ impl Copier {
                     self.committed = None;
                     return None;
                 }
+
                 // No transaction is open.
                 member.release(actor);
                 let owned = Some(member.owned().keys().cloned().collect::<Vec<_>>());

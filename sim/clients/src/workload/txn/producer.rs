@@ -113,6 +113,7 @@ impl Producer {
         if !self.needs_epoch {
             return Ok(false);
         }
+
         let to = self.coordinator();
         let request = self.me.init(self.plan.timeout_ms);
         let sent = actor.history().now();
@@ -259,6 +260,7 @@ impl Producer {
             self.has_strays |= self.caller.was_uncertain;
             added?;
         }
+
         let ends: Vec<_> = consumed.iter().map(|(tp, offsets)| (tp.clone(), offsets.end)).collect();
         let request = self.me.commit_offsets(txn.number, by, &ends);
         let sent = actor.history().now();
@@ -285,6 +287,7 @@ impl Producer {
         if commits {
             actor.record_txn(TxnEvent::CommitSent { txn: txn.number, at: sent });
         }
+
         let versions = self.protocol.end_versions();
         let ended = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
         if commits && (ended.is_ok() || !self.caller.was_uncertain) {
@@ -294,6 +297,7 @@ impl Producer {
         }
         self.has_strays |= self.caller.was_uncertain;
         self.sent.push(Delayed::End(request));
+
         let response = ended?.response;
         if self.protocol == Protocol::V2 {
             self.take_epoch(actor, response.producer_id.0, response.producer_epoch);
@@ -315,12 +319,14 @@ impl Producer {
         actor.cluster.detach(&connection);
         let to = self.coordinator();
         self.caller.connect(actor, &to).await?;
+
         let version =
             version::<ProduceRequest>(actor, &connection, &self.protocol.produce_versions(), topic_id)?;
         let request = self.me.produce(version, (tp, topic_id), &batch);
         let pending = connection.send_at(version, &request).await;
         let head_start_us_max = *actor.cluster.rng().pick(&[100, 5_000, 50_000]);
         clock::sleep(Duration::from_micros(actor.cluster.rng().below(head_start_us_max))).await;
+
         let aborted = self.end(actor, txn, false).await;
         if let Ok(pending) = pending {
             let _ = pending.answer(actor.cluster.deadline()).await;

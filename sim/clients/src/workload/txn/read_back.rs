@@ -34,6 +34,7 @@ pub async fn run(actor: &mut Actor) {
     if ids.is_empty() {
         return;
     }
+
     let mut caller = Caller::default();
     let deadline = clock::now() + ENDED_WITHIN;
     for id in ids {
@@ -42,6 +43,7 @@ pub async fn run(actor: &mut Actor) {
     for tp in plan.partitions_of(&TOPICS) {
         read(actor, tp, deadline).await;
     }
+
     let input = plan.partitions_of(&TOPICS[..1]);
     while offsets::fetch(actor, &mut caller, &input, true).await.is_none() {
         if clock::now() > deadline {

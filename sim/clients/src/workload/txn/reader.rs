@@ -172,6 +172,7 @@ impl Reader {
                 let hw = part.high_watermark;
                 let offsets = std::mem::replace(position, next)..next;
                 self.ends.insert(tp.clone(), (last_stable, hw));
+
                 let read = TxnEvent::Read { client, tp, offsets, records, last_base, last_stable, hw, span };
                 actor.record_txn(read);
                 let Some(bad) = bad else {

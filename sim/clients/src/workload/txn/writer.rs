@@ -78,6 +78,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
                 continue;
             }
         }
+
         let ending = Ending::draw(actor, &producer);
         let mut txn = producer.begin(actor, true);
         match transact(actor, (&mut producer, &plan), &mut txn, &partitions, ending).await {

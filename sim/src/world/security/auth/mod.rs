@@ -38,6 +38,7 @@ pub fn start(tape: &Tape, hosts: &Arc<Vec<BrokerHost>>, history: &History, tasks
     tasks.spawn("identity provider", async move {
         let _ = served.await;
     });
+
     let world =
         AccessEvent::World { allows_without_acl: plan.allows_without_acl, provider: plan.provider.clone() };
     let history = history.clone();
@@ -89,6 +90,7 @@ pub async fn admit_clients(plan: Option<Arc<Plan>>, hosts: &[BrokerHost]) {
         }
     };
     on_host(SETUP_HOSTS[0], 51, work).await;
+
     let newest = applied.newest();
     while hosts.iter().any(|host| host.is_broker() && host.is_running() && applied.of(host) < newest) {
         clock::sleep(POLL_INTERVAL).await;

@@ -70,6 +70,7 @@ impl Provider {
         let (mut reader, mut writer) = stream.split();
         let mut request = BytesMut::new();
         while !request.ends_with(b"\r\n\r\n") && reader.read_buf(&mut request).await? > 0 {}
+
         let keys = self.key_set();
         let now = self.history.since(self.history.now());
         let (status, body) = match rng.below(4) {

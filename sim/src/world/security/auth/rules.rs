@@ -70,6 +70,7 @@ impl State {
                 self.changed = index;
             }
         }
+
         let has_restarted = self.indexes.insert(host, index).is_some_and(|before| index < before);
         let is_known = |(at, known): &(u64, Rules)| known == rules && (*at >= self.changed || *at == index);
         let is_news = has_restarted || !self.recorded.get(&host).is_some_and(is_known);

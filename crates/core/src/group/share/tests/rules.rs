@@ -70,6 +70,7 @@ fn rejected_requests_change_nothing() {
     for member in ["a", "b", "c"] {
         rig.beat(member, 0, JOBS).unwrap();
     }
+
     let log = rig.log.clone();
     assert_eq!(error(rig.ask(heartbeat("d", 0, JOBS))), Some(ErrorCode::GroupMaxSizeReached));
     assert_eq!(error(rig.ask(heartbeat("d", 1, None))), Some(ErrorCode::UnknownMemberId));

@@ -80,6 +80,7 @@ fn members_that_join_at_once_are_answered_in_small_rounds() {
         world.run_job();
     }
     world.advance(Duration::ZERO);
+
     let mut rounds = Vec::new();
     while let Some(token) = world.pending.keys().next().copied() {
         let actions = world.end_append(token, Ok(()));
@@ -96,6 +97,7 @@ fn a_new_coordinator_completes_half_a_target_before_it_hands_out_partitions() {
     world.reload();
     let (partitions, is_complete) = target(&world);
     assert!(!is_complete && (1..PARTITIONS as usize).contains(&partitions));
+
     let first = |world: &World| world.coordinator.consumer_group("g").expect("the group").members().remove(0);
     assert!(!first(&world).target.is_empty());
     // The member joins again, and is answered before any job has run.

@@ -270,6 +270,7 @@ impl Run {
         for _ in 0..24 {
             self.round(Duration::from_secs(4));
         }
+
         // Only the leader of a classic group notices new partitions.
         for client in self.clients.values_mut() {
             client.sends_all |= client.is_classic;
@@ -280,6 +281,7 @@ impl Run {
         self.with(World::drain);
         assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
         assert_eq!(self.world.coordinator.uncommitted(), 0);
+
         let mut topics: Vec<_> = self.clients.values().next().map(|_| CLASSIC_TOPIC).into_iter().collect();
         topics.extend(
             self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"),

@@ -110,6 +110,7 @@ pub(in crate::group::tests) fn describe(world: &World, args: &Args) -> String {
             world.coordinator.validate_fetch(args.word(1), member, args.or("epoch", -1))
         );
     }
+
     let group = match world.coordinator.describe_consumer_group(args.word(1)) {
         Ok(group) => group,
         Err(refusal) => return format!("{}\n", refusal.message.unwrap_or_default()),

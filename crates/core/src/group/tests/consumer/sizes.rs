@@ -129,6 +129,7 @@ fn a_pattern_with_more_topics_than_a_batch_holds_keeps_those_that_it_has() {
     }
     send(&mut world, ConsumerHeartbeat { pattern: Some("x.*".into()), ..join("a") });
     drain(&mut world);
+
     let before = target(&world);
     assert_eq!(before.len(), 7);
     create(&mut world, 10);

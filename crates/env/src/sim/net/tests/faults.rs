@@ -74,6 +74,7 @@ fn a_killed_process_resets_its_connections_or_ends_them() {
                 Ok(()) => assert_eq!(got.len(), 10),
                 Err(kind) => assert_eq!(kind, ErrorKind::ConnectionReset),
             }
+
             // The host answers further data with a reset.
             let failed = loop {
                 match write(&mut aw, "hello?").await {
@@ -146,6 +147,7 @@ fn data_on_a_cut_link_arrives_after_healing() {
         write(&mut aw, "under way").await.unwrap();
         ctl.cut(ka, kb);
         write(&mut aw, ", held back").await.unwrap();
+
         let mut buf = BytesMut::new();
         assert!(timeout_at(now() + ms(30_000), br.read_buf(&mut buf)).await.is_err());
         // The other direction works.
@@ -191,6 +193,7 @@ fn a_sender_gives_up_after_a_long_cut() {
         assert_eq!(read_once(&mut ar).await, Err(ErrorKind::TimedOut));
         assert!((ms(5000)..ms(6100)).contains(&start.elapsed()));
         NetCtl::current().heal_all();
+
         // The other end does not notice until it sends.
         let mut buf = BytesMut::new();
         assert!(timeout_at(now() + ms(20_000), br.read_buf(&mut buf)).await.is_err());
@@ -245,6 +248,7 @@ fn a_lossy_link_never_lowers_the_networks_loss_and_healing_ends_both() {
         }
         NetCtl::current().configure(|config| config.reset_probability = 1.0);
         NetCtl::current().heal_all();
+
         let start = now();
         write(&mut aw, "x").await.unwrap();
         read_once(&mut br).await.unwrap();

@@ -162,6 +162,7 @@ fn ports_are_taken_given_and_freed() {
             assert!(free.local_addr().port() >= 32_768);
             drop(fixed);
             assert_eq!(connect(addr(kb)).await.err().unwrap().kind(), ErrorKind::ConnectionRefused);
+
             let local: SocketAddr = format!("127.0.0.1:{PORT}").parse().unwrap();
             let local_only = Listener::bind(local).await.unwrap();
             assert_eq!(connect(addr(kb)).await.err().unwrap().kind(), ErrorKind::ConnectionRefused);

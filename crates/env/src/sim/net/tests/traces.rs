@@ -52,6 +52,7 @@ async fn eventful() -> (u64, u64) {
             }
         });
     }
+
     let ctl = NetCtl::current();
     for round in 0..10 {
         sleep(ms(300)).await;
@@ -103,6 +104,7 @@ fn the_first_event_that_differs_can_be_captured() {
         })
     };
     assert!(run(0).is_empty());
+
     let captured = run(1);
     assert!(!captured.is_empty() && captured.len() <= 50);
     assert_eq!(captured, run(1));
