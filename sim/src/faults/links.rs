@@ -33,8 +33,12 @@ impl FaultInjector {
         let ways = |target: fn(u64, u64) -> Target, direction: Direction| {
             let mut targets = vec![];
             for peer in &peers {
-                targets.extend((direction != ToBroker).then_some(target(broker, *peer)));
-                targets.extend((direction != FromBroker).then_some(target(*peer, broker)));
+                if direction != ToBroker {
+                    targets.push(target(broker, *peer));
+                }
+                if direction != FromBroker {
+                    targets.push(target(*peer, broker));
+                }
             }
             targets
         };

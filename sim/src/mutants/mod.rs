@@ -203,7 +203,9 @@ fn prepare<'a>(
     };
     let mut searches = vec![];
     for &mutant in mutants {
-        searches.extend(args.first_seed.is_empty().then(|| search(mutant, 0)));
+        if args.first_seed.is_empty() {
+            searches.push(search(mutant, 0));
+        }
         searches.extend(args.first_seed.iter().map(|first| search(mutant, *first).counted_only()));
     }
 

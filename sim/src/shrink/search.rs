@@ -151,7 +151,9 @@ impl Search {
         let candidate = |number: usize| {
             let mut tape = tapes[number % tapes.len()].clone();
             let salt = (number / tapes.len()) as u64;
-            tape.reseeds.extend((salt > 0).then_some(Reseed { at_ms: 0, salt }));
+            if salt > 0 {
+                tape.reseeds.push(Reseed { at_ms: 0, salt });
+            }
             tape
         };
         let found = pool::first(self.jobs, tapes.len() * (1 + others as usize), |number| {

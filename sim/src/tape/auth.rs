@@ -32,7 +32,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     }
 
     // A broker that starts during an outage has no keys.
-    mechanisms.extend(provider.outages_ms.is_empty().then_some(Mechanism::Oauthbearer));
+    if provider.outages_ms.is_empty() {
+        mechanisms.push(Mechanism::Oauthbearer);
+    }
     // Older clients do not learn that their sessions end.
     let framings = &Framing::ALL[if session_ms > 0 { 2 } else { 0 }..];
     let entities: [&[&str]; 3] = [&["user"], &["client-id"], &["user", "client-id"]];

@@ -89,7 +89,9 @@ impl Shape {
         let mut changes = vec![];
         let mut at_ms = if self.is_old { levels::roll(rng, &mut tape.world, &mut changes) } else { 0 };
         let end = tape.world.phases.chaos_ms - CALM_MS;
-        changes.extend((self.is_old && rng.chance(RAISED)).then_some(Timed::new(at_ms, Fault::Upgrade)));
+        if self.is_old && rng.chance(RAISED) {
+            changes.push(Timed::new(at_ms, Fault::Upgrade));
+        }
         for fault in self.of_nodes(rng, &tape.world) {
             at_ms += tape.world.phases.scaled(rng.below(2 * NODES_EVERY_MS));
             changes.push(Timed::new(at_ms.min(end - 1), fault));
@@ -115,8 +117,12 @@ impl Shape {
             } else {
                 rng.chance(0.7)
             };
-            changes.extend(votes.then_some(Fault::Promote { broker }));
-            changes.extend(rng.chance(0.4).then(|| balance(rng)));
+            if votes {
+                changes.push(Fault::Promote { broker });
+            }
+            if rng.chance(0.4) {
+                changes.push(balance(rng));
+            }
             if rng.chance(CANCELLED) {
                 changes.push(Fault::Remove {
                     broker: former,
@@ -131,7 +137,9 @@ impl Shape {
             {
                 continue;
             }
-            changes.extend(rng.chance(0.3).then_some(Fault::Demote { broker: former }));
+            if rng.chance(0.3) {
+                changes.push(Fault::Demote { broker: former });
+            }
             if self.replaces_founders || rng.chance(0.85) {
                 changes.push(Fault::Remove { broker: former, is_dead: rng.chance(DEAD), cancel_after_ms: 0 });
                 staying.retain(|other| *other != former);

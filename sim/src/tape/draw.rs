@@ -28,7 +28,9 @@ impl Tape {
         let stream = |name: &str| Stream::detached(seed, name);
         let count = class.broker_count(seed);
         let mut features = features::draw(&stream("tape/features"), class, count);
-        features.extend(features::is_tiered(seed).then_some(Feature::Tiering));
+        if features::is_tiered(seed) {
+            features.push(Feature::Tiering);
+        }
         let changes = Shape::draw(&stream("tape/changing"), count, &features);
         // Nothing then excuses what a change of the cluster costs the clients.
         let has_faults = !stream("tape/quiet").chance(if features.contains(&Feature::Changes) {

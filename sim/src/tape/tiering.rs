@@ -85,7 +85,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
         if topic.name == TRIMMED_TOPIC || (is_suited && rng.chance(TIERED)) {
             topic.configs.insert("internal.segment.bytes".to_owned(), rng.range(6_000..24_000).to_string());
             // The operator may create that topic again, which only the checks of its share groups follow.
-            tiered.extend((topic.name != share_plan::TOPIC).then_some(index));
+            if topic.name != share_plan::TOPIC {
+                tiered.push(index);
+            }
             if is_later() {
                 later.push(topic.name.clone())
             } else {

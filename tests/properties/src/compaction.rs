@@ -25,8 +25,12 @@ fn rewrite(batch: &Batch) {
     let Ok(kept) = batch.retain(1, keeps) else { return };
     let mut expected = Vec::new();
     let mut found = Vec::new();
-    scan_keys(batch, 1, |record| expected.extend(keeps(record).then_some(*record)))
-        .expect("it was rewritten");
+    scan_keys(batch, 1, |record| {
+        if keeps(record) {
+            expected.push(*record);
+        }
+    })
+    .expect("it was rewritten");
     if let Some(kept) = kept {
         assert_eq!(BatchHeader::parse(&kept.bytes), Ok(kept.header));
         assert_eq!(kept.header.next_offset(), batch.header.next_offset(), "a batch keeps its offsets");

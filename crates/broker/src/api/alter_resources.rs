@@ -80,7 +80,9 @@ pub(super) async fn alter_resources(
             let kind = resource.kind;
             let mode_change = resource.mode_change();
             resource.into_edits(controller, config).map(|resource_edits| {
-                changes.extend((!validate_only).then(|| change(call, &resource_edits)));
+                if !validate_only {
+                    changes.push(change(call, &resource_edits));
+                }
                 edits.push(resource_edits);
                 (kind, mode_change)
             })

@@ -37,7 +37,9 @@ pub(super) async fn handle(
     let mut yielder = Yielder::default();
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
-        topics.extend((!denied.contains(&topic.name)).then(|| partitions_to_create(topic)));
+        if !denied.contains(&topic.name) {
+            topics.push(partitions_to_create(topic));
+        }
     }
 
     let change = |PartitionsToCreate { name, total, .. }: &PartitionsToCreate| {

@@ -57,8 +57,12 @@ pub(super) async fn handle(
     for topic in request.topics.iter().filter(|topic| !duplicates.contains(topic.name.as_str())) {
         yielder.tick().await;
         if !denied.contains(&topic.name) {
-            topics.extend(lacks_store(topic).is_none().then(|| creatable(topic)));
-            changes.extend((!request.validate_only).then(|| change(&call, topic)));
+            if lacks_store(topic).is_none() {
+                topics.push(creatable(topic));
+            }
+            if !request.validate_only {
+                changes.push(change(&call, topic));
+            }
         }
     }
 

@@ -168,7 +168,7 @@ proptest! {
         for (report, is_done) in reports.iter().zip(done) {
             now.push(if is_done { carried_out(&plan, report) } else { report.clone() });
             prop_assert_eq!(plan.is_done(&now[now.len() - 1]), is_done);
-            left.extend((!is_done).then_some(report.node));
+            if !is_done { left.insert(report.node); }
         }
 
         let again = Plan::new(&now, false).unwrap();

@@ -87,7 +87,9 @@ impl Acquisition {
     /// Appends offsets of the span with this index.
     fn add(&mut self, span: usize, offsets: Offsets, deliveries: i16, batch_size: usize) {
         let begins_span = self.spans.last() != Some(&span);
-        self.spans.extend(begins_span.then_some(span));
+        if begins_span {
+            self.spans.push(span);
+        }
         let goes_on = |(before, its): &&mut (Offsets, i16)| {
             before.end == offsets.start && *its == deliveries && !(begins_span && count(before) >= batch_size)
         };

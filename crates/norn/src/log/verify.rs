@@ -138,7 +138,9 @@ impl Report {
             ControlFlow::Continue(())
         });
         let end = scanned.await?;
-        problems.extend((unnamed > 0).then(|| format!("{name} has {unnamed} more corrupt ranges")));
+        if unnamed > 0 {
+            problems.push(format!("{name} has {unnamed} more corrupt ranges"));
+        }
 
         let state = if problems.is_empty() { "valid" } else { "corrupt" };
         self.logs.values(json!([name, log.start, end, batches, records, log.bytes(), state]));

@@ -22,8 +22,12 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     let mut facts = vec![format!("topics {}", options.topics)];
     let is_copying =
         status.topics.iter().any(|topic| matches!(topic.state, TopicState::New | TopicState::Copying));
-    facts.extend(is_copying.then(|| format!("offsets of {}", count(status.groups, "group"))));
-    facts.extend(options.acls.then(|| count(status.acls, "ACL")));
+    if is_copying {
+        facts.push(format!("offsets of {}", count(status.groups, "group")));
+    }
+    if options.acls {
+        facts.push(count(status.acls, "ACL"));
+    }
     facts.extend(options.rate.map(|rate| format!("at most {}/s", size(rate))));
 
     let head =

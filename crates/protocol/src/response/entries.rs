@@ -49,7 +49,9 @@ impl<T: Encodable + Default> Entries<T> {
         if self.last_part.capacity() - self.last_part.len() < len {
             let next = BytesMut::with_capacity(len.max(self.bytes.clamp(PART_BYTES_MIN, PART_BYTES_MAX)));
             let full = std::mem::replace(&mut self.last_part, next);
-            self.full_parts.extend((!full.is_empty()).then(|| full.freeze()));
+            if !full.is_empty() {
+                self.full_parts.push(full.freeze());
+            }
         }
         if let Err(error) = entry.encode(&mut self.last_part, self.version) {
             self.error.get_or_insert_with(|| error.to_string());

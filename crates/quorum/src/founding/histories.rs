@@ -144,19 +144,31 @@ impl World {
                 steps.push(Step::Start(node));
                 if self.faults.wipes > 0 && self.disks[&node].is_used {
                     steps.push(Step::Wipe(node));
-                    steps.extend(self.disks[&node].log.is_some().then_some(Step::LoseLog(node)));
-                    steps.extend(self.former.contains_key(&node).then_some(Step::Return(node)));
+                    if self.disks[&node].log.is_some() {
+                        steps.push(Step::LoseLog(node));
+                    }
+                    if self.former.contains_key(&node) {
+                        steps.push(Step::Return(node));
+                    }
                 }
                 continue;
             };
-            steps.extend((self.faults.crashes > 0).then_some(Step::Crash(node)));
+            if self.faults.crashes > 0 {
+                steps.push(Step::Crash(node));
+            }
             if process.start.is_some() {
-                steps.extend((!process.takes_part).then_some(Step::Write(node)));
+                if !process.takes_part {
+                    steps.push(Step::Write(node));
+                }
                 continue;
             }
             for other in NODES.filter(|other| *other != node) {
-                steps.extend(self.processes.contains_key(&other).then_some(Step::Ask(node, other)));
-                steps.extend(self.answers.contains_key(&(node, other)).then_some(Step::Deliver(node, other)));
+                if self.processes.contains_key(&other) {
+                    steps.push(Step::Ask(node, other));
+                }
+                if self.answers.contains_key(&(node, other)) {
+                    steps.push(Step::Deliver(node, other));
+                }
             }
         }
         steps

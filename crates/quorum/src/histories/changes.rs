@@ -119,7 +119,9 @@ impl World {
             }
             if let Change::End(node) = change {
                 let member = self.member(node as usize);
-                self.changes.ended.extend(members.has_ended(&member).then_some(member));
+                if members.has_ended(&member) {
+                    self.changes.ended.insert(member);
+                }
             }
             self.changes.made += 1;
         }

@@ -111,7 +111,9 @@ fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)>
             // An unanswered call without an effect explains nothing.
             if calls[*at].answer.map_or(next != state, |(answer, _)| *answer == expected) {
                 let step = (left.iter().copied().filter(|other| other != at).collect::<Vec<_>>(), next);
-                stack.extend(visited.insert(step.clone()).then_some(step));
+                if visited.insert(step.clone()) {
+                    stack.push(step);
+                }
             }
         }
         furthest = furthest.max(Some((done, first, state)));
@@ -131,7 +133,9 @@ mod tests {
         let mut events = vec![];
         for (call, (sent, op, done, answer)) in (0..).zip([&[(0, Create, 1, Done)], calls].concat()) {
             events.push(Event::TopicOpSent { call, topic: "t".into(), op, broker: 0, at: secs(sent) });
-            events.extend((done > 0).then(|| Event::TopicOpDone { call, answer, at: secs(done) }));
+            if done > 0 {
+                events.push(Event::TopicOpDone { call, answer, at: secs(done) });
+            }
         }
         check(&Log::of(&events), &ctx())
     }

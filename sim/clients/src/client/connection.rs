@@ -353,7 +353,9 @@ fn note_errors(
     for error in errors {
         let mut routes: Vec<_> =
             needs::of_error(response, error).into_iter().map(|it| needs::narrowed(route, it)).collect();
-        routes.extend(routes.is_empty().then(|| route.clone()));
+        if routes.is_empty() {
+            routes.push(route.clone());
+        }
         for route in routes {
             let what = name(key, version);
             who.history.record(Event::Errored { client: who.client, what, error, span, route });

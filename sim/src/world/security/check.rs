@@ -27,8 +27,12 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
     let mut visitors = vec![];
     for host in nodes {
         let visitor = |at_peer_port| Visitor { keys: keys.clone(), host: host.clone(), at_peer_port };
-        visitors.extend(host.is_broker().then(|| visitor(false)));
-        visitors.extend(is_cluster.then(|| visitor(true)));
+        if host.is_broker() {
+            visitors.push(visitor(false));
+        }
+        if is_cluster {
+            visitors.push(visitor(true));
+        }
     }
 
     let mut stalls = Tasks::new();

@@ -161,7 +161,9 @@ impl Drill {
 fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> Option<i64> {
     let mut next = None;
     for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
-        batches.extend((!header.is_empty()).then(|| (header.base_offset.0, bytes.slice_ref(batch))));
+        if !header.is_empty() {
+            batches.insert(header.base_offset.0, bytes.slice_ref(batch));
+        }
         next = Some(header.next_offset().0);
     }
     next

@@ -130,7 +130,9 @@ impl<'a> TierReader<'a> {
             } else {
                 empty_batch(last.last_offset(), last.next_offset(), last.leader_epoch).bytes
             };
-            self.parts.extend(self.space.admits(0, empty.len() as u64).then_some(Part::Bytes(empty)));
+            if self.space.admits(0, empty.len() as u64) {
+                self.parts.push(Part::Bytes(empty));
+            }
         }
         let aborted = self.aborted.into_iter().map(|(first, producer)| (producer, first)).collect();
         Ok(Tiered::Batches { parts: self.parts, aborted })

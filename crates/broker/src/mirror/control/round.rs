@@ -190,7 +190,9 @@ impl Round<'_> {
         for broker in &self.view.brokers {
             let mut names = vec![];
             for (name, change) in changes.iter() {
-                names.extend(matches!(change, TopicChange::Configure { .. }).then(|| name.clone()));
+                if matches!(change, TopicChange::Configure { .. }) {
+                    names.push(name.clone());
+                }
             }
             let said = self.reader.configs(Some(*broker), &names, self.findings).await;
             let said: BTreeMap<String, ConfigMap> =
@@ -259,7 +261,9 @@ impl Round<'_> {
         topics.retain(|(topic, origin)| origin.halt().is_none() && original(&view.topics, topic).is_some());
         let mut names: Vec<_> = topics.iter().map(|(topic, _)| topic.name.to_string()).collect();
         // A broker lists only the groups that it coordinates. So all are listed only if each of their partitions is led.
-        names.extend((has_groups && self.order.is_some()).then(|| OFFSETS_TOPIC.to_owned()));
+        if has_groups && self.order.is_some() {
+            names.push(OFFSETS_TOPIC.to_owned());
+        }
 
         let mut all_ends = self.reader.ends(view, &names, self.findings).await;
         if all_ends.get(OFFSETS_TOPIC).is_some_and(|ends| ends.contains(&None)) {

@@ -263,7 +263,9 @@ impl ConsumerGroup {
         } else if old.is_none_or(|old| *old.metadata != metadata) {
             records.push(ConsumerRecord::Member(id.clone(), Some(Arc::new(metadata))));
         }
-        records.extend(needs_target.then(|| head.next_epoch()));
+        if needs_target {
+            records.push(head.next_epoch());
+        }
 
         let records = Record::of_consumer_group(&self.id, records);
         if !records.is_empty() {

@@ -135,7 +135,9 @@ impl Session {
         name: &'static str,
         value: Option<&str>,
     ) -> Result<(), Stop> {
-        self.changed.extend((resource == CLUSTER).then_some(name));
+        if resource == CLUSTER {
+            self.changed.push(name);
+        }
         self.expect(None, (1, requests::set(resource, name, value)), |r| r.responses[0].error_code).await?;
         clock::sleep(KNOWN_WITHIN).await;
         Ok(())

@@ -180,7 +180,9 @@ impl Run {
             return;
         }
         let slot = self.slot(Some(client));
-        self.lost.extend(is_response_lost.then_some(slot));
+        if is_response_lost {
+            self.lost.insert(slot);
+        }
         let event = self.clients.get_mut(&client).expect("checked above").request(slot);
         self.step(event);
     }
@@ -283,9 +285,9 @@ impl Run {
         assert_eq!(self.world.coordinator.uncommitted(), 0);
 
         let mut topics: Vec<_> = self.clients.values().next().map(|_| CLASSIC_TOPIC).into_iter().collect();
-        topics.extend(
-            self.clients.values().any(|client| client.has_pattern && !client.is_classic).then_some("b"),
-        );
+        if self.clients.values().any(|client| client.has_pattern && !client.is_classic) {
+            topics.push("b");
+        }
         let shapes = topics.into_iter().filter_map(|name| self.world.topics.partitions_of(name));
         let expected: Partitions = shapes
             .flat_map(|(id, count)| (0..count as i32).map(move |index| (id, PartitionIndex(index))))
