@@ -18,7 +18,7 @@ struct Allocator {
 impl Allocator {
     #[inline(always)]
     fn chosen(&self) -> &dyn GlobalAlloc {
-        if self.is_randomised.get_or_init(crate::run::aslr) {
+        if *self.is_randomised.get_or_init(crate::run::aslr) {
             &System
         } else {
             &MiMalloc

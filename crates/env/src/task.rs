@@ -154,7 +154,7 @@ impl<T: Send + 'static> Tasks<T> {
 
     /// Aborts all tasks. Each can still be joined, as [`Stopped`] or with its result.
     pub fn abort_all(&mut self) {
-        for member in self.0.iter() {
+        for member in &self.0 {
             member.0.abort();
         }
     }

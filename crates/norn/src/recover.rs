@@ -101,7 +101,7 @@ async fn plan_and_carry_out(
 ) -> Result<String, RecoveryError> {
     let node = survivor.report().node;
     for report in reports.iter().filter(|report| report.node != node).chain([survivor.report()]) {
-        for problem in report.problems.iter() {
+        for problem in &report.problems {
             cli::print(&format!("warning: node {}: {problem}\n", report.node));
         }
     }

@@ -136,8 +136,7 @@ async fn delete(
         .await?
         .into_iter()
         .map(|(_, mechanism, _)| mechanism);
-    let mechanisms: Vec<_> =
-        found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)).into_iter().collect();
+    let mechanisms: Vec<_> = found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)).collect();
     if mechanisms.is_empty() {
         let lack =
             only.map_or("does not exist".to_owned(), |only| format!("has no credential for {}", only.name()));

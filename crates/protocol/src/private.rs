@@ -49,7 +49,7 @@ fn framed(parts: &[&[u8]]) -> Bytes {
     let len: usize = parts.iter().map(|part| part.len()).sum();
     let mut frame = BytesMut::with_capacity(4 + len);
     frame.put_i32(i32::try_from(len).expect("the bound of the metadata keeps a message far smaller"));
-    for part in parts.iter() {
+    for part in parts {
         frame.put_slice(part);
     }
     frame.freeze()

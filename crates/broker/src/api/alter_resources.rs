@@ -121,7 +121,7 @@ fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Chan
     let mut change = Change::new(&call.client, format_args!("{verb} the settings of {target}"));
     match wanted {
         Wanted::Exactly(all) => {
-            for (name, value) in all.iter() {
+            for (name, value) in all {
                 change.add_setting("set", name, value.as_deref());
             }
         }

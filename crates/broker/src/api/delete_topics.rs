@@ -152,7 +152,7 @@ fn validate(
     id_of: impl Fn(&str) -> Option<TopicId>,
 ) -> (Vec<TopicKey>, Vec<DeletableTopicResult>) {
     let mut counts: BTreeMap<&TopicKey, usize> = BTreeMap::new();
-    for key in keys.iter() {
+    for key in &keys {
         *counts.entry(key).or_default() += 1;
     }
 

@@ -292,7 +292,7 @@ impl GroupQuery {
                         continue;
                     }
                 } else if let Err(error) = access.check(Operation::Describe, resource).await {
-                    for it in topic.partitions.iter_mut() {
+                    for it in &mut topic.partitions {
                         *it = no_offset(it.partition, Some(error));
                     }
                 }

@@ -46,7 +46,7 @@ fn change(client: &Arc<Client>, asked: &Restore) -> Change {
     if asked.takes_over {
         change.add("take over its objects");
     }
-    for (name, value) in asked.configs.iter() {
+    for (name, value) in &asked.configs {
         change.add_setting("set", name, Some(value));
     }
     change

@@ -137,7 +137,7 @@ impl Repeats for m::AlterPartitionReassignmentsRequest {
             |first, later| first.partitions.extend(later.partitions),
         );
         // Different moves of a partition are carried out in order.
-        for topic in self.topics.iter_mut() {
+        for topic in &mut self.topics {
             topic.partitions.dedup();
         }
     }

@@ -14,7 +14,7 @@ pub fn encode_subscription(topics: &BTreeSet<String>) -> Bytes {
     let mut out = BytesMut::new();
     out.put_i16(VERSION);
     out.put_i32(topics.len() as i32);
-    for topic in topics.iter() {
+    for topic in topics {
         put_name(&mut out, topic);
     }
     out.put_i32(NO_USER_DATA);

@@ -156,7 +156,7 @@ impl QuorumStart<'_> {
             .await?;
 
         let current = self.run(&mut Some(port), dirs).await?;
-        for peers in current.peers.iter() {
+        for peers in &current.peers {
             peers.context.repairs.count_replaced_log();
         }
         Ok(current)

@@ -112,7 +112,7 @@ async fn read_logs(
     image: &Image,
     problems: &mut Vec<String>,
 ) -> Vec<FoundLog> {
-    let all: Vec<_> = dirs_of_logs.into_iter().collect();
+    let all: Vec<_> = dirs_of_logs.iter().collect();
     let mut logs = vec![];
     for some in all.chunks(OPEN_LOGS_MAX) {
         let reads: Vec<_> = some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)).collect();

@@ -264,7 +264,7 @@ impl Joining {
             }
         }
         if is_accepted {
-            for members in members.iter() {
+            for members in &members {
                 self.context.with_addresses(|known| known.learn(members));
             }
             self.context.admit(&hello, None);

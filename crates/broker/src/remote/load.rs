@@ -171,7 +171,6 @@ impl Load {
         let check = move || {
             let all = pieces.into_iter().zip(parts).zip(charges);
             all.map(|(((key, piece), part), charge)| (key, checked(&name, piece, &part, charge)))
-                .into_iter()
                 .collect::<Vec<_>>()
         };
         let entries =

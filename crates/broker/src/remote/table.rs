@@ -201,11 +201,7 @@ impl<V: Clone> Table<V> {
         let earliest = Source { epoch: LeaderEpoch(i32::MIN), generation: 0, ..source };
         let earlier = self.entries.range(lowest(earliest)..lowest(source));
         // A search that began before the change still waits for its load.
-        for key in earlier
-            .filter(|(_, entry)| entry.rank.is_some())
-            .map(|(key, _)| *key)
-            .into_iter()
-            .collect::<Vec<_>>()
+        for key in earlier.filter(|(_, entry)| entry.rank.is_some()).map(|(key, _)| *key).collect::<Vec<_>>()
         {
             self.remove(key);
         }

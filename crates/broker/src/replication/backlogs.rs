@@ -114,7 +114,7 @@ impl Backlogs {
         let outdated = appends.filter(|append| {
             epoch_of(append.partition).is_none_or(|epoch| epoch > append.message.id.leader_epoch)
         });
-        for partition in outdated.map(|append| append.partition).into_iter().collect::<Vec<_>>() {
+        for partition in outdated.map(|append| append.partition).collect::<Vec<_>>() {
             self.remove(partition);
         }
     }

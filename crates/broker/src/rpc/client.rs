@@ -87,7 +87,7 @@ impl Clients {
             // An error that the other node has sent has no source.
             Err(status) if earlier.is_some() && status.source().is_some() => {
                 debug!(%node, "a call is repeated on a new connection: {status}");
-                for broken in earlier.iter() {
+                for broken in &earlier {
                     self.forget(node, broken);
                 }
                 self.attempt(to, request, deadline).await

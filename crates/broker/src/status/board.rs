@@ -125,7 +125,7 @@ impl Board {
     pub fn stuck_by_node(&self) -> BTreeMap<NodeId, Partitions> {
         let mut by_node: BTreeMap<NodeId, Partitions> = BTreeMap::new();
         for (log, followers) in self.stuck().iter() {
-            for node in followers.iter() {
+            for node in followers {
                 by_node.entry(*node).or_default().add(log);
             }
         }

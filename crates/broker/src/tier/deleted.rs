@@ -53,7 +53,7 @@ impl Purger {
             return Ok(());
         }
 
-        let deleted: BTreeSet<_> = self.context.controller.image().deleted_tiers().into_iter().collect();
+        let deleted: BTreeSet<_> = self.context.controller.image().deleted_tiers().collect();
         self.emptied.retain(|topic, _| deleted.contains(topic));
         let mut result = Ok(());
         for topic in deleted {
@@ -94,7 +94,7 @@ impl Purger {
         let store = &self.context.store;
         let folders = store.objects.folders(&cluster_folder(&context.cluster), store.deadline()).await?;
         let image = context.controller.current_image(store.deadline()).await?;
-        let deleted: BTreeSet<_> = image.deleted_tiers().into_iter().collect();
+        let deleted: BTreeSet<_> = image.deleted_tiers().collect();
         let mut unknown = Partitions::default();
         for folder in folders {
             let Some(id) = parse_uuid(&folder).map(TopicId) else { continue };
@@ -132,8 +132,7 @@ impl Purger {
         let context = &*self.context;
         let store = &self.context.store;
         let mut count = 0;
-        let tiered: Vec<_> =
-            image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id).into_iter().collect();
+        let tiered: Vec<_> = image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id).collect();
         for id in tiered {
             let folders =
                 store.objects.folders(&topic_folder(&context.cluster, id), store.deadline()).await?;

@@ -183,10 +183,8 @@ async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<
     }
 
     let all = view.aborted.overlapping(first, corrupt).chain(open.values());
-    let by_marker: BTreeMap<_, _> = all
-        .map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it }))
-        .into_iter()
-        .collect();
+    let by_marker: BTreeMap<_, _> =
+        all.map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it })).collect();
     let mut aborted = Aborted::default();
     for transaction in by_marker.into_values() {
         aborted.add(transaction);

@@ -77,7 +77,7 @@ impl Supervisor {
                     self.reconcile(topic, index);
                 }
             } else {
-                for index in changed.partitions.iter() {
+                for index in &changed.partitions {
                     self.reconcile(topic, *index);
                 }
             }

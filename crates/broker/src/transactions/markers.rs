@@ -127,7 +127,7 @@ impl Delivery<'_> {
 
     fn log_overdue(&self, id: &str) {
         let mut partitions = Partitions::default();
-        for (topic, index) in self.left.iter() {
+        for (topic, index) in &self.left {
             partitions.add(format_args!("{topic}-{index}"));
         }
         warn!(

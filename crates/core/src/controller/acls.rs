@@ -52,7 +52,7 @@ pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
     // A mirror's copy becomes a local ACL, which stays when the source removes it.
     let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
     let mut records: Vec<_> =
-        copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })).into_iter().collect();
+        copies.map(|acl| Record::Mirror(MirrorRecord::Acl { acl, mirror: None })).collect();
     let new: BTreeSet<Acl> = acls.into_iter().filter(|acl| !image.acls().contains(acl)).collect();
     let present = image.acls().len();
     let added = new.len();

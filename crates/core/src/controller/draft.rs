@@ -36,7 +36,7 @@ impl<'a> Draft<'a> {
         if before == 0 && !records.is_empty() {
             self.last = Batch::begin();
         }
-        for record in records.iter() {
+        for record in records {
             put_record(record, &mut self.last);
         }
         if self.last.len() > BATCH_BYTES_MAX {
@@ -65,7 +65,7 @@ impl<'a> Draft<'a> {
     pub fn write_splitting_before(&mut self, records: &[Record]) {
         let Some((first, rest)) = records.split_first() else { return };
         self.write_splitting(first);
-        for record in rest.iter() {
+        for record in rest {
             self.write_last(record);
         }
     }

@@ -181,7 +181,7 @@ impl Leadership {
         }
         self.write(
             |draft| {
-                for records in changes.iter() {
+                for records in &changes {
                     draft.write_splitting_before(records);
                 }
             },

@@ -264,9 +264,9 @@ fn replace_acls(
     let is_grant = |acl: &Acl| acl.permission == Permission::Allow;
     // Denials come first and go last, so that no batch in between allows what neither set does.
     let added = added.into_iter().filter(|acl| !image.acls().contains(acl));
-    let added: BTreeSet<_> = added.map(|acl| (is_grant(&acl), acl)).into_iter().collect();
+    let added: BTreeSet<_> = added.map(|acl| (is_grant(&acl), acl)).collect();
     let removed = removed.into_iter().filter(|acl| image.mirror_of_acl(acl) == Some(mirror));
-    let removed: BTreeSet<_> = removed.map(|acl| (!is_grant(&acl), acl)).into_iter().collect();
+    let removed: BTreeSet<_> = removed.map(|acl| (!is_grant(&acl), acl)).collect();
     let present = image.acls().len() - removed.len();
     if present + added.len() > ACLS_MAX {
         return Err(AclError::TooMany { present, added: added.len() }.into());

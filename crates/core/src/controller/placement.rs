@@ -119,7 +119,7 @@ impl Placement {
         // First followers move last, since their turns spread the leaderships of a broker that fails.
         for fixed in [2, 1] {
             let mut visited = BTreeSet::new();
-            for node in self.active().map(|(node, _)| node).into_iter().collect::<Vec<_>>() {
+            for node in self.active().map(|(node, _)| node).collect::<Vec<_>>() {
                 while self.brokers[&node].of_topic.all > share && !visited.contains(&node) {
                     if self.pass_on(node, assigned, (share, fixed), &mut visited) {
                         visited.clear();

@@ -112,10 +112,10 @@ impl Response {
         if fields.encoded_len() > OUTCOME_BYTES_MAX {
             if let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind {
                 for item in &mut items.items {
-                    for failure in item.failure.iter_mut() {
+                    for failure in &mut item.failure {
                         failure.message.clear();
                     }
-                    for topic in item.topic.iter_mut() {
+                    for topic in &mut item.topic {
                         topic.configs.clear();
                     }
                 }

@@ -113,7 +113,7 @@ impl Sessions {
             Some(session) => {
                 session.unheard_ticks = 0;
                 session.silent_ticks = 0;
-                for suspicion in session.suspicion.iter_mut() {
+                for suspicion in &mut session.suspicion {
                     suspicion.is_heard = true;
                 }
             }

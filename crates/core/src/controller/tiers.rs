@@ -76,7 +76,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::Purged(topic), _) => vec![Record::DeletedTier { topic, is_purged: true }],
         _ => vec![],
     };
-    for record in records.iter() {
+    for record in &records {
         draft.write_splitting(record);
     }
     Ok(Response::Done)

@@ -387,8 +387,7 @@ pub(super) fn grow(
     check_capacity(image, capacity, &assignments)?;
 
     let mut placed = placement.clone();
-    let mut records: Vec<_> =
-        new_partitions(image, topic.id, first, &assignments, &mut placed).into_iter().collect();
+    let mut records: Vec<_> = new_partitions(image, topic.id, first, &assignments, &mut placed).collect();
     records.extend(tiers::growth(image, topic, asked.total));
     draft.write(&records)?;
     *placement = placed;

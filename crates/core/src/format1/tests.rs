@@ -98,11 +98,8 @@ fn commands_that_were_rejected_have_no_effect() {
         set(1, "outdated", Some("first")),
         set(2, "of no topic", None),
     ]);
-    let topics: Vec<_> = image
-        .topics()
-        .map(|topic| (topic.id, topic.partition_count(), &*topic.configs["name"]))
-        .into_iter()
-        .collect();
+    let topics: Vec<_> =
+        image.topics().map(|topic| (topic.id, topic.partition_count(), &*topic.configs["name"])).collect();
     assert_eq!(topics, [(TopicId(Uuid::from_u128(1)), 2, "second")]);
 }
 
@@ -113,7 +110,7 @@ fn a_repeated_request_and_one_of_an_earlier_incarnation_have_no_effect() {
     let kept = request(BROKER_EPOCH, 3, &create("kept", 2, 1));
     let late = request(BROKER_EPOCH, 4, &create("late", 3, 1));
     let image = image(&[created.clone(), deleted, created, kept, register(2), late]);
-    assert_eq!(image.topics().map(|topic| &*topic.name).into_iter().collect::<Vec<_>>(), ["kept"]);
+    assert_eq!(image.topics().map(|topic| &*topic.name).collect::<Vec<_>>(), ["kept"]);
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl PendingOffsets {
             let Some(at) = of_key.iter().position(|pending| pending.producer == producer) else { continue };
             let ended = of_key.remove(at);
             if is_commit {
-                for earlier in of_key[..at].iter_mut() {
+                for earlier in &mut of_key[..at] {
                     earlier.is_replaced = true;
                 }
             }

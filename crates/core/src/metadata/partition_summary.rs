@@ -87,7 +87,7 @@ impl PartitionSummary {
                 }
                 None => {}
             }
-            for id in partition.directories.iter() {
+            for id in &partition.directories {
                 *directories.entry(*id).or_default() += by;
             }
             for (position, node) in partition.replicas.iter().enumerate() {

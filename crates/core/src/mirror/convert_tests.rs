@@ -64,7 +64,7 @@ impl Source {
     /// As Kafka does, it sends one whole batch and ends within a later one.
     fn fetch(&self, offset: Offset, bytes: usize) -> Fetched {
         let rest = self.batches.iter().filter(|batch| batch.header.next_offset() > offset);
-        let rest: Vec<_> = rest.map(|batch| batch.bytes.clone()).into_iter().collect();
+        let rest: Vec<_> = rest.map(|batch| batch.bytes.clone()).collect();
         let mut records = rest.concat();
         records.truncate(bytes.max(rest[0].len()));
         let aborted = self.aborted.iter().filter(|(.., marker)| *marker >= offset);
@@ -184,10 +184,7 @@ fn the_logs_of_kafka_give_the_records_that_its_consumers_read() {
         for bytes in [0, 300, usize::MAX] {
             let copied = source.copy(Offset::ZERO, bytes).into_iter();
             assert_eq!(
-                copied
-                    .map(|it| (it.offset, it.timestamp, text(it.key), text(it.value)))
-                    .into_iter()
-                    .collect::<Vec<_>>(),
+                copied.map(|it| (it.offset, it.timestamp, text(it.key), text(it.value))).collect::<Vec<_>>(),
                 records
             );
         }

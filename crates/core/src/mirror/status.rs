@@ -33,7 +33,7 @@ pub struct Report {
 /// The first few of the lines, and the number of the others.
 pub fn shortened(lines: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut lines = lines.into_iter();
-    let mut first: Vec<_> = lines.by_ref().take(LINES_MAX).map(|line| one_line(&line)).into_iter().collect();
+    let mut first: Vec<_> = lines.by_ref().take(LINES_MAX).map(|line| one_line(&line)).collect();
     first.extend(Some(lines.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
     first
 }

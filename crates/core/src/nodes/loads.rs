@@ -64,7 +64,7 @@ impl<'a> Loads<'a> {
         };
         let brokers = layout.hosts.iter().map(|(node, host)| (*node, load(host))).collect();
         let mut loads = Loads { brokers, of_topics: BTreeMap::new() };
-        for partition in layout.partitions.iter() {
+        for partition in &layout.partitions {
             loads.count(partition, 1);
         }
         loads

@@ -50,7 +50,7 @@ impl Transactions {
     fn compare_with_replay(&self, replayed: &Transactions, from: Offset) -> Result<(), String> {
         let open = |all: &Transactions| {
             let open = all.open.iter().filter(|(_, open)| open.last >= from);
-            open.map(|(id, open)| ((*id, open.last), open.first)).into_iter().collect::<BTreeMap<_, _>>()
+            open.map(|(id, open)| ((*id, open.last), open.first)).collect::<BTreeMap<_, _>>()
         };
         let aborted = |all: &Transactions| {
             all.aborted.iter().map(|it| ((it.producer_id, it.marker), it.first)).collect::<BTreeMap<_, _>>()

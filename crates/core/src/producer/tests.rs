@@ -44,12 +44,12 @@ fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and
     let batches =
         [batch(1, 0, 0, 1), batch(2, 0, 0, 1), batch(2, 0, 1, 1), batch(3, 0, 0, 1), batch(3, 1, 0, 1)];
     let mut leader = ProducerTable::new();
-    for header in batches.iter() {
+    for header in &batches {
         append(&mut leader, *header, NOW);
     }
     for start in 0..=batches.len() {
         let mut late = ProducerTable::decode(&leader.before(Offset(start as i64)).encode()).unwrap();
-        for header in batches[start..].iter() {
+        for header in &batches[start..] {
             append(&mut late, *header, NOW);
         }
         assert_eq!(late, leader, "from {start}");
@@ -160,7 +160,7 @@ fn restored_batches_are_known_as_if_they_had_never_been_corrupt() {
     let log: Vec<BatchHeader> = (0..7).map(|n| at(n * 2, batch(1, 3, n as i32 * 2, 2))).collect();
     let log: Vec<BatchHeader> = log.into_iter().chain([at(14, batch(2, 0, 0, 2))]).collect();
     let mut whole = ProducerTable::new();
-    for header in log.iter() {
+    for header in &log {
         whole.visit(header, NOW);
     }
     for corrupt in 0u32..1 << log.len() {
@@ -312,7 +312,7 @@ fn rebuild(snapshots: &[(Offset, bytes::Bytes)], model: &Model) -> ProducerTable
         Some((_, bytes)) => ProducerTable::decode(bytes).unwrap(),
         None => ProducerTable::new(),
     };
-    for kept in model.log.iter() {
+    for kept in &model.log {
         table.visit(kept, NOW);
     }
     table

@@ -203,10 +203,7 @@ fn a_corrupt_marker_leaves_its_transaction_in_doubt_and_not_the_next() {
     end(&mut table, marker(1, 0, false));
     let table = ProducerTable::decode(&table.encode()).unwrap();
     let transactions = table.transactions();
-    assert_eq!(
-        transactions.in_doubt().into_iter().collect::<Vec<_>>(),
-        [Unread { from: Offset(0), at: Offset(1) }]
-    );
+    assert_eq!(transactions.in_doubt().collect::<Vec<_>>(), [Unread { from: Offset(0), at: Offset(1) }]);
     assert_eq!(
         [0, 2].map(|at| transactions.aborted().by_producer().contains(ProducerId(1), Offset(at))),
         [false, true]

@@ -84,7 +84,7 @@ impl QuotaChange {
 
     /// The entity's quotas afterwards.
     pub fn applied_to(&self, mut rates: Rates) -> Rates {
-        for (kind, rate) in self.edits.iter() {
+        for (kind, rate) in &self.edits {
             rates.set(*kind, *rate);
         }
         rates

@@ -119,7 +119,6 @@ impl Plan {
         let ends = |report: &Report| {
             let kept = report.logs.iter().filter(|log| !strays.contains(&(log.topic_id, log.partition)));
             kept.map(|log| (log.topic_id, log.partition, log.end.map(|end| (end.epoch, end.offset))))
-                .into_iter()
                 .collect::<Vec<_>>()
         };
         let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));

@@ -118,7 +118,7 @@ fn a_group_coordinator_differs_from_a_log_with_other_groups_or_offsets() {
     let share = |epoch| group::Record::Share { group: group(), record: ShareRecord::Epoch(Some((epoch, 0))) };
     let records = [offset(1), offset(2), classic(1, "a"), classic(1, "b"), classic(2, "a")];
     let records = records.into_iter().chain([consumer(5), consumer(6), share(5), share(6)]);
-    let mut logs: Vec<_> = records.map(|record| vec![logged(None, record.encode())]).into_iter().collect();
+    let mut logs: Vec<_> = records.map(|record| vec![logged(None, record.encode())]).collect();
     logs.extend([vec![], vec![logged(Some(1), offset(1).encode())]]);
     assert_distinct(&logs, |log, now| {
         let mut loader = group::Loader::new(group::GroupConfig::default());

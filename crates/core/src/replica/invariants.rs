@@ -29,7 +29,7 @@ impl Replica {
             assert!(!actions.iter().any(follows), "a leader's log changes only by its own records");
             self.assert_leader(epoch, led_in);
         }
-        for action in actions.iter() {
+        for action in actions {
             self.assert_message(action);
         }
     }

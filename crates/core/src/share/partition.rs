@@ -270,9 +270,7 @@ impl SharePartition {
                 locked.insert(offsets.clone(), Lock { holder: claim.holder, deliveries, is_last, until });
                 acquisition.add(index, offsets, deliveries, claim.batch_size);
             };
-            for (offsets, earlier) in
-                self.available.within(span.offsets.clone()).into_iter().collect::<Vec<_>>()
-            {
+            for (offsets, earlier) in self.available.within(span.offsets.clone()).collect::<Vec<_>>() {
                 let holds_locks = || self.locked.iter().any(|(_, lock)| lock.holder == claim.holder);
                 let Some(offsets) = handout.admit(offsets, earlier, holds_locks) else { break 'spans };
                 self.available.take(offsets.clone());

@@ -56,7 +56,7 @@ impl Loader {
     /// Passes records that cannot be read. They may have the start offset that a leader has chosen for any state so far, and a second
     /// choice by `share.auto.offset.reset` could skip records.
     pub fn skip_lost_records(&mut self) {
-        for key in std::mem::take(&mut self.undecided).iter() {
+        for key in &std::mem::take(&mut self.undecided) {
             self.table.default_to_zero(key);
         }
         self.has_lost_records = true;

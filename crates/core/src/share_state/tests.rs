@@ -180,11 +180,11 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
         (&None, &undecided, None),
     ] {
         let mut loader = Loader::default();
-        for record in before.iter() {
+        for record in before {
             loader.apply(record.clone());
         }
         loader.skip_lost_records();
-        for record in after.iter() {
+        for record in after {
             loader.apply(record.clone());
         }
         rig.core = loader.finish_loading(rig.now);

@@ -135,10 +135,10 @@ impl Manifest {
     pub fn moved_to(&self, prefix: Prefix, is_owned: bool) -> Manifest {
         let mut moved = Manifest { prefix, ..self.clone() };
         moved.origins.insert(0, Origin { prefix: self.prefix.clone(), is_owned });
-        for origin in moved.origins.iter_mut() {
+        for origin in &mut moved.origins {
             origin.is_owned &= is_owned;
         }
-        for object in moved.objects.iter_mut() {
+        for object in &mut moved.objects {
             object.origin += 1;
         }
         moved

@@ -164,7 +164,7 @@ impl Entry {
         match result {
             Ok(first) => self.commit(*change, first, ctx),
             Err(error) => {
-                for (slot, _) in change.replies.iter() {
+                for (slot, _) in &change.replies {
                     ctx.reply(*slot, Err(of_append(error)));
                 }
                 // The request that waits for this abort would order it again at once.

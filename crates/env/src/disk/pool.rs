@@ -105,7 +105,7 @@ impl Pool {
     }
 
     pub(super) fn set_threads(&self, threads: DiskThreads) {
-        for queue in self.lanes.iter() {
+        for queue in &self.lanes {
             queue.lock().limits = threads;
         }
     }

@@ -307,7 +307,7 @@ impl Backend {
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
         let request = Request::begin_change(&self.url).await?;
-        for name in names.iter() {
+        for name in names {
             request.store.queue(request.due, name, None);
         }
         request.answer(|_| ()).await

@@ -37,7 +37,7 @@ impl Event {
     /// Folds the event into the hash. The first word gives the number of the following ones.
     fn fold_into(&self, lanes: &mut Lanes) {
         let mut fold = |words: &[u64]| {
-            for word in words.iter() {
+            for word in words {
                 lanes.fold(*word);
             }
         };
@@ -256,7 +256,7 @@ mod tests {
 
     fn hash(events: &[Event]) -> u64 {
         let trace = Trace::detached();
-        for e in events.iter() {
+        for e in events {
             trace.fold(e.clone());
         }
         trace.hash().hash

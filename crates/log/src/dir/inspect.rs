@@ -30,7 +30,7 @@ pub fn recorded_recovery_points(files: &[(&str, Bytes)]) -> Vec<(String, Recover
         Some(marker) => marker.closed.into_iter().chain(marker.unopened).collect(),
         None => {
             let mut found: Vec<(u64, JournalFrame)> = Vec::new();
-            for (_, bytes) in files.iter() {
+            for (_, bytes) in files {
                 read_ring_file(bytes, &mut found);
             }
             found.sort_by_key(|(sequence, _)| *sequence);
@@ -111,7 +111,7 @@ mod tests {
             let entry = Entry { log: "t-0".into(), change: Change::Flushed(point(position)) };
             let pieces = encode_group_commit(&[entry]);
             let mut bytes = frames::header(sequence, &pieces).to_vec();
-            for piece in pieces.iter() {
+            for piece in &pieces {
                 bytes.extend_from_slice(piece);
             }
             bytes

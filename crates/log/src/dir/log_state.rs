@@ -171,7 +171,7 @@ fn put_state(out: &mut BytesMut, name: &str, state: &LogState) {
     out.put_u16_le(u16::try_from(count).expect("a log saves its epochs to their file long before"));
     if count > 0 {
         out.put_i64_le(state.epochs.kept_below().0);
-        for epoch in started.iter() {
+        for epoch in started {
             put_epoch(out, epoch);
         }
     }

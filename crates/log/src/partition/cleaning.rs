@@ -69,8 +69,7 @@ impl PartitionLog {
             Change::Finish { cleaned, first_removable } => {
                 assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
-                let mut generations: Vec<_> =
-                    left.map(|it| (it.base(), it.name().generation())).into_iter().collect();
+                let mut generations: Vec<_> = left.map(|it| (it.base(), it.name().generation())).collect();
                 generations.dedup_by_key(|(_, generation)| *generation);
                 let finish = |it: &mut CleanerCheckpoint| {
                     it.cleaned = cleaned;

@@ -131,7 +131,7 @@ async fn remove_files(
     let OpenLog { disk, dir, .. } = open;
     // A killed process may not have synced the rename that has made them obsolete.
     disk.sync_dir(dir).await.map_err(LogError::io("sync", &**dir))?;
-    for entry in entries.extract_if(.., |entry| selects(&entry.name)).into_iter().collect::<Vec<_>>() {
+    for entry in entries.extract_if(.., |entry| selects(&entry.name)).collect::<Vec<_>>() {
         let removed = none_if_missing(disk.remove(&format!("{dir}/{}", entry.name)).await);
         removed.map_err(LogError::io("clean up", &**dir))?;
     }

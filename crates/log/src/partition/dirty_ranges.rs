@@ -58,7 +58,7 @@ impl DirtyRanges {
 
     /// Frees the bytes in memory. The ranges will be synced in place.
     pub fn drop_bytes(&mut self) {
-        for range in self.ranges.iter_mut() {
+        for range in &mut self.ranges {
             range.bytes = Vec::new();
         }
     }

@@ -225,7 +225,7 @@ impl PartitionLog {
         }
         self.remove_first_segments(count).await?;
         let closed = self.segments.len() - 1;
-        for segment in self.segments[..closed].iter() {
+        for segment in &self.segments[..closed] {
             segment.unload_idle_index();
         }
         self.in_operation = false;

@@ -13,7 +13,7 @@ fn segment_bytes(first_sequence: u64, batches: &[Vec<Record>]) -> Vec<u8> {
     for (n, batch) in batches.iter().enumerate() {
         let pieces = segment::encode_batch(batch);
         out.extend_from_slice(&frames::header(first_sequence + n as u64, &pieces));
-        for piece in pieces.iter() {
+        for piece in &pieces {
             out.extend_from_slice(piece);
         }
     }

@@ -117,7 +117,7 @@ fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
     });
     let mut owners: BTreeMap<&Partition, Vec<&Member>> = committed.keys().map(|it| (it, vec![])).collect();
     for member in &group.members {
-        for partition in member.partitions.iter() {
+        for partition in &member.partitions {
             owners.entry(partition).or_default().push(member);
         }
     }

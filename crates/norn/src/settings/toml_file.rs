@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
 }
 
 fn flatten(text: &str, prefix: &str, table: &DeTable<'_>, out: &mut Vec<Entry>) -> Result<(), SyntaxError> {
-    for (name, value) in table.iter() {
+    for (name, value) in table {
         let key = match prefix {
             "" => name.get_ref().to_string(),
             _ => format!("{prefix}.{}", name.get_ref()),

@@ -87,7 +87,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
         meter.show(|| format!("restoring {name}"));
         match ask(client, None, &command(asked, found)).await {
             Ok(Restored { topic: it, warnings }) => {
-                for warning in warnings.iter() {
+                for warning in &warnings {
                     warn(&format!("topic {name}: {warning}"));
                 }
                 columns.values(json!([it.name, it.partitions, it.replication_factor, it.offsets, it.bytes]));

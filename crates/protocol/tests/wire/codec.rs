@@ -75,7 +75,7 @@ impl Writer {
     fn structure(&mut self, fields: &[Field]) {
         let (tagged, plain): (Vec<&Field>, Vec<&Field>) =
             fields.iter().filter(|field| field.is_in(self.version)).partition(|field| field.tag.is_some());
-        for field in plain.iter() {
+        for field in &plain {
             self.value(field.kind);
         }
         if self.flexible {

@@ -48,7 +48,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             expired: BTreeMap::new(),
             found: vec![],
         };
-        for event in log.events.iter() {
+        for event in log.events {
             readers.follow(event);
         }
         found.extend(readers.found.into_iter().map(|finding| format!("{tp}: {finding}")));

@@ -149,7 +149,7 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
         of.records.sort_by_key(|seen| seen.offset);
         of.high_watermarks.sort_unstable();
         let mut most = 0;
-        for (_, hw) in of.high_watermarks.iter_mut() {
+        for (_, hw) in &mut of.high_watermarks {
             most = most.max(*hw);
             *hw = most;
         }

@@ -85,7 +85,7 @@ pub fn encode(records: &[Record], compression: Compression, producer: Option<Seq
     batch.put_i32(base);
     batch.put_i32(records.len() as i32);
     compress(compression, &mut batch, |out| {
-        for record in records.iter() {
+        for record in records {
             put_record(out, record, first_timestamp);
         }
     });
@@ -222,7 +222,7 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     let mut records = records.filter(|_| plain.is_empty()).ok_or("records that do not match their batch")?;
     let has_append_time = attributes & APPEND_TIME != 0;
     if has_append_time {
-        for record in records.iter_mut() {
+        for record in &mut records {
             record.timestamp = at(MAX_TIMESTAMP_AT).get_i64();
         }
     }

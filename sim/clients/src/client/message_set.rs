@@ -15,7 +15,7 @@ const APPEND_TIME: u8 = 1 << 3;
 /// Encodes records without their headers: in format v1 if `has_timestamps`, else in v0.
 pub fn encode(records: &[Record], compression: Compression, has_timestamps: bool) -> Bytes {
     let mut set = BytesMut::new();
-    for record in records.iter() {
+    for record in records {
         put_message(&mut set, record, Compression::None, has_timestamps);
     }
     if compression == Compression::None {

@@ -60,9 +60,6 @@ mod tests {
     #[test]
     fn a_batch_of_acknowledgements_has_consecutive_offsets() {
         let types = [(1, AckType::Accept), (2, AckType::Accept), (4, AckType::Gap), (5, AckType::Reject)];
-        assert_eq!(
-            ack_batches(&types).into_iter().collect::<Vec<_>>(),
-            [(1..=2, vec![1]), (4..=5, vec![0, 3])]
-        );
+        assert_eq!(ack_batches(&types).collect::<Vec<_>>(), [(1..=2, vec![1]), (4..=5, vec![0, 3])]);
     }
 }

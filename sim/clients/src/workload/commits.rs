@@ -124,7 +124,7 @@ impl Commit<'_> {
     /// Waits for the response and records it. Returns the first error code, or 0.
     pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
         let (mut response, span) = self.pending.answer(actor.cluster.deadline()).await?;
-        for it in response.topics.iter_mut() {
+        for it in &mut response.topics {
             it.name = name_of(&self.ids, it.topic_id, &it.name);
         }
         Ok(record(actor, &self.numbers, &response, span))

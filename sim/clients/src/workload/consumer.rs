@@ -33,7 +33,7 @@ pub async fn run(actor: &mut Actor) {
         }
         reading.reconnected();
         if !matches!(read(actor, &mut reading, &partitions).await, Ok(true)) {
-            for tp in partitions.iter() {
+            for tp in &partitions {
                 actor.cluster.forget(&tp.topic);
             }
             actor.cluster.pause().await;

@@ -61,7 +61,7 @@ async fn topics(actor: &mut Actor) -> BTreeMap<String, (Uuid, Vec<i32>)> {
 
 /// Describes the configuration of the plan's topics.
 async fn settings(actor: &mut Actor) {
-    for topic in actor.plan.clone().topics.iter() {
+    for topic in &actor.plan.clone().topics {
         loop {
             let connection = actor.cluster.any().await;
             if describe_configs(actor, &connection, &topic.name).await.is_ok() {

@@ -289,7 +289,7 @@ async fn delete(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let request = |version: i16| {
         let mut request = requests::delete(version, &[&*tp.topic]);
         // The versions that have this list take the id instead of the name.
-        for topic in request.topics.iter_mut() {
+        for topic in &mut request.topics {
             topic.name = None;
             topic.topic_id = tp.id;
         }

@@ -59,7 +59,7 @@ impl TopicIds {
             let connection = actor.cluster.any().await;
             let listed = list_topics(actor, &connection, WITH_IDS).await.unwrap_or_default();
             let wanted = listed.into_iter().filter(|topic| names.contains(&&*topic.name));
-            let ids: BTreeMap<_, _> = wanted.map(|topic| (topic.name, topic.id)).into_iter().collect();
+            let ids: BTreeMap<_, _> = wanted.map(|topic| (topic.name, topic.id)).collect();
             if ids.len() == names.len() {
                 return Self(ids);
             }

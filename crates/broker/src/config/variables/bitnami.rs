@@ -42,7 +42,7 @@ pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
     let with = |has: fn(SecurityProtocol) -> bool| {
         let names =
             listeners.iter().map(|listener| listener.name.clone()).chain([quorum::listener_name(&values)]);
-        names.filter(|name| values.protocol_of(name).is_some_and(has)).into_iter().collect::<Vec<_>>()
+        names.filter(|name| values.protocol_of(name).is_some_and(has)).collect::<Vec<_>>()
     };
     let with_tls = with(SecurityProtocol::has_tls);
     if !with_tls.is_empty() {

@@ -67,9 +67,7 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
         .keys()
         .map(|&var| var.strip_suffix("_FILE").filter(|stem| name_of(stem).is_some()).unwrap_or(var));
     // Bitnami's spelling comes last, and so takes precedence.
-    for (_, var) in
-        stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).into_iter().collect::<BTreeSet<_>>()
-    {
+    for (_, var) in stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).collect::<BTreeSet<_>>() {
         // In Bitnami's image this is the directory of the server's own log.
         let Some(name) = name_of(var).filter(|_| !is_bitnami || var != "KAFKA_LOG_DIR") else { continue };
         if !IDS.contains(&name.as_str()) && yields_to_file(&translation.layers, &name) {

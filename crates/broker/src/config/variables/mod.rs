@@ -93,7 +93,7 @@ pub fn review_variables(
 /// Returns a warning for each, or else the errors for lost protection.
 pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String>, Vec<String>> {
     let of_file = layers.iter().filter(|layer| matches!(layer.source, Source::File { .. }));
-    let of_file: BTreeMap<_, _> = of_file.map(|layer| (layer.key.as_str(), layer)).into_iter().collect();
+    let of_file: BTreeMap<_, _> = of_file.map(|layer| (layer.key.as_str(), layer)).collect();
     let node = Node::new(config, of_file.iter().map(|(name, layer)| (*name, layer.value.trim())).collect());
     let dotted = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
     let mut warnings = vec![];

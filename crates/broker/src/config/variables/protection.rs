@@ -138,10 +138,8 @@ impl<'a> Node<'a> {
         let Some(asked) = self.asked_of(name) else { return true };
         let port = parse_list(entry).and_then(|parsed| Some(parsed.first()?.endpoint.port));
         let all = self.config.listeners.iter().chain(self.peer_port());
-        let mut same: Vec<_> = all
-            .filter(|own| own.name.eq_ignore_ascii_case(name) || Some(own.bind.port) == port)
-            .into_iter()
-            .collect();
+        let mut same: Vec<_> =
+            all.filter(|own| own.name.eq_ignore_ascii_case(name) || Some(own.bind.port) == port).collect();
         let for_controllers =
             list(self.unread.get("controller.listener.names").copied().unwrap_or("CONTROLLER"));
         if same.is_empty() && for_controllers.iter().any(|known| known.eq_ignore_ascii_case(name)) {

@@ -63,7 +63,7 @@ async fn count(
             state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE)
         };
         let (listed, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
-        for group in listed.iter() {
+        for group in &listed {
             *counts.entry((group.kind.name(), group.state)).or_default() += 1;
         }
         if last.is_none() {

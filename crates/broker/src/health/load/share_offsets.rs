@@ -67,7 +67,6 @@ async fn list(
             (
                 shares
                     .map(|group| (state.share_partitions(&group.group_id), group.group_id))
-                    .into_iter()
                     .collect::<Vec<_>>(),
                 last,
             )

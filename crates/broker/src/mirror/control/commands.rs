@@ -52,8 +52,7 @@ impl Mirrors {
                 vec![self.status(&image, definition::find(&image, &name)?).await]
             }
             Command::Status { name: None } => {
-                let all: Vec<_> =
-                    image.mirrors().map(|mirror| self.status(&image, mirror)).into_iter().collect();
+                let all: Vec<_> = image.mirrors().map(|mirror| self.status(&image, mirror)).collect();
                 join_all(all).await
             }
             Command::Promote { name, topics, force, dry_run } => {
@@ -89,12 +88,8 @@ impl Mirrors {
         deadline: Instant,
     ) -> Result<(Mirror, MirrorStatus), Failure> {
         Selection::of(&name, &options)?;
-        let nodes: Vec<_> = image
-            .brokers()
-            .filter(|broker| broker.is_active())
-            .map(|broker| broker.node)
-            .into_iter()
-            .collect();
+        let nodes: Vec<_> =
+            image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node).collect();
         let calls: Vec<_> = nodes
             .iter()
             .map(|node| {

@@ -72,7 +72,7 @@ fn lines<'a>(findings: impl Iterator<Item = (&'a Option<String>, &'a String)>) -
     let mut by_text: BTreeMap<(bool, &String), Partitions> = BTreeMap::new();
     for (topic, text) in findings {
         let names = by_text.entry((topic.is_some(), text)).or_default();
-        for topic in topic.iter() {
+        for topic in topic {
             names.add(topic);
         }
     }

@@ -138,7 +138,7 @@ impl<'a> GroupReader<'a> {
                     if member.member_metadata.is_empty() {
                         self.unknown.extend(self.active.get(&group.group_id).cloned());
                     }
-                    for topic in subscribed_topics(&member.member_metadata).iter() {
+                    for topic in &subscribed_topics(&member.member_metadata) {
                         self.reads(&group.group_id, topic);
                     }
                 }

@@ -49,7 +49,6 @@ impl GroupOffsets {
                 topic_id: topic.id,
                 partitions: commits.iter().filter_map(capped).collect(),
             })
-            .into_iter()
             .collect::<Vec<_>>()
     }
 }

@@ -52,12 +52,7 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     loop {
         let due = {
             let image = images.borrow_and_update();
-            image
-                .mirrors()
-                .filter(|_| image.mirror_supervisor() == Some(node))
-                .cloned()
-                .into_iter()
-                .collect::<Vec<_>>()
+            image.mirrors().filter(|_| image.mirror_supervisor() == Some(node)).cloned().collect::<Vec<_>>()
         };
         for (id, (mirror, task)) in std::mem::take(&mut running) {
             if due.iter().any(|it| (it.id, &it.options) == (id, &mirror.options)) {
@@ -212,7 +207,7 @@ impl Supervisor {
             match health.problems.len() {
                 0 if before > 0 => info!("mirror {name} has no problems with its source any more"),
                 now if now > before => {
-                    for problem in health.problems.iter() {
+                    for problem in &health.problems {
                         warn!("{problem}");
                     }
                 }

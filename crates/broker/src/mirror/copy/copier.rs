@@ -223,7 +223,7 @@ impl Copier {
         let interval = self.node.sync_interval.min(LOOKUP_INTERVAL_MAX);
         let is_due = self.lookup.began_at.is_none_or(|began| began + interval <= now);
         let wanted = self.cursors.values().filter(|cursor| is_due || cursor.needs_leader(now));
-        let topics: BTreeSet<_> = wanted.map(|cursor| cursor.original.topic.clone()).into_iter().collect();
+        let topics: BTreeSet<_> = wanted.map(|cursor| cursor.original.topic.clone()).collect();
         if self.lookup.is_running || topics.is_empty() {
             return;
         }

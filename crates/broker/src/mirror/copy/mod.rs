@@ -64,7 +64,7 @@ async fn run(node: Arc<Node>) {
     let mut images = node.controller.images();
     let mut copiers: BTreeMap<(Uuid, Option<String>), Handle<()>> = BTreeMap::new();
     loop {
-        let mirrors: Vec<_> = images.borrow_and_update().mirrors().cloned().into_iter().collect();
+        let mirrors: Vec<_> = images.borrow_and_update().mirrors().cloned().collect();
         let mut former = std::mem::take(&mut copiers);
         for mirror in mirrors {
             // Another address needs other connections.

@@ -233,7 +233,6 @@ fn reason_in(body: &[u8], uri: &Uri) -> Option<String> {
     let secrets: Vec<_> =
         values.flat_map(|value| [Some(value.to_owned()), percent_decoded(value)]).flatten().collect();
     let fields = REASON_FIELDS.iter().filter_map(|field| json[field].as_str());
-    let shown: Vec<_> =
-        fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))).into_iter().collect();
+    let shown: Vec<_> = fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))).collect();
     (!shown.is_empty()).then(|| shown.join(": "))
 }

@@ -136,8 +136,7 @@ async fn put_manifests(
     let mut tiers = vec![];
     for first in (0..topic.partitions).step_by(PARTITIONS_AT_ONCE) {
         let some = (first..topic.partitions).take(PARTITIONS_AT_ONCE);
-        let puts: Vec<_> =
-            some.map(|partition| put_manifest(context, asked, topic.id, partition)).into_iter().collect();
+        let puts: Vec<_> = some.map(|partition| put_manifest(context, asked, topic.id, partition)).collect();
         // All puts end before a failure removes their manifests.
         for tier in join_all(puts).await {
             tiers.push(tier?);

@@ -13,7 +13,7 @@ pub fn check_image(image: &Image) {
         assert_eq!(image.topic_by_name(&topic.name).map(|found| found.id), Some(topic.id));
         for (_, partition) in topic.partitions() {
             check_partition(image, partition);
-            for id in partition.directories.iter() {
+            for id in &partition.directories {
                 *directories.entry(*id).or_default() += 1;
             }
             for (place, node) in partition.replicas.iter().enumerate() {

@@ -221,7 +221,7 @@ proptest! {
             let removed = (0..5).filter(|number| !source.contains(number)).map(acl).collect();
             cluster.ask(supervised(MirrorStep::Acls { added: source.iter().copied().map(acl).collect(), removed }));
             let present: Vec<_> = cluster.image().acls().iter().map(|acl| Acl::clone(acl)).collect();
-            prop_assert_eq!(present, source.union(&local).copied().map(acl).into_iter().collect::<Vec<_>>());
+            prop_assert_eq!(present, source.union(&local).copied().map(acl).collect::<Vec<_>>());
             assert_restores(&cluster);
         }
     }

@@ -67,7 +67,7 @@ proptest! {
         let mut replicas: BTreeMap<NodeId, usize> = (1..=brokers).map(|node| (NodeId(node), 0)).collect();
         let mut preferred = replicas.clone();
         for (_, partition) in cluster.image().topics().flat_map(|topic| topic.partitions()) {
-            for node in partition.replicas.iter() {
+            for node in &partition.replicas {
                 *replicas.get_mut(node).unwrap() += 1;
             }
             *preferred.get_mut(&partition.replicas[0]).unwrap() += 1;
@@ -144,7 +144,7 @@ fn brokers_in_equal_racks_get_equal_shares_of_each_topic_also_when_it_grows() {
             cluster.item(grow(&name, 2 * partitions, None)).unwrap();
             let mut counts = vec![0; racks.len()];
             for (index, partition) in cluster.image().topic_by_name(&name).unwrap().partitions() {
-                for node in partition.replicas.iter() {
+                for node in &partition.replicas {
                     counts[node.0 as usize] += 1;
                 }
                 let is_even = counts.iter().all(|count| *count == counts[0]);

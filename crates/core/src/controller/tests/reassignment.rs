@@ -178,7 +178,7 @@ enum Op {
 
 fn any_op() -> impl Strategy<Value = Op> {
     let node = || 1..=BROKERS;
-    let target = prop::sample::subsequence(node().into_iter().collect::<Vec<_>>(), 1..4).prop_shuffle();
+    let target = prop::sample::subsequence(node().collect::<Vec<_>>(), 1..4).prop_shuffle();
     prop_oneof![
         4 => prop::option::weighted(0.8, target).prop_map(Op::Move),
         12 => node().prop_map(Op::Toggle),

@@ -87,7 +87,7 @@ fn switching_off_needs_consent_and_voids_commits_under_way() {
 fn a_deleted_topic_is_remembered_until_it_is_purged() {
     let mut cluster = tiered();
     cluster.item(delete(1)).unwrap();
-    assert_eq!(cluster.image().deleted_tiers().into_iter().collect::<Vec<_>>(), [id(1)]);
+    assert_eq!(cluster.image().deleted_tiers().collect::<Vec<_>>(), [id(1)]);
     let is_replaced = |cluster: &mut Cluster| {
         let id = Uuid::from_u128(6);
         let replaces = Some(Uuid::from_u128(5));

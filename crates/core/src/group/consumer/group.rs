@@ -94,7 +94,7 @@ impl ConsumerGroup {
             let state = Some(self.snapshot());
             ctx.note(&self.id, Note::Committed { append: None, state });
         }
-        for (id, member) in self.state.head().members.iter() {
+        for (id, member) in &self.state.head().members {
             if !ctx.timers.is_set(&Timer::Session { group: self.id.clone(), member: id.clone() }) {
                 self.keep_session(id, member, ctx);
             }

@@ -75,7 +75,7 @@ fn ensure_group(
     if let Some(classic) = groups.classic_mut(id) {
         classic.suspend(ctx);
     }
-    for (member_id, member) in group.state.head().members.iter() {
+    for (member_id, member) in &group.state.head().members {
         group.keep_session(member_id, member, ctx);
         ctx.timers.cancel(&group.rebalance_timer(member_id));
     }

@@ -50,7 +50,7 @@ impl Target {
 pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Assignment> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (member, (topics, _)) in members.iter().enumerate() {
-        for topic_id in topics.iter() {
+        for topic_id in topics {
             subscribers.entry(*topic_id).or_default().push(member);
         }
     }
@@ -87,7 +87,7 @@ fn pair(members: usize, partitions: usize, mut former: Vec<(usize, usize)>) -> V
     if members > partitions {
         return spread(members, partitions, &former).into_iter().enumerate().collect();
     }
-    for pair in former.iter_mut() {
+    for pair in &mut former {
         *pair = (pair.1, pair.0);
     }
     spread(partitions, members, &former).into_iter().zip(0..).collect()

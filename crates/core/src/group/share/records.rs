@@ -200,7 +200,7 @@ fn write_stored(writer: &mut Writer, stored: &StoredPartitions) {
         for (topic_id, partitions) in list {
             write_topic(writer, topic_id);
             writer.compact_array_len(Some(partitions.len()));
-            for partition in partitions.iter() {
+            for partition in partitions {
                 writer.i32(partition.0);
             }
             let count = stored.original_counts.get(topic_id);

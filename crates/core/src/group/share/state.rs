@@ -32,7 +32,7 @@ impl ShareState {
     /// The state of these records, which may be any subset of those that the group has written.
     pub fn of(records: &[ShareRecord]) -> ShareState {
         let mut state = ShareState::default();
-        for record in records.iter() {
+        for record in records {
             state.replay(record);
         }
         let epochs = state.members.values().map(|member| member.current.epoch);
@@ -55,7 +55,7 @@ impl ShareState {
 
     pub fn after(&self, records: &[ShareRecord]) -> ShareState {
         let mut next = self.clone();
-        for record in records.iter() {
+        for record in records {
             next.replay(record);
         }
         next

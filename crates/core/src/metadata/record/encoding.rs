@@ -43,7 +43,7 @@ impl Batch {
     /// Format, then the records.
     pub fn encode(&self) -> Bytes {
         let mut out = Batch::begin();
-        for record in self.records.iter() {
+        for record in &self.records {
             put_record(record, &mut out);
         }
         out.into()

@@ -115,7 +115,7 @@ impl Disk {
         self.durable = self.durable.min(end);
         self.submitted = self.submitted.min(end);
         self.high_watermark = self.high_watermark.min(end);
-        for flush in self.flushes.iter_mut() {
+        for flush in &mut self.flushes {
             flush.valid_to = flush.valid_to.min(end);
         }
     }

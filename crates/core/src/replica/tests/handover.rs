@@ -100,7 +100,7 @@ fn producers_wait_for_followers_only_while_the_preferred_replica_may_be_elected(
 fn an_isolated_leader_serves_only_if_no_other_replica_can_have_been_elected() {
     let service = |isr: &[i32], connected: &[i32], is_unclean, ended: &[i32]| {
         let mut node = Node::leading(sync(), isr, &[1, 3, 2]);
-        for follower in connected.iter() {
+        for follower in connected {
             let _ = node.acked(*follower, 5, 0);
         }
         node.replica.isolated_service(is_unclean, &ended.iter().copied().map(NodeId).collect())
@@ -155,7 +155,7 @@ fn a_follower_is_stuck_while_it_lacks_records_and_acknowledges_none() {
     let mut stuck = StuckFollowers::default();
     let mut stuck_after = |node: &Node, time| {
         let has_changed = stuck.update(node.replica.followers_behind(), node.start + time);
-        (has_changed, stuck.nodes().map(|node| node.0).into_iter().collect::<Vec<_>>())
+        (has_changed, stuck.nodes().map(|node| node.0).collect::<Vec<_>>())
     };
     node.acked(2, 5, 10);
     assert_eq!(stuck_after(&node, Duration::ZERO), (false, vec![]));

@@ -238,7 +238,7 @@ impl World {
     fn release(&mut self, is_over: impl Fn(Holder, Instant) -> bool) -> usize {
         let over = |at: &usize| matches!(self.records[*at], Record::Locked { holder, until, .. } if is_over(holder, until));
         let released: Vec<usize> = (0..self.records.len()).filter(over).collect();
-        for at in released.iter() {
+        for at in &released {
             self.unlock(*at, true);
         }
         released.len()

@@ -74,7 +74,7 @@ fn readers_that_are_not_polled_keep_no_other_file_from_opening() {
         let root = tempfile::tempdir().unwrap();
         let (disk, _files) = closed(root.path(), &["index"]).await;
         let mut stalled: Vec<_> = (0..100).map(|_| Box::pin(disk.open_cached("index", Open::Read))).collect();
-        for open in stalled.iter_mut() {
+        for open in &mut stalled {
             let _ = open.now_or_never();
         }
         let deadline = clock::now() + Duration::from_secs(60);

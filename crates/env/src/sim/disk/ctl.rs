@@ -143,7 +143,7 @@ impl DiskCtl {
     /// Yields the changes of names on these nodes that are unsynced now, and then each new one.
     pub fn watch_names(&self, nodes: &[u64]) -> mpsc::Receiver<NameChange> {
         let (watcher, changes) = mpsc::channel(QUEUED_MAX);
-        for node in nodes.iter() {
+        for node in nodes {
             self.0.with(*node, |node| node.watch_names(watcher.clone()));
         }
         changes

@@ -159,10 +159,10 @@ impl Node {
             };
             let parts: Vec<(u64, Bytes)> = prefix(write.pos, &write.bufs, done).collect();
             if let Ok(content) = self.volume(&write.root).tree.content(write.ino) {
-                for (pos, bytes) in parts.iter() {
+                for (pos, bytes) in &parts {
                     content.write(*pos, bytes.clone());
                 }
-                for (pos, bytes) in parts.iter() {
+                for (pos, bytes) in &parts {
                     self.trace("died in", &write.full, *pos, bytes);
                 }
             }

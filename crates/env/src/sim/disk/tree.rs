@@ -453,7 +453,7 @@ impl Tree {
             // Indexed by inode number, since a set of inodes would cost most of the time of a busy disk.
             let mut named = vec![false; self.next as usize];
             named[ROOT as usize] = true;
-            for change in self.changes.iter() {
+            for change in &self.changes {
                 named[change.ino() as usize] = true;
             }
             for dir in self.dirs.values() {

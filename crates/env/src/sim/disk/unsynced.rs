@@ -98,7 +98,7 @@ mod tests {
             disk.rename("log/a", "log/b").await.unwrap();
             disk.remove("log/b").await.unwrap();
 
-            let changes: Vec<_> = std::iter::from_fn(|| watch.try_recv().ok()).into_iter().collect();
+            let changes: Vec<_> = std::iter::from_fn(|| watch.try_recv().ok()).collect();
             let shown: Vec<_> = changes.iter().map(|change| (change.operation(), change.name())).collect();
             assert_eq!(shown, [("creation", "log"), ("creation", "a"), ("renaming", "b"), ("removal", "b")]);
             let unsynced =

@@ -196,7 +196,7 @@ impl State {
                     self.now + self.random.duration(self.config.retransmit.clone()) + self.delay(src, dst);
                 let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
                 pipe.last_arrival = pipe.last_arrival.max(at);
-                for (arrival, _) in pipe.flight.iter_mut() {
+                for (arrival, _) in &mut pipe.flight {
                     *arrival = at.max(*arrival);
                 }
                 pipe.delivery = true;

@@ -240,7 +240,7 @@ impl State {
             }
             let by = self.now + self.delay(src, dst);
             let pipe = &mut self.conns.get_mut(&id).expect("listed above").pipes[side];
-            for (arrival, _) in pipe.flight.iter_mut() {
+            for (arrival, _) in &mut pipe.flight {
                 *arrival = by.min(*arrival);
             }
             pipe.last_arrival = pipe.last_arrival.min(by);

@@ -92,7 +92,7 @@ impl Background {
 
     /// A log was removed. The failure of its sync must not strike a new log with that name.
     pub fn forget_log(&mut self, name: &Arc<str>) {
-        for ((log, _), has_log) in self.syncs.iter_mut() {
+        for ((log, _), has_log) in &mut self.syncs {
             *has_log &= log != name;
         }
     }

@@ -146,7 +146,7 @@ impl LogCommit {
 
     /// The journal cannot take the ranges now.
     pub fn sync_in_place(&mut self) {
-        for file in self.files.iter_mut() {
+        for file in &mut self.files {
             file.is_copied = false;
         }
     }

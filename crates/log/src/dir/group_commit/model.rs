@@ -326,7 +326,7 @@ impl World {
         let deadline = self.planner.next_deadline().filter(|_| !self.is_offline);
         assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
         let submit = Submit(self.queue.clone());
-        for log in self.logs.iter_mut() {
+        for log in &mut self.logs {
             log.resume(&submit, self.is_offline);
         }
     }

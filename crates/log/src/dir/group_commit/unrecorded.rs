@@ -123,7 +123,7 @@ impl Unrecorded {
     pub fn sync_begun(&mut self, logs: &[Arc<str>]) {
         self.last = logs.last().cloned().or(self.last.take());
         self.bytes = 0;
-        for log in logs.iter() {
+        for log in logs {
             self.remove(log);
         }
         self.unschedule_if_empty();

@@ -63,7 +63,7 @@ impl<'a> StoredLog<'a> {
             small.read(EPOCHS_FILE, EpochCache::decode).await?
         };
         let mut epochs = epochs.filter(|_| has_epochs);
-        for epochs in epochs.iter_mut() {
+        for epochs in &mut epochs {
             state.epochs.apply(epochs);
         }
 

@@ -50,7 +50,6 @@ fn other_nodes_are_links_only_for_a_browser_that_reaches_this_one_by_its_own_hos
     let hosts = ["a", "b", "a"].iter().enumerate();
     let nodes: String = hosts
         .map(|(id, host)| format!("norn_cluster_node_info{{node_id=\"{id}\",host=\"{host}\"}} 1\n"))
-        .into_iter()
         .collect();
     let links = |host| page("", &nodes, "", host).matches("<a id=\"node-").count();
     assert_eq!(["a:9644", "localhost:9644", "a", "<"].map(links), [1, 0, 0, 0]);

@@ -68,7 +68,7 @@ impl Templates {
         environment.add_filter("number", number);
         environment.add_filter("bytes", bytes);
         environment.add_filter("parameter", |text: String| {
-            form_urlencoded::byte_serialize(text.as_bytes()).into_iter().collect::<String>()
+            form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>()
         });
         environment.add_template(TEMPLATE, include_str!("status.html")).expect("the template is valid");
         Templates(environment)

@@ -58,7 +58,7 @@ impl Transaction {
         topic: &str,
         partitions: impl Iterator<Item = i32>,
     ) -> Result<(), ClientError> {
-        let new: Vec<_> = partitions.filter(|index| !self.added.contains(index)).into_iter().collect();
+        let new: Vec<_> = partitions.filter(|index| !self.added.contains(index)).collect();
         if new.is_empty() {
             return Ok(());
         }

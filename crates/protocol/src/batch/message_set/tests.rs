@@ -101,7 +101,7 @@ proptest! {
         prop_assert_eq!(&produced_batch(Some(batch.bytes.clone()), 2).unwrap(), &batch);
         prop_assert_eq!(batch.header.compression(), Ok(codec));
         if format == Format::V0 {
-            for record in records.iter_mut() {
+            for record in &mut records {
                 record.timestamp = NOW;
             }
         }

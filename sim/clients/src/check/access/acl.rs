@@ -95,7 +95,7 @@ impl Acl {
 
 /// Whether these ACLs allow it. `by_default` applies to a resource that has none, of any user.
 pub fn allows<'a>(acls: impl Iterator<Item = &'a Acl>, question: &Question, by_default: bool) -> bool {
-    let of_resource: Vec<_> = acls.filter(|acl| acl.covers(question)).into_iter().collect();
+    let of_resource: Vec<_> = acls.filter(|acl| acl.covers(question)).collect();
     let has = |allows: bool| of_resource.iter().any(|acl| acl.allows == allows && acl.concerns(question));
     if of_resource.is_empty() {
         by_default

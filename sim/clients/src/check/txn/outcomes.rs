@@ -115,7 +115,7 @@ fn note<'a>(txns: &mut BTreeMap<u64, Txn<'a>>, event: &'a TxnEvent) {
         TxnEvent::CommitDone { txn, is_committed: true, at } => change(*txn, &|txn| txn.note_commit(*at)),
         TxnEvent::CommitDone { txn, .. } => change(*txn, &|txn| txn.is_refused = true),
         TxnEvent::Read { records, span, .. } => {
-            for record in records.iter() {
+            for record in records {
                 change(record.txn, &|txn| txn.note_commit(span.done));
             }
         }

@@ -111,8 +111,7 @@ impl<'a> Visit<'a> {
         let version = self.cluster.version::<FetchRequest>(&self.connection, SESSIONS).ok()?;
         let from = |topic: &str| FetchFrom { topic_id: topic_id(actor, topic), offset: 0, leader_epoch: -1 };
         let known = GUEST_TOPICS.into_iter().filter(|topic| !from(topic).topic_id.is_nil());
-        let mut want: BTreeMap<_, _> =
-            known.map(|topic| ((topic.to_owned(), 0), from(topic))).into_iter().collect();
+        let mut want: BTreeMap<_, _> = known.map(|topic| ((topic.to_owned(), 0), from(topic))).collect();
         let mut fetcher = Fetcher::new(version, true);
         let skips_to_end = rng.chance(0.5);
         for _ in 0..rng.range(4..20) {

@@ -49,7 +49,7 @@ impl Acks {
     /// accepted later, mostly after its first lock would have expired.
     pub fn take_due(&mut self, now: Duration, lock: Duration) -> Vec<(i64, AckType)> {
         let due = self.0.extract_if(.., |_, (_, at)| *at <= now);
-        let due: Vec<_> = due.map(|(offset, (kind, _))| (offset, kind)).into_iter().collect();
+        let due: Vec<_> = due.map(|(offset, (kind, _))| (offset, kind)).collect();
         let renewed = due.iter().filter(|(_, kind)| *kind == AckType::Renew);
         self.0.extend(renewed.map(|(offset, _)| (*offset, (AckType::Accept, now + lock * 2 / 3))));
         due

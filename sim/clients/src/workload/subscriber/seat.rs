@@ -114,7 +114,7 @@ impl Seat {
         let offset = actor.history().next_id() as i64;
         let sent = actor.history().now();
         let committed = self.committed_partitions().into_iter().filter(|tp| partitions.contains(tp));
-        let offsets: Vec<_> = committed.map(|tp| (tp, offset)).into_iter().collect();
+        let offsets: Vec<_> = committed.map(|tp| (tp, offset)).collect();
         if offsets.is_empty() {
             return Ok(None);
         }

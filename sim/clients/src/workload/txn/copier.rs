@@ -110,7 +110,7 @@ impl Copier {
         self.reader.positions.clone_from(&committed);
         self.reader.poll(actor, 100).await;
         let moved = committed.iter().map(|(tp, from)| (tp.clone(), *from..self.reader.positions[tp]));
-        let consumed: Vec<_> = moved.filter(|(_, offsets)| !offsets.is_empty()).into_iter().collect();
+        let consumed: Vec<_> = moved.filter(|(_, offsets)| !offsets.is_empty()).collect();
         if consumed.is_empty() {
             self.committed = Some((committed, lookup));
         } else {

@@ -69,7 +69,7 @@ impl Reader {
         let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
         partitions.retain(|other| actor.cluster.leader_of(&other.topic, other.partition) == leader);
         if self.fetch(actor, connection, (&partitions, ISOLATED), max_wait_ms).await != Some(true) {
-            for topic in TOPICS.iter() {
+            for topic in &TOPICS {
                 actor.cluster.forget(topic);
             }
             actor.cluster.pause().await;
