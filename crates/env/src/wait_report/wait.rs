@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::panic::Location;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use super::registry::{explained, note_explained, Answer, WaitEntry};
 use super::WaitKind;
@@ -16,23 +16,22 @@ pin_project_lite::pin_project! {
         future: F,
         describe: D,
         nodes: N,
-        at: &'static Location<'static>,
-        kind: WaitKind,
-        entry: Option<WaitEntry>,
+        listing: Listing,
     }
 }
 
 impl<D, F> Wait<D, F> {
     #[track_caller]
     pub(crate) fn new(describe: D, kind: WaitKind, future: F) -> Self {
-        Self { future, describe, nodes: Vec::new, at: Location::caller(), kind, entry: None }
+        let listing = Listing { at: Location::caller(), kind, entry: None };
+        Self { future, describe, nodes: Vec::new, listing }
     }
 
     /// Says which other nodes have to act for this wait to end, by their ids. A report of several nodes follows such waits from one to
     /// the next.
     pub fn on_nodes<N: Fn() -> Vec<i32>>(self, nodes: N) -> Wait<D, F, N> {
-        let Self { future, describe, at, kind, entry, .. } = self;
-        Wait { future, describe, nodes, at, kind, entry }
+        let Self { future, describe, listing, .. } = self;
+        Wait { future, describe, nodes, listing }
     }
 }
 
@@ -41,29 +40,64 @@ impl<D: Fn() -> String, F: Future, N: Fn() -> Vec<i32>> Future for Wait<D, F, N>
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
-        let mut questions = this.entry.as_ref().map_or(vec![], |entry| entry.take_questions(cx.waker()));
-        let answer = |question: Answer| {
-            let _ = question.get_or_init(|| ((this.describe)(), (this.nodes)()));
-        };
+        let describe = || ((this.describe)(), (this.nodes)());
+        let questions = this.listing.before_poll(cx.waker(), &describe);
+        let (polled, is_explained) = explained(|| this.future.poll(cx));
+        this.listing.after_poll(cx.waker(), &describe, questions, polled.is_ready(), is_explained);
+        polled
+    }
+}
+
+/// Returns what a wait is for, and the nodes that it waits on.
+type Describe<'a> = &'a dyn Fn() -> (String, Vec<i32>);
+
+/// A wait's place in the report. It has no type parameters, so its code is compiled once and not for each of hundreds of waits.
+struct Listing {
+    at: &'static Location<'static>,
+    kind: WaitKind,
+    entry: Option<WaitEntry>,
+}
+
+impl Listing {
+    /// Answers the readers of the report. An unnamed wait returns their questions instead, since an inner wait may replace it.
+    fn before_poll(&self, waker: &Waker, describe: Describe<'_>) -> Vec<Answer> {
+        let Some(entry) = &self.entry else { return vec![] };
+        let questions = entry.take_questions(waker);
+        if self.kind == WaitKind::Unnamed {
+            return questions;
+        }
         // The answer comes first: a future whose wakeup was lost ends in this poll, and the report must show it.
-        if *this.kind != WaitKind::Unnamed {
-            questions.drain(..).for_each(answer);
+        answer(questions, describe);
+        vec![]
+    }
+
+    /// Answers the remaining questions, and enters the wait into the report or removes it.
+    fn after_poll(
+        &mut self,
+        waker: &Waker,
+        describe: Describe<'_>,
+        questions: Vec<Answer>,
+        is_ready: bool,
+        is_explained: bool,
+    ) {
+        let is_replaced = is_explained && self.kind == WaitKind::Unnamed;
+        if !is_replaced {
+            answer(questions, describe);
+        }
+        if is_ready || is_replaced {
+            self.entry = None;
+            return;
         }
 
-        let future = this.future;
-        let (polled, is_explained) = explained(|| future.poll(cx));
-        let is_replaced = is_explained && *this.kind == WaitKind::Unnamed;
-        if !is_replaced {
-            questions.into_iter().for_each(answer);
+        note_explained();
+        if self.entry.is_none() {
+            self.entry = WaitEntry::new(self.at, self.kind, waker);
         }
-        if polled.is_ready() || is_replaced {
-            *this.entry = None;
-        } else {
-            note_explained();
-            if this.entry.is_none() {
-                *this.entry = WaitEntry::new(this.at, *this.kind, cx.waker());
-            }
-        }
-        polled
+    }
+}
+
+fn answer(questions: Vec<Answer>, describe: Describe<'_>) {
+    for question in questions {
+        question.get_or_init(describe);
     }
 }
