@@ -124,17 +124,25 @@ fn stack_of(thread: &Thread) -> String {
     let mut stack = String::new();
     for frame in &FRAMES[..FRAME_COUNT.load(Ordering::Acquire)] {
         backtrace::resolve(frame.load(Ordering::Relaxed) as *mut _, |symbol| {
-            let (Some(name), Some(file)) = (symbol.name(), symbol.filename()) else { return };
-            let _ = writeln!(stack, "{name:#} at {}:{}", file.display(), symbol.lineno().unwrap_or(0));
+            let Some(name) = symbol.name() else { return };
+            let _ = match symbol.filename() {
+                Some(file) => {
+                    writeln!(stack, "{name:#} at {}:{}", file.display(), symbol.lineno().unwrap_or(0))
+                }
+                // A build without line tables still has the names of its functions.
+                None => writeln!(stack, "{name:#}"),
+            };
         });
     }
     backtrace::clear_symbol_cache();
 
     // The handler's frames come before those of the task, and the executor's come after.
     let own = stack.lines().skip_while(|line| !line.contains("store_frames")).skip(1);
-    let own: Vec<&str> = own.take_while(|line| !line.contains("wait_report/registry.rs")).collect();
+    let is_registry =
+        |line: &str| line.contains("wait_report/registry.rs") || line.contains("wait_report::registry");
+    let own: Vec<&str> = own.take_while(|line| !is_registry(line)).collect();
     if own.is_empty() {
-        format!("unknown: thread {} waits in the kernel, or the program has no debug information", thread.id)
+        format!("unknown: thread {} waits in the kernel, or the program has no symbols", thread.id)
     } else {
         own.join("\n")
     }
