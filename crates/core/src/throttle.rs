@@ -150,7 +150,11 @@ impl Sources {
     pub fn of(image: &Image, follower: NodeId) -> Sources {
         let source = |partition: &Partition| {
             let is_behind = partition.replicas.contains(&follower) && !partition.is_electable(follower);
-            partition.leader.filter(|_| is_behind)
+            if is_behind {
+                partition.leader
+            } else {
+                None
+            }
         };
         let mut of_listed = BTreeSet::new();
         for topic in image.topics() {
@@ -202,7 +206,7 @@ impl Bucket {
         self.paid = self.paid.max(u128::from(self.spent) * NANOS_PER_S);
     }
 
-    /// Allows so many bytes beyond the rate.
+    /// Allows `bytes` more bytes beyond the rate.
     pub fn credit(&mut self, bytes: u64) {
         self.pay(u128::from(bytes) * NANOS_PER_S, u128::from(CREDIT_MAX) * NANOS_PER_S);
     }

@@ -33,9 +33,9 @@ use crate::{config::TierSettings, effective_config::EffectiveConfig, metrics::Me
 
 /// Requests to the store at once. Each takes a connection.
 const RUNNING_MAX: usize = 32;
-/// Readers get an error, and try again, while so many loads wait.
+/// The most loads that wait. Further readers get an error, and try again.
 const QUEUED_MAX: usize = 1024;
-/// Nothing is read ahead while so many loads of chunks wait.
+/// The number of waiting loads of chunks at which reading ahead pauses.
 const QUEUED_FOR_READ_AHEAD_MAX: usize = 4;
 /// How often queued loads are tried again. Time alone ends a protection, and pays for the byte rate.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ struct Shared {
     metrics: Arc<Metrics>,
 }
 
-/// See the module. A broker has one.
+/// A broker's one cache of tiered records.
 pub(crate) struct RemoteCache {
     shared: Arc<Shared>,
     task: OnceLock<task::Handle<()>>,
@@ -120,8 +120,10 @@ impl RemoteCache {
 
     /// Queues a load whose first piece contains `offset`. Returns the key of that piece.
     pub(super) fn queue(&self, state: &mut State, load: Load, offset: Offset) -> Result<Key, ErrorCode> {
-        let first = load.pieces.first().filter(|_| state.queued() < QUEUED_MAX);
-        let first = first.ok_or(ErrorCode::KafkaStorageError)?.0;
+        if state.queued() >= QUEUED_MAX {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        let &(first, _) = load.pieces.first().ok_or(ErrorCode::KafkaStorageError)?;
         for (key, piece) in &load.pieces {
             state.table.begin(*key, offset.max(key.first), piece.memory());
         }

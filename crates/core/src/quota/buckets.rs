@@ -13,7 +13,7 @@ use super::limit::Limit;
 use super::rates::QuotaKind;
 use crate::metadata::ConfigMap;
 
-/// Clients choose their ids. Beyond so many buckets, new client ids of a user share one. Beyond twice as many, new users do too.
+/// Clients choose their ids. Above this number of buckets, a user's new client ids share one. Above twice that, new users do too.
 const BUCKETS_MAX: usize = 10_000;
 
 /// The least time between two searches for buckets that can be dropped.
@@ -29,7 +29,7 @@ const SHARE_MIN: f64 = 0.1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
     pub size: Duration,
-    /// A bucket saves the tokens of so many windows.
+    /// The number of windows whose tokens a bucket can save.
     pub count: u32,
 }
 

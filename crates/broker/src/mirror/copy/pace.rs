@@ -41,7 +41,7 @@ impl Pace {
         }
     }
 
-    /// A partition with so many uncommitted bytes is not fetched, so that a slow one leaves memory for the others.
+    /// The uncommitted bytes at which a partition is no longer fetched, so that a slow one leaves memory for the others.
     pub fn window_bytes(&self) -> u64 {
         self.buffer_bytes / 4
     }
