@@ -28,6 +28,7 @@ pub mod share_state;
 pub mod throttle;
 pub mod tier;
 mod time;
+pub mod token_bucket;
 pub mod txn;
 
 pub use time::Millis;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use crate::metadata::{list, ConfigMap, Image, Partition};
+use crate::token_bucket::TokenBucket;
 
 pub const LEADER_RATE: &str = "leader.replication.throttled.rate";
 pub const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
@@ -170,50 +171,45 @@ impl Sources {
     }
 }
 
-/// A token bucket that is paid afterwards, since a batch cannot be split and its size is known only once it is read.
+/// A token bucket of bytes that several senders share.
 ///
 /// Each sender keeps the total that [`Bucket::spend`] has returned, and sends again once that much is paid. So senders are served
 /// in their order, and none starves.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     spent: u64,
-    /// In billionths of a byte, so that short steps at a low rate add up.
-    paid: u128,
-    paid_at: Instant,
+    bytes: TokenBucket,
 }
 
 impl Bucket {
     pub fn new(now: Instant) -> Bucket {
-        Bucket { spent: 0, paid: 0, paid_at: now }
+        Bucket { spent: 0, bytes: TokenBucket::new(0.0, now) }
     }
 
     /// Counts bytes that were sent, and returns the total.
     pub fn spend(&mut self, bytes: u64) -> u64 {
+        self.bytes.charge(bytes as f64);
         self.spent += bytes;
         self.spent
     }
 
     /// Whether `total` is paid, if the rate has been `rate` since the last call.
     pub fn has_paid(&mut self, total: u64, rate: u64, now: Instant) -> bool {
-        let elapsed = now.saturating_duration_since(self.paid_at);
-        self.paid_at = self.paid_at.max(now);
-        self.pay(u128::from(rate).saturating_mul(elapsed.as_nanos()), u128::from(rate) * BURST.as_nanos());
-        self.paid >= u128::from(total) * NANOS_PER_S
+        let rate = rate as f64;
+        self.bytes.refill(rate, rate * BURST.as_secs_f64(), now);
+        // A sender does not wait for the bytes that others have sent after its own.
+        let spent_later = i128::from(self.spent) - i128::from(total);
+        self.bytes.balance() + spent_later as f64 >= 0.0
     }
 
     /// Counts all bytes so far as paid.
     pub fn forgive(&mut self) {
-        self.paid = self.paid.max(u128::from(self.spent) * NANOS_PER_S);
+        self.bytes.limit_debt(0.0);
     }
 
     /// Allows `bytes` more bytes beyond the rate.
     pub fn credit(&mut self, bytes: u64) {
-        self.pay(u128::from(bytes) * NANOS_PER_S, u128::from(CREDIT_MAX) * NANOS_PER_S);
-    }
-
-    fn pay(&mut self, amount: u128, saved_max: u128) {
-        let most = u128::from(self.spent) * NANOS_PER_S + saved_max;
-        self.paid = self.paid.saturating_add(amount).min(most).max(self.paid);
+        self.bytes.credit(bytes as f64, CREDIT_MAX as f64);
     }
 }
 

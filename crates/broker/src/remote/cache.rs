@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{future::OptionFuture, stream::FuturesUnordered, StreamExt};
-use norn_core::{metadata::Image, tier::FormatError};
+use norn_core::{metadata::Image, tier::FormatError, token_bucket::TokenBucket};
 use norn_env::{
     clock::{self, Duration, Instant},
     log_limit::LogLimit,
@@ -149,29 +149,27 @@ impl RemoteCache {
     }
 }
 
-/// The bytes that were loaded ahead of the byte rate. They are not kept as a time, since the rate may change.
-struct Debt {
-    bytes: f64,
-    at: Instant,
-}
-
-impl Debt {
-    /// Up to a second of the rate can be saved.
-    fn is_paid(&mut self, rate: Option<u64>, now: Instant) -> bool {
-        let seconds = (now - std::mem::replace(&mut self.at, now)).as_secs_f64();
-        self.bytes = rate.map_or(0.0, |rate| (self.bytes - rate as f64 * seconds).max(-(rate as f64)));
-        self.bytes <= 0.0
-    }
+/// Whether the byte rate allows another load. Up to a second of the rate can be saved.
+fn is_within_rate(bucket: &mut TokenBucket, rate: Option<u64>, now: Instant) -> bool {
+    let Some(rate) = rate else {
+        *bucket = TokenBucket::new(0.0, now);
+        return true;
+    };
+    let rate = rate as f64;
+    bucket.refill(rate, rate, now);
+    // The rate may have been lowered since the bytes were saved.
+    bucket.limit_savings(rate);
+    bucket.balance() >= 0.0
 }
 
 async fn run(shared: Arc<Shared>) {
     let mut running = FuturesUnordered::new();
     let pending = PendingWork::of("tier cache");
-    let mut debt = Debt { bytes: 0.0, at: clock::now() };
+    let mut bucket = TokenBucket::new(0.0, clock::now());
     loop {
         let now = clock::now();
         while running.len() < RUNNING_MAX {
-            let Some(load) = shared.next_load(&mut debt, now) else { break };
+            let Some(load) = shared.next_load(&mut bucket, now) else { break };
             let charges = load.pieces.iter().map(|(_, piece)| shared.memory.charge(piece.memory())).collect();
             running.push(load.run(shared.store.clone(), charges, now + shared.timeout));
         }
@@ -200,12 +198,12 @@ impl Shared {
     }
 
     /// Takes the next load if it may start, and frees its memory.
-    fn next_load(&self, debt: &mut Debt, now: Instant) -> Option<Load> {
+    fn next_load(&self, bucket: &mut TokenBucket, now: Instant) -> Option<Load> {
         let State { table, indexes, chunks, .. } = &mut *self.state();
         let has_records = indexes.is_empty();
         let queue = if has_records { chunks } else { indexes };
         let bytes = queue.front()?.memory();
-        if has_records && !debt.is_paid(self.rate(), now) {
+        if has_records && !is_within_rate(bucket, self.rate(), now) {
             return None;
         }
 
@@ -218,7 +216,7 @@ impl Shared {
             }
         }
         if has_records {
-            debt.bytes += bytes as f64;
+            bucket.charge(bytes as f64);
         }
         queue.pop_front()
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::limit::Limit;
 use super::rates::QuotaKind;
 use crate::metadata::ConfigMap;
+use crate::token_bucket::TokenBucket;
 
 /// Clients choose their ids. Above this number of buckets, a user's new client ids share one. Above twice that, new users do too.
 const BUCKETS_MAX: usize = 10_000;
@@ -80,26 +81,25 @@ struct Terms {
 /// Counts its tokens in seconds of its rate, so that no rate overflows it.
 #[derive(Debug)]
 struct Bucket {
-    /// Negative in debt.
-    seconds: f64,
-    at: Duration,
+    seconds: TokenBucket<Duration>,
     /// The turns of the connections that share the rate now, by their end and their number.
     turns: BTreeSet<(Duration, u64)>,
 }
 
 impl Bucket {
     fn new(terms: &Terms, now: Duration) -> Bucket {
-        Bucket { seconds: terms.start, at: now, turns: BTreeSet::new() }
+        Bucket { seconds: TokenBucket::new(terms.start, now), turns: BTreeSet::new() }
     }
 
     fn refill(&mut self, terms: &Terms, now: Duration) {
-        self.seconds = (self.seconds + now.saturating_sub(self.at).as_secs_f64()).min(terms.savings_max);
-        self.at = self.at.max(now);
+        self.seconds.refill(1.0, terms.savings_max, now);
+        self.seconds.limit_savings(terms.savings_max);
     }
 
     fn take(&mut self, seconds: f64, terms: &Terms, now: Duration) {
         self.refill(terms, now);
-        self.seconds = (self.seconds - seconds).max(-terms.debt_max);
+        self.seconds.charge(seconds);
+        self.seconds.limit_debt(terms.debt_max);
     }
 }
 
@@ -176,7 +176,7 @@ impl Buckets {
         let per_second = limit.per_second().max(f64::MIN_POSITIVE);
         let take = |bucket: &mut Bucket| {
             bucket.take(tokens / per_second, &terms, now);
-            Balance { seconds: bucket.seconds, window_seconds: terms.size, per_second }
+            Balance { seconds: bucket.seconds.balance(), window_seconds: terms.size, per_second }
         };
         if let Some(bucket) = self.buckets.get_mut(limit) {
             return take(bucket);
@@ -201,9 +201,9 @@ impl Buckets {
 
         let longest = (seconds * (bucket.turns.len() + 1) as f64).max(terms.size);
         bucket.refill(&terms, now);
-        let wait = delay_of((-bucket.seconds).min(longest));
+        let wait = delay_of((-bucket.seconds.balance()).min(longest));
         bucket.take(seconds, &terms, now);
-        let pause = delay_of((-bucket.seconds).min(longest));
+        let pause = delay_of((-bucket.seconds.balance()).min(longest));
         self.turns += 1;
         bucket.turns.insert((now + pause, self.turns));
         Turn { wait, pause, bucket: key, number: self.turns, ends: now + pause, seconds }
@@ -217,7 +217,7 @@ impl Buckets {
         bucket.turns.remove(&(turn.ends, turn.number));
         bucket.refill(&terms, now);
         let unpaid = turn.seconds.min(turn.ends.saturating_sub(now).as_secs_f64());
-        bucket.seconds = (bucket.seconds + unpaid).min(-terms.savings_max).max(bucket.seconds);
+        bucket.seconds.credit(unpaid, -terms.savings_max);
     }
 
     /// The bucket for a limit that has none of its own yet.
@@ -229,7 +229,7 @@ impl Buckets {
             self.buckets.retain(|limit, bucket| {
                 let terms = windows.terms(limit.kind);
                 bucket.refill(&terms, now);
-                bucket.seconds < terms.savings_max
+                bucket.seconds.balance() < terms.savings_max
             });
         }
         if self.buckets.len() < self.len_max {

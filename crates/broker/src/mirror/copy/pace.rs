@@ -1,5 +1,6 @@
 //! Decides how much a copier fetches at once, and when. Pure.
 
+use norn_core::token_bucket::TokenBucket;
 use norn_env::clock::{Duration, Instant};
 
 /// How long a source may hold a fetch. The short time is for one that lacks a partition which is about to be ready.
@@ -24,20 +25,20 @@ pub(super) struct Pace {
     buffer_bytes: u64,
     /// This broker's share of the mirror's bytes per second.
     rate: Option<u64>,
-    /// What was fetched is within the rate at this time.
-    paid_at: Instant,
+    /// Counts the fetched bytes in seconds of the rate. An idle mirror saves nothing.
+    seconds: TokenBucket,
 }
 
 impl Pace {
     pub fn new(buffer_bytes: u64, now: Instant) -> Pace {
-        Pace { buffer_bytes, rate: None, paid_at: now }
+        Pace { buffer_bytes, rate: None, seconds: TokenBucket::new(0.0, now) }
     }
 
     /// A new rate applies at once, however long the old one would have paused.
     pub fn set_rate(&mut self, rate: Option<u64>, now: Instant) {
         let rate = rate.map(|rate| rate.max(1));
         if std::mem::replace(&mut self.rate, rate) != rate {
-            self.paid_at = now;
+            self.seconds = TokenBucket::new(0.0, now);
         }
     }
 
@@ -48,7 +49,7 @@ impl Pace {
 
     /// The earliest time of the next fetch from any broker.
     pub fn allowed_at(&self) -> Instant {
-        self.paid_at
+        self.seconds.paid_at(1.0)
     }
 
     pub fn size(&self, partitions_behind: usize, is_any_missing: bool) -> FetchSize {
@@ -60,7 +61,9 @@ impl Pace {
     /// Counts the batches of a response. Returns the earliest time of the next request to its broker.
     pub fn received(&mut self, sent_at: Instant, partitions: usize, bytes: u64) -> Instant {
         if let Some(rate) = self.rate {
-            self.paid_at = self.paid_at.max(sent_at) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+            let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
+            self.seconds.refill(1.0, 0.0, sent_at);
+            self.seconds.charge(cost.as_secs_f64());
         }
         let interval = (INTERVAL_PER_PARTITION * partitions as u32).min(WAIT);
         match bytes {
