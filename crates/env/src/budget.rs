@@ -19,7 +19,7 @@ struct Shared {
     name: Cow<'static, str>,
     limit: u32,
     free: Semaphore,
-    /// What is in flight beyond the limit.
+    /// The amount in flight beyond the limit.
     excess: AtomicU64,
     /// How often a permit was not free at once.
     waits: AtomicU64,
@@ -80,12 +80,12 @@ impl Budget {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// What may be in flight at once.
+    /// The amount that may be in flight at once.
     pub fn limit(&self) -> u64 {
         self.0.limit.into()
     }
 
-    /// What is in flight now.
+    /// The amount in flight now.
     pub fn in_flight(&self) -> u64 {
         self.0.in_flight()
     }
@@ -177,7 +177,7 @@ impl Permit {
         Permit { shared: self.shared.clone(), within, excess }
     }
 
-    /// What it takes of the limit.
+    /// The share of the limit that this permit holds.
     pub fn amount(&self) -> u64 {
         u64::from(self.within) + self.excess
     }

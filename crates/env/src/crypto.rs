@@ -18,7 +18,7 @@ const P384_COORDINATE_LEN: usize = 48;
 /// A hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hash {
-    /// Only for formats that prescribe it.
+    /// SHA-1, only for formats that prescribe it.
     Sha1,
     Sha256,
     Sha512,

@@ -247,7 +247,7 @@ pub fn threads() -> usize {
     cores().div_ceil(2)
 }
 
-/// Computes something. If it `is_long`, which means that it may take longer than a millisecond, another thread goes on with all
+/// Runs a computation. Set `is_long` if it may take longer than a millisecond: another thread then goes on with all
 /// other tasks meanwhile. Handing them over takes some ten microseconds. In simulation a computation takes no virtual time.
 pub fn compute<T>(is_long: bool, f: impl FnOnce() -> T) -> T {
     #[cfg(madsim)]

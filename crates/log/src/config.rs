@@ -16,7 +16,7 @@ pub enum Cleanup {
     Delete,
     /// Compaction only, without retention by time and size.
     Compact,
-    /// Both.
+    /// Both compaction and retention apply.
     CompactDelete,
     /// Neither: all records stay.
     Keep,

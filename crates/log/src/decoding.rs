@@ -39,7 +39,7 @@ impl Default for Decoding {
 }
 
 impl Decoding {
-    /// Lets so many decoders run at once. Fewer than the default still have all of its memory.
+    /// Limits the number of concurrent decoders to `decoders`. Fewer than the default still have all of its memory.
     pub fn new(decoders: usize) -> Self {
         let memory =
             Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);

@@ -44,7 +44,7 @@ pub struct DirtyRange {
 #[derive(Clone, Debug)]
 pub struct SyncRequest {
     pub log: LogKey,
-    /// In the order of their offsets. Without ranges, the request only waits for the log's earlier ones.
+    /// The ranges to sync, by rising offset. Without ranges, the request only waits for the log's earlier ones.
     pub ranges: Vec<DirtyRange>,
     /// The log's flushed offset once this request and all earlier ones of the log are done.
     pub end: Offset,
@@ -90,7 +90,7 @@ pub struct Ticket<T>(Mutex<BoxFuture<'static, Result<T, SyncError>>>);
 pub type SyncTicket = Ticket<Offset>;
 /// Resolves when a [`FileChange`] is durable. Later writes must wait for it.
 pub type FileChangeTicket = Ticket<()>;
-/// Resolves with whether the journal has recorded an [`EpochChange`]. If not, the disk has no journal file, and the log must
+/// Resolves with whether the journal has recorded a change of leader epochs. If not, the disk has no journal file, and the log must
 /// write its own checkpoint file before any record of the epoch.
 pub type EpochTicket = Ticket<bool>;
 

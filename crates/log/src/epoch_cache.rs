@@ -3,7 +3,7 @@
 //!
 //! The start of an epoch must be durable before its first record is written. An epoch without records needs no
 //! durability: the next epoch starts at the same offset and replaces its entry. No CRC covers the leader epoch in a
-//! batch header, so the checkpoint file and the journal's [changes](crate::epoch_changes) are authoritative.
+//! batch header, so the checkpoint file and the journal's changes (`epoch_changes`) are authoritative.
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 

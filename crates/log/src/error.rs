@@ -30,7 +30,7 @@ pub enum LogError {
     /// The offset lies below the log start offset or beyond the log end offset.
     #[error("offset {offset} is outside of the log, {start} to {end}")]
     OutOfRange { offset: Offset, start: Offset, end: Offset },
-    /// The log cannot be truncated, since the records from the offset on may have replaced earlier ones. It can begin anew.
+    /// The log cannot be truncated, since the records from the offset on may have replaced earlier ones. It can be reset.
     #[error("cannot truncate at offset {offset}, since the log is compacted up to {reach}")]
     Cleaned { offset: Offset, reach: Offset },
 }

@@ -1,7 +1,7 @@
 //! The version of a data directory's layout, which `meta.properties` records.
 //!
 //! Version 3 adds cleaned segments, empty batches and transactions. A directory gets it just before the first of these is written,
-//! so that earlier builds refuse the directory exactly if they would misread it.
+//! so that Norn 0.2 refuses the directory exactly if it would misread it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -2,7 +2,7 @@
 //! snapshots, recovery and retention; and the metadata WAL.
 //!
 //! [`dir`] owns a data directory and makes written ranges durable. [`partition`] owns the files of one partition and submits
-//! what it has written; [`durability`] is the interface between the two. Record batches are stored exactly as they came
+//! what it has written; the module `durability` is the interface between the two. Record batches are stored exactly as they came
 //! over the wire, until [`cleaning`] replaces their segment. This crate knows nothing of producers, replicas or requests: its
 //! callers assign offsets and epochs, get batch headers on request, and store producer snapshots as opaque bytes.
 

@@ -16,7 +16,7 @@ pub struct LogId {
 /// Why a log's directory was renamed and is not in use any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenameReason {
-    /// Its topic was deleted. Its files are removed in the background, and by the next start.
+    /// The log's topic was deleted. Its files are removed in the background, and by the next start.
     Deleted,
     /// The metadata has no such topic. Its files are kept until the operator decides.
     Stray,

@@ -15,7 +15,7 @@ pub enum Observation {
     WritesJournal { root: PathBuf, path: String, position: u64, bytes: Vec<u8> },
     /// A log is about to be opened or created.
     Opens { root: PathBuf, id: LogId },
-    /// Of the log of this partition.
+    /// An observation of the log of this partition.
     Log(TopicId, i32, LogObservation),
 }
 

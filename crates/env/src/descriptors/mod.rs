@@ -24,7 +24,7 @@ pub enum Share {
     Peers,
 }
 
-/// What to tell the operator while files take three quarters of the descriptors, as they do if closes hang.
+/// A warning for the operator while files take three quarters of the descriptors, as they do if closes hang.
 pub fn shortage() -> Option<Shortage> {
     #[cfg(madsim)]
     return None;

@@ -10,7 +10,7 @@ use super::{Scarcity, Share, Shortage};
 
 /// The open files of all disks.
 static FILES: AtomicU64 = AtomicU64::new(0);
-/// Whether the log has told of the present shortage.
+/// Whether the present shortage has been logged.
 static IS_SHORTAGE_LOGGED: AtomicBool = AtomicBool::new(false);
 /// Descriptors belong to the process, so a scarcity at one port concerns all of them.
 pub(super) static SCARCE: Notify = Notify::const_new();

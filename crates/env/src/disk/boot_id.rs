@@ -11,7 +11,7 @@ pub(super) fn of(root: &Path) -> Option<String> {
     of_device(Path::new(&in_sysfs))
 }
 
-/// The kernel numbers a device's directory anew each time that the device is attached. Unlike the id of a mount, that number
+/// Identifies a device's attachment: each one gives its directory a new number. Unlike the id of a mount, that number
 /// outlives a container. File systems without a block device have no such directory.
 fn of_device(in_sysfs: &Path) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;

@@ -102,11 +102,11 @@ pub struct Space {
 /// The most threads that one disk has for each kind of work. They start when there is work for them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskThreads {
-    /// For reads, and as many for syncs. Writes get half as many.
+    /// The number of threads for reads, and as many for syncs. Writes get half as many.
     pub io: usize,
-    /// For [`Disk::run_together`].
+    /// The number of threads for [`Disk::run_together`].
     pub recovery: usize,
-    /// For changes of directories and for closing files, half for each.
+    /// The number of threads for changes of directories and for closing files, half for each.
     pub background: usize,
 }
 

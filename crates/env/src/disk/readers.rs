@@ -12,7 +12,7 @@ const OWNER_ONLY: u32 = 0o600;
 /// Who may read the files that a handle writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readers {
-    /// Those whom the umask allows.
+    /// The users whom the umask allows.
     Usual,
     Owner,
 }
@@ -32,7 +32,7 @@ impl Readers {
         }
 
         let file = options.mode(OWNER_ONLY).open(path)?;
-        // An earlier build may have created the file. Some file systems have no modes, and must work too.
+        // Norn 0.2 or older may have created the file. Some file systems have no modes, and must work too.
         let _ = file.set_permissions(Permissions::from_mode(OWNER_ONLY));
         Ok(file)
     }

@@ -59,7 +59,7 @@ struct Opened {
     path: Box<str>,
     file: OpenFile,
     sync_failed: AtomicBool,
-    /// Of two syncs at once, Linux reports an error to one. The other must not return before `sync_failed` is set.
+    /// Serialises syncs. Linux reports an error to only one of two, and the other must not return before `sync_failed` is set.
     syncing: Mutex<()>,
 }
 

@@ -163,7 +163,7 @@ impl Stream {
         matches!(self.0, Transport::Tls { .. })
     }
 
-    /// See [`ReadHalf::peer_certificates`].
+    /// The peer's certificates, as in [`ReadHalf::peer_certificates`].
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         match &self.0 {
             Transport::Plain(_) => &[],

@@ -112,7 +112,7 @@ impl Listener {
     }
 }
 
-/// What this process has looked up.
+/// The resolver with the names that this process has looked up.
 pub(super) fn resolver() -> Resolver {
     static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
     RESOLVER.clone()

@@ -38,7 +38,7 @@ struct Name {
 
 /// The addresses of a name.
 pub(super) struct Addresses {
-    /// In the order in which to try them. Not empty.
+    /// The addresses, in the order in which to try them. Not empty.
     pub all: Vec<SocketAddr>,
     /// Whether the first one accepted the last connection.
     pub is_first_proven: bool,

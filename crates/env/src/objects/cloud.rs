@@ -157,7 +157,7 @@ fn options<K: FromStr>(location: &Location) -> Result<Vec<(K, &str)>, StoreError
     Ok(parsed)
 }
 
-/// Whether all options of one of the `sets` are stated.
+/// Whether all options of one of the `sets` are set.
 fn has_any<K: PartialEq>(stated: &[(K, &str)], sets: &[&[K]]) -> bool {
     sets.iter().any(|set| set.iter().all(|needed| stated.iter().any(|(key, _)| key == needed)))
 }
@@ -182,7 +182,7 @@ fn require_credentials(has_some: bool, usual: &str) -> Result<(), StoreError> {
     })
 }
 
-/// Of a response only the status and the code are kept, since its body may repeat the credentials.
+/// Explains an error to an operator. Keeps only a response's status and code, since its body may repeat the credentials.
 pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
     let innermost = std::iter::successors(error.source(), |&cause| cause.source()).last();
     let cause = innermost.map_or_else(|| error.to_string(), |cause| cause.to_string());

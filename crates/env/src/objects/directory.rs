@@ -58,7 +58,7 @@ pub(super) fn folders(root: &Path, folder: &str) -> io::Result<Vec<String>> {
     Ok(names.filter_map(|(name, _)| Some(name.strip_prefix(folder)?.strip_suffix('/')?.to_owned())).collect())
 }
 
-/// Also removes the folders that become empty, which a bucket would not list either.
+/// Deletes objects and the folders that become empty, which a bucket would not list either.
 pub(super) fn delete(root: &Path, names: &[String]) -> io::Result<()> {
     for name in names {
         let path = path_of(root, name)?;

@@ -34,11 +34,11 @@ pub(crate) enum Place {
     Bucket { provider: Provider, bucket: String, folder: String },
 }
 
-/// It has no `Debug`, since options are secrets.
+/// A store's URL and options. It has no `Debug`, since options are secrets.
 pub(crate) struct Location {
     pub url: String,
     pub place: Place,
-    /// By their names in `object_store`, which have underscores.
+    /// The options by their names in `object_store`, which have underscores.
     pub options: BTreeMap<String, String>,
 }
 

@@ -40,7 +40,7 @@ pub enum StoreErrorKind {
     Unavailable,
 }
 
-/// Its text names the store and what to check, and contains no secret.
+/// A failure of the store. Its text names the store and what to check, and contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct StoreError {
@@ -87,7 +87,7 @@ pub(crate) enum Wanted {
     Parts(Vec<Range<u64>>),
 }
 
-/// See the module. Cheap to clone. It has no thread, file or connection until it is used.
+/// The client of a bucket or a directory of objects. Cheap to clone. It has no thread, file or connection until it is used.
 #[derive(Clone)]
 pub struct ObjectStore {
     shown: Arc<str>,

@@ -20,7 +20,7 @@ pub struct Table {
 pub(crate) struct Tables {
     node: u64,
     owner: Arc<str>,
-    /// Only those that are not empty.
+    /// The names and lengths of the tables that are not empty.
     lengths: Mutex<Vec<(&'static str, usize)>>,
 }
 

@@ -25,7 +25,7 @@ type Observer = Box<dyn Fn(&dyn Any) + Send + Sync>;
 pub struct FailRule {
     pub node: u64,
     pub point: String,
-    /// For each pass of the point.
+    /// The probability of a strike, each time that the point is passed.
     pub probability: f64,
     /// How often it may still strike.
     pub count: u64,

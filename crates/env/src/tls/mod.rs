@@ -100,7 +100,7 @@ impl ServerTls {
     }
 
     /// Why a peer that an earlier handshake has admitted with this chain may not stay. An authority that is no longer trusted is no
-    /// reason, unless the certificate `was_pinned`: connections outlast the planned change of an authority.
+    /// reason, unless `was_pinned` is set: connections outlast the planned change of an authority.
     pub fn objection(&self, chain: &[CertificateDer<'static>], was_pinned: bool) -> Option<String> {
         let (own, issuers) = chain.split_first()?;
         let error = self.verifier.as_ref()?.verify_client_cert(own, issuers, WallClock::now()).err()?;
@@ -121,7 +121,7 @@ impl ServerTls {
 pub struct ClientTls(pub(crate) Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Unless it `verifies_host`, the client accepts a trusted certificate for any name.
+    /// Configures a client. If `verifies_host` is false, it accepts a trusted certificate for any name.
     pub fn new(options: &TlsOptions, verifies_host: bool) -> Result<ClientTls, TlsError> {
         let (provider, versions) = suites::select(options);
         let builder = ClientConfig::builder_with_details(provider, Arc::new(WallClock));

@@ -64,11 +64,11 @@ pub struct TlsOptions {
     pub identity: Option<Identity>,
     /// The trusted authorities. A certificate of no authority is trusted only as a peer's own one, as in Java.
     pub roots: Vec<CertificateDer<'static>>,
-    /// Each list of an authority counts. One without a list has revoked nothing.
+    /// The revocation lists. Each list of a CA counts, and a CA without a list has revoked nothing.
     pub crls: Vec<CertificateRevocationListDer<'static>>,
-    /// Those of [`PROTOCOLS`](super::PROTOCOLS) to use; empty for all.
+    /// The versions from [`PROTOCOLS`](super::PROTOCOLS) to use; empty for all.
     pub protocols: Vec<String>,
-    /// Those of [`cipher_suites`](super::cipher_suites) to use, the preferred one first; empty for all.
+    /// The suites from [`cipher_suites`](super::cipher_suites) to use, the preferred one first; empty for all.
     pub cipher_suites: Vec<String>,
 }
 

@@ -25,13 +25,13 @@ pub(super) struct Revocations(Vec<List>);
 struct List {
     der: CertificateRevocationListDer<'static>,
     entries: CertRevocationList<'static>,
-    /// The key in the trust store that has signed the list. That of an intermediate authority may only come with a peer's chain.
+    /// The key in the trust store that has signed the list. The key of an intermediate CA may only come with a peer's chain.
     signer: Option<PublicKey>,
     key_id: Option<Vec<u8>>,
 }
 
 impl Revocations {
-    /// `trusted` has the subject and the key of each certificate in the trust store.
+    /// Parses the lists. `trusted` has the subject and the key of each certificate in the trust store.
     pub fn new(
         lists: &[CertificateRevocationListDer<'static>],
         trusted: &[(Vec<u8>, PublicKey)],

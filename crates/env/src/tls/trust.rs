@@ -17,7 +17,7 @@ use crate::crypto;
 #[derive(Debug)]
 pub(super) struct Trust {
     pub algorithms: WebPkiSupportedAlgorithms,
-    /// Those of all certificates in the store, by which a client chooses its own.
+    /// The subjects of all certificates in the store, by which a client chooses its own.
     pub subjects: Vec<DistinguishedName>,
     authorities: Vec<TrustAnchor<'static>>,
     /// The certificates of the store that are not `revoked`.

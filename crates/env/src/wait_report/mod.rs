@@ -98,7 +98,7 @@ mod tests {
     use crate::task::{idle, spawn, unless_named, wait};
     use crate::testing::run;
 
-    /// The waits of the task with this name, once it has named so many. Other tests of the process have tasks too.
+    /// The waits of the task with this name, once it has named `count` of them. Other tests of the process have tasks too.
     async fn waits_of(name: &str, count: usize) -> Vec<(Option<String>, bool)> {
         for _ in 0..100 {
             clock::sleep(Duration::from_millis(5)).await;

@@ -12,7 +12,7 @@ use crate::config::LogConfig;
 use crate::partition::view::LogView;
 use crate::segment::{age::Arrivals, Segment, OFFSETS_MAX};
 
-/// Of the names of temporary files.
+/// The prefix of the names of temporary files.
 const PREFIX: &str = "cleaned-";
 
 /// A segment that is being written, and is not part of its log yet.
@@ -85,7 +85,7 @@ impl CleanedSegment {
     ///
     /// # Panics
     ///
-    /// Unless it has all offsets of its inputs.
+    /// Panics unless the segment has all offsets of its inputs.
     pub async fn finish(self, basis: &LogView) -> Result<CleaningStep, RewriteError> {
         let CleanedSegment { temporary, written, inputs, .. } = self;
         let end = inputs.last().map(|last| last.next_offset());

@@ -1,4 +1,4 @@
-//! Why a segment cannot be written anew. None of these takes the log offline.
+//! Why a segment cannot be rewritten. None of these takes the log offline.
 
 use std::io;
 

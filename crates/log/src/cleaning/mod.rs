@@ -1,4 +1,4 @@
-//! The files of compaction: the cleaner's checkpoint, and segments that are written anew beside a log.
+//! The files of compaction: the cleaner's checkpoint, and segments that are rewritten beside a log.
 //!
 //! This crate does not decide what stays. The cleaner's task reads segments of a view with a [`SegmentReader`], and writes what it
 //! keeps to a [`CleanedSegment`]. Each change of the log itself is a [`CleaningStep`], which the log's owner applies. A

@@ -16,7 +16,7 @@ use crate::partition::view::LogView;
 use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
 use crate::segment::{age::Arrivals, Opened, Segment};
 
-/// Of the names of temporary files.
+/// The prefix of the names of temporary files.
 const PREFIX: &str = "repaired-";
 /// The bytes that are copied, or verified on the executor, at once.
 const CHUNK: usize = 1 << 20;

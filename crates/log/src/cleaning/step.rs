@@ -29,12 +29,12 @@ pub(crate) enum Change {
 /// A durable temporary file that replaces adjacent closed segments.
 pub(crate) struct Swap {
     pub temporary: String,
-    /// Never empty.
+    /// The segments to replace; never empty.
     pub inputs: Vec<Arc<Segment>>,
     pub opened: Opened,
     /// When its batches without a timestamp were first written, if it may have any.
     pub untimed: Option<Arrivals>,
-    /// No corrupt range is known in it.
+    /// Whether the new segment has no known corrupt range.
     pub is_complete: bool,
 }
 

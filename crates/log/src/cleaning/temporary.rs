@@ -1,4 +1,4 @@
-//! The temporary file in which a segment is written anew. A start removes such files, and so does the next pass or repair.
+//! The temporary file in which a segment is rewritten. A start removes such files, and so does the next pass or repair.
 
 use bytes::Bytes;
 use norn_env::disk::{Disk, File, Open, TEMPORARY_SUFFIX};

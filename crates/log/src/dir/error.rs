@@ -24,7 +24,7 @@ pub enum DirError {
         "the data directory {dir} has format version {found}, this build reads up to {known}; start a newer Norn"
     )]
     NewerFormat { dir: String, found: u32, known: u32 },
-    /// An older build wrote the directory.
+    /// The directory's format is older than any that this build can migrate.
     #[error(
         "the data directory {dir} has format version {found}, which this build does not read: start the build that wrote it, \
          or set another log.dirs"

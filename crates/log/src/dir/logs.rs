@@ -100,7 +100,7 @@ impl LogDir {
         MovedLog { last_shutdown, high_watermark: state.high_watermark() }
     }
 
-    /// Forgets a log that an operator has moved to another directory, so that the next one of its name begins anew here. Returns
+    /// Forgets a log that an operator has moved to another directory, so that the next one of its name starts empty here. Returns
     /// what was recorded of it; `None` if that is nothing, or if the log is still here.
     pub async fn forget_moved(&self, id: &LogId) -> Result<Option<MovedLog>, LogError> {
         let name = id.dir_name();
@@ -204,7 +204,7 @@ impl LogDir {
         disk.sync_dir("").await.map_err(io("sync the parent of"))
     }
 
-    /// Frees the name of a log that has [lost records](LogError::RecordsLost), so that it begins anew. Returns the name under which its
+    /// Frees the name of a log that has [lost records](LogError::RecordsLost), so that it starts empty. Returns the name under which its
     /// remaining records are kept, if there are any.
     pub async fn discard_lost(&self, id: &LogId) -> Result<Option<String>, LogError> {
         self.moved_here().remove(id);

@@ -47,7 +47,7 @@ impl LogDir {
         Ok(name)
     }
 
-    /// Replaces the metadata log by the prepared one, atomically and durably. Unless it `has_log`, the node gets one from the quorum.
+    /// Replaces the metadata log by the prepared one, atomically and durably. If `has_log` is false, the node gets one from the quorum.
     /// Returns the name under which the former log is kept, if there was one.
     pub async fn switch_metadata_log(&mut self, id: Uuid, has_log: bool) -> Result<Option<String>, DirError> {
         self.change_meta(|meta| {

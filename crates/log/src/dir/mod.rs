@@ -1,7 +1,7 @@
 //! One data directory: its identity, its logs, and the group commits that make their writes durable.
 //!
 //! Opening takes the exclusive lock, checks `meta.properties`, reads the clean-shutdown marker or else replays the
-//! [`journal`] into the segments, and starts the [`group_commit`] task. This module does not read segments:
+//! journal into the segments, and starts the group commit task. This module does not read segments:
 //! [`crate::partition`] opens the logs and submits what they write.
 
 mod clean_shutdown;
@@ -259,7 +259,7 @@ impl LogDir {
         Ok(())
     }
 
-    /// What opening did.
+    /// The report on the opening of this directory.
     pub fn report(&self) -> &DirReport {
         &self.report
     }

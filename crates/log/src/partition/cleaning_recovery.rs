@@ -12,7 +12,7 @@ use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
 use crate::error::{none_if_missing, LogError};
 use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
 
-/// What a log's directory has of compaction.
+/// The state of compaction that recovery finds in a log's directory.
 #[derive(Default)]
 pub(super) struct FoundCleaning {
     pub checkpoint: CleanerCheckpoint,
@@ -54,7 +54,7 @@ impl FoundCleaning {
         self.rewritten = current;
         self.rewritten.retain(|_, name| name.rewritten.is_some());
 
-        // The journal may lag behind: it records both with a delay.
+        // The journal may lag behind: it records the high watermark and the flushed offset with a delay.
         let ends = self.rewritten.values().filter_map(|name| name.rewritten).map(|it| it.end);
         self.checkpoint.reach = ends.fold(self.checkpoint.reach, Offset::max);
         open.high_watermark = open.high_watermark.max(self.checkpoint.reach);
@@ -77,7 +77,7 @@ impl FoundCleaning {
         open: &OpenLog,
         files: &mut Vec<(Offset, u64)>,
     ) -> Result<(), LogError> {
-        // Its keys may have been deleted since, by tombstones that are gone. Without another replica it is better than nothing.
+        // Keys of an older copy may have been deleted since, by tombstones that are gone. Without another replica it is better than nothing.
         let is_old = |(base, len): &(Offset, u64)| {
             *len > 0 && self.checkpoint.has_replaced(*base, self.name(*base).generation())
         };

@@ -32,7 +32,7 @@ pub(super) struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
-    /// No epochs, until [`LeaderEpochs::restore`] is called. The journal has `unsaved_changes` of them.
+    /// Starts without epochs, until [`LeaderEpochs::restore`] is called. `unsaved_changes` counts the changes in the journal.
     pub fn new(unsaved_changes: usize) -> LeaderEpochs {
         LeaderEpochs { cache: Arc::default(), tickets: Vec::new(), unsaved_changes, is_file_missing: false }
     }

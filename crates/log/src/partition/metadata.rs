@@ -41,7 +41,7 @@ pub(crate) fn has_only_first_files(files: &[DirEntry]) -> bool {
     !files.is_empty() && files.iter().all(|file| !file.is_dir && first.contains(&file.name))
 }
 
-/// The topic id of the log in directory `dir`. `None` if the file is missing or corrupt; see [`is_unfinished`].
+/// The topic id of the log in directory `dir`. `None` if the file is missing or corrupt; see `is_unfinished`.
 pub async fn read_topic_id(disk: &Disk, dir: &str) -> io::Result<Option<TopicId>> {
     let content = disk.read_file(&format!("{dir}/{METADATA_FILE}")).await?;
     Ok(content.and_then(|content| decode(&content)))

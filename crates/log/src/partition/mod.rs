@@ -7,8 +7,8 @@
 //!
 //! Operations that change files must run to their end. Dropping one earlier takes the log offline.
 //!
-//! [`PartitionLog`] owns the segments and the offsets. This file appends to them, [`truncation`] removes records, and [`cleaning`]
-//! and [`repair`] replace records. Leader epochs, producer snapshots and the cleaner's checkpoint each have a type that owns their
+//! [`PartitionLog`] owns the segments and the offsets. This file appends to them, `truncation` removes records, and `cleaning`
+//! and `repair` replace records. Leader epochs, producer snapshots and the cleaner's checkpoint each have a type that owns their
 //! state and their files.
 
 mod batch_search;
@@ -87,7 +87,7 @@ pub struct PartitionLog {
     start: Offset,
     end: Offset,
     flushed_offset: Offset,
-    /// See [`PartitionLog::high_watermark`].
+    /// The offset that [`PartitionLog::high_watermark`] returns.
     high_watermark: Offset,
 
     segments: Arc<[Arc<Segment>]>,

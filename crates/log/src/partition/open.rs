@@ -60,9 +60,9 @@ pub struct OpenLog {
 /// How the last process left the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastShutdown {
-    /// It closed the log: everything was durable, up to this offset if that is known.
+    /// The process closed the log: everything was durable, up to this offset if that is known.
     Clean(Option<Offset>),
-    /// It did not close the log, whose records below this offset were durable. An offset that is too low makes
+    /// The process did not close the log, whose records below this offset were durable. An offset that is too low makes
     /// recovery scan more, and truncate corrupt records as a torn write.
     Unclean { flushed: Offset },
 }
@@ -89,7 +89,7 @@ pub struct Recovered {
     pub epochs_from_records: bool,
 }
 
-/// See [`PartitionLog::open`].
+/// Implements [`PartitionLog::open`].
 pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(PartitionLog, Recovered), LogError> {
     let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
     let disk = open.disk.clone();

@@ -39,7 +39,7 @@ impl Replacement {
         self.next
     }
 
-    /// What is left of the corrupt range for which it was made, once it is written.
+    /// The part of `range` that is still corrupt once this replacement is written.
     pub fn rest_of(&self, range: &CorruptRange) -> Option<CorruptRange> {
         let position = self.position + self.batches.len() as u64;
         let rest = CorruptRange { position, end: range.end.max(position), first: self.next, ..range.clone() };

@@ -34,7 +34,7 @@ pub(super) struct RecoveredSegment {
     pub lost_tail: bool,
     /// They are, or other replicas may have records that are corrupt here.
     pub is_incomplete: bool,
-    /// Its index did not describe it.
+    /// Whether the segment was scanned, since its index did not describe it.
     pub was_scanned: bool,
 }
 

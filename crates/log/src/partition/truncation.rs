@@ -46,7 +46,7 @@ impl PartitionLog {
     }
 
     /// Removes all records. The next one gets the offset `start`, wherever the log was before: a replica that its leader cannot
-    /// continue begins anew. Durable when it returns.
+    /// continue is reset. Durable when it returns.
     ///
     /// After a crash within it, the log begins at its former start or at the new one. A log that had reached `start` still does: its
     /// replica may be eligible as leader, and must not give committed offsets to other records.

@@ -35,7 +35,7 @@ pub struct LogView {
     pub start: Offset,
     /// The log end offset: the next record's.
     pub end: Offset,
-    /// In rising order of their base offsets; never empty.
+    /// The segments in rising order of their base offsets; never empty.
     pub segments: Arc<[Arc<Segment>]>,
     pub epochs: Arc<EpochCache>,
     pub cleaning: Arc<CleanerCheckpoint>,
@@ -83,7 +83,7 @@ impl LogView {
         self.checked(segment.locate(Wanted { offset, max_bytes, end, min_one }, &self.epochs).await)
     }
 
-    /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them anew: their CRCs, and also their offsets
+    /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them again: their CRCs, and also their offsets
     /// and leader epochs, which no CRC covers. This is for readers that would spread a flipped bit, such as replication.
     pub async fn read_verified(
         &self,

@@ -7,12 +7,12 @@ use norn_protocol::batch::BatchHeader;
 /// A batch as it is in the log.
 #[derive(Clone, Debug)]
 pub struct WrittenBatch {
-    /// Its offsets, epoch and length.
+    /// The batch's offsets, epoch and length.
     pub header: BatchHeader,
     /// The encoded header, and the rest.
     pub bytes: [Bytes; 2],
     pub file: File,
-    /// Its first byte in the file.
+    /// The batch's first byte in the file.
     pub position: u64,
 }
 

@@ -36,7 +36,7 @@ impl Arrivals {
         Some(before.map_or(now, |before| before.joined(now)))
     }
 
-    /// Those of segments that are rewritten into one.
+    /// The combined arrival times of segments that are rewritten into one.
     pub(crate) fn of_all(segments: &[Arc<Segment>]) -> Option<Arrivals> {
         segments.iter().filter_map(|segment| segment.arrivals()).reduce(Arrivals::joined)
     }

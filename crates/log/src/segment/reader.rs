@@ -372,7 +372,7 @@ impl Segment {
         }
     }
 
-    /// See [`LogView::first_timestamp_from`](crate::LogView::first_timestamp_from).
+    /// This segment's part of [`LogView::first_timestamp_from`](crate::LogView::first_timestamp_from).
     pub(crate) async fn first_timestamp_from(&self, offset: Offset) -> Result<Option<i64>, ReadError> {
         // The first batch needs no index, which may not be in memory.
         let home = if offset > self.base { self.home_interval(offset).await? } else { None };

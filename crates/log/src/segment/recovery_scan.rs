@@ -201,7 +201,7 @@ impl RecoveryScan<'_> {
     fn add(&mut self, position: u64, header: &BatchHeader, is_verified: bool) {
         let offset = header.base_offset;
         let max_ts_before = self.result.max_ts;
-        // A corrupt count in an unverified header must not give the index of an older directory a form that older builds lack.
+        // A corrupt count in an unverified header must not give the index of an older directory a form that Norn 0.2 cannot read.
         self.result.has_empty |= header.is_empty() && header.total_len() == HEADER_LEN;
         self.unverified = (!is_verified).then_some(Unverified { position, offset, max_ts_before });
         if offset >= self.flushed && self.result.verified_from == u64::MAX {

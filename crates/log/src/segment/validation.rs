@@ -14,9 +14,9 @@ use crate::epoch_cache::EpochCache;
 pub enum Check<'a> {
     /// The header only: for bytes that have been verified before.
     Header,
-    /// All bytes, by the CRC.
+    /// Checks all bytes, by the CRC.
     Crc,
-    /// All bytes, and the leader epoch by the cache, since no CRC covers the epoch.
+    /// Checks all bytes, and the leader epoch by the cache, since no CRC covers the epoch.
     CrcAndEpoch(&'a EpochCache),
 }
 

@@ -39,7 +39,7 @@ pub struct WalRecovery {
     pub records: u64,
     /// The truncated torn tail: file, position, bytes. None of it was ever acknowledged.
     pub torn_tail: Option<(String, u64, u64)>,
-    /// See [`Wal::next_sequence`].
+    /// The initial value of [`Wal::next_sequence`].
     pub next_sequence: u64,
 }
 

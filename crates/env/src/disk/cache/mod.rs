@@ -57,14 +57,14 @@ pub struct CacheStats {
     pub failed_write_backs: u64,
 }
 
-/// See the module.
+/// The open files of one disk. Closes the least recently used ones, and reopens them on demand.
 pub(super) struct Cache {
     size: CacheSize,
     table: Mutex<Table<Descriptor>>,
     opens: Budget,
     /// Changes that wait until fewer files are dirty.
     write_backs: Budget,
-    /// Wakes those when a change or a sync has ended.
+    /// Wakes the waiting changes when a change or a sync has ended.
     progress: Notify,
     pub write_back_failed: Notify,
     reopen_count: AtomicU64,

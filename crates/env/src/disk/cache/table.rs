@@ -34,7 +34,7 @@ pub(super) struct Slot<D> {
     writers: u32,
     /// Changes that have ended.
     pub changes: u64,
-    /// Those that had ended when the last successful sync began.
+    /// The number of changes that had ended when the last successful sync began.
     pub synced: Option<u64>,
     /// The cache syncs the file. Changes wait, or a busy file would never become clean.
     is_written_back: bool,
@@ -54,7 +54,7 @@ impl<D> Slot<D> {
     }
 }
 
-/// See the module. Methods return the descriptors to close.
+/// Tracks which files of a cache are open or dirty. Methods return the descriptors to close.
 pub(super) struct Table<D> {
     /// The most open files with names, at least 2.
     limit: usize,

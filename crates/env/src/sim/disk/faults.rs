@@ -69,7 +69,7 @@ impl Default for Latency {
 pub enum When {
     /// This many of the next operations.
     Next(u64),
-    /// Each operation with this probability.
+    /// Each operation fails with this probability.
     Probability(f64),
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Volume {
 pub(super) struct Node {
     pub(super) key: u64,
     pub(super) world: Arc<World>,
-    /// By root.
+    /// The volumes by their root paths.
     pub(super) volumes: BTreeMap<String, Volume>,
     pub(super) incarnation: u64,
     pub(super) power_fails: bool,

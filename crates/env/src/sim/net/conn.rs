@@ -53,7 +53,7 @@ pub(super) struct Pipe {
     /// Read, not yet acknowledged.
     pub(super) freed: usize,
     pub(super) ack: Ack,
-    /// In transit, with the time of arrival.
+    /// The items in transit, each with its time of arrival.
     pub(super) flight: VecDeque<(Instant, Item)>,
     pub(super) last_arrival: Instant,
     /// The time at which the sender can send the next bytes.

@@ -119,7 +119,7 @@ impl NetCtl {
         self.with(|state| state.links.lose(a, b, probability));
     }
 
-    /// Lets each connection from `a` to `b` deliver only so many bytes per second, in small pieces.
+    /// Lets each connection from `a` to `b` deliver only `bytes_per_s` bytes per second, in small pieces.
     pub fn throttle(&self, a: u64, b: u64, bytes_per_s: u64) {
         self.with(|state| state.links.throttle(a, b, Some(bytes_per_s)));
     }

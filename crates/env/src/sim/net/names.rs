@@ -11,7 +11,7 @@ use crate::sim::world::world;
 /// An address that no host has, so that nothing answers.
 const DEAD_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 255);
 
-/// What the process of the current node has looked up.
+/// The resolver with the names that the process of the current node has looked up.
 pub(crate) fn resolver() -> Resolver {
     let node = node::current();
     world().net.with(|state| state.hosts[&node].resolver.clone())

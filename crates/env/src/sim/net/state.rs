@@ -21,7 +21,7 @@ use crate::sim::trace::Trace;
 
 /// The most places at which one write is split.
 const CUTS_MAX: usize = 6;
-/// A throttled link delivers so many pieces a second, unless they would have less than a byte.
+/// The number of pieces that a throttled link delivers each second, unless they would have less than a byte.
 const THROTTLED_PIECES_PER_S: u64 = 10;
 
 /// A host, which survives its processes.
@@ -32,11 +32,11 @@ pub(super) struct Host {
     pub(super) next_port: u16,
     /// Until when `accept` fails, as it does without a free descriptor.
     pub(super) accept_fails_until: Option<Instant>,
-    /// What its process has looked up.
+    /// The names that the host's process has looked up.
     pub(super) resolver: Resolver,
     /// How long its lookups take, and until when.
     pub(super) slow_lookups: Option<(Duration, Instant)>,
-    /// Until when its name has a first address that does not answer.
+    /// Until when the host's name has a first address that does not answer.
     pub(super) dead_address_until: Option<Instant>,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct State {
     last_id: u64,
     pub(super) stats: Stats,
     pub(super) tap: Option<Tap>,
-    /// To wake when the state is unlocked.
+    /// The wakers to call when the state is unlocked.
     pub(super) woken: Vec<Waker>,
-    /// To drop when the state is unlocked.
+    /// The wakers to drop when the state is unlocked.
     pub(super) dropped: Vec<Waker>,
 }
 
@@ -369,7 +369,7 @@ impl State {
         }
     }
 
-    /// See [`super::Net::process_killed`].
+    /// Implements [`super::Net::process_killed`].
     pub(super) fn process_killed(&mut self, node: u64) {
         let Some(host) = self.hosts.get_mut(&node) else { return };
         let powered = host.powered;

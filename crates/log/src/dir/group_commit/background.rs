@@ -23,7 +23,7 @@ pub(super) enum BackgroundDone {
     },
 }
 
-/// See the module.
+/// The work that keeps a free file ahead in the journal's ring: syncs of segments, and the preparation of files.
 #[derive(Default)]
 pub(super) struct Background {
     /// The segments that are being synced, each with whether its log still exists.

@@ -21,7 +21,7 @@ pub(super) const JOURNAL_FILE_BYTES_MAX: u64 = 64 << 10;
 pub(super) const FEW_FILES_BYTES_MAX: u64 = 16 << 10;
 
 /// Selects the files whose ranges are copied into the journal, at most `bytes_max` in all. The others are synced in
-/// place. So many other files are `waiting` to be copied.
+/// place. `waiting` is the number of other files that wait to be copied.
 pub(super) fn copies(dirty: &[DirtyBytes], waiting: usize, bytes_max: u64) -> Vec<bool> {
     let mut total = 0;
     let mut copies: Vec<bool> = dirty

@@ -83,7 +83,7 @@ struct Log {
     acked: usize,
     tickets: VecDeque<(usize, SyncTicket)>,
     changes: Vec<EpochChange>,
-    /// With how many changes are durable once the ticket resolves.
+    /// The tickets, each with the number of changes that are durable once it resolves.
     epoch_tickets: VecDeque<(usize, EpochTicket)>,
     epochs_acked: usize,
     /// The checkpoint file of the epochs, which is written once no change is in flight.

@@ -71,7 +71,7 @@ pub(super) enum Action {
 
 /// The planner's state; see the module.
 pub(super) struct Planner {
-    /// For the log lines.
+    /// The data directory, as log lines name it.
     pub(super) dir: String,
     pub(super) config: JournalConfig,
     pub(super) ring: Ring,

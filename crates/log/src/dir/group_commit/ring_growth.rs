@@ -9,7 +9,7 @@ pub(super) enum RingGrowth {
     Failed,
     /// Another attempt is due or under way, since the journal must record something and has no space.
     Retrying,
-    /// That attempt has failed too.
+    /// The second attempt has failed too.
     RetryFailed,
 }
 

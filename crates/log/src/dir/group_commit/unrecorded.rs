@@ -27,9 +27,9 @@ pub(super) fn record_bytes(log: &str) -> usize {
 /// How the journal records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Record {
-    /// By a write without a sync.
+    /// Record by a write without a sync.
     Write,
-    /// By a write and an fdatasync.
+    /// Record by a write and an fdatasync.
     Sync,
 }
 
@@ -74,7 +74,7 @@ impl Unrecorded {
         self.unschedule_if_empty();
     }
 
-    /// Without unrecorded logs, nothing is scheduled.
+    /// Clears the schedule if no log is unrecorded.
     fn unschedule_if_empty(&mut self) {
         if self.logs.is_empty() && !self.is_expecting {
             *self = Unrecorded { last: self.last.take(), ..Unrecorded::default() };

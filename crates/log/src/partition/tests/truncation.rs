@@ -98,7 +98,7 @@ fn a_log_that_begins_anew_is_empty_wherever_it_begins() {
     });
 }
 
-/// Runs a restart for so many operations on files. Returns whether it has ended.
+/// Runs a restart for `steps` operations on files. Returns whether it has ended.
 async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32) -> bool {
     let mut restart = Box::pin(log.restart(start));
     // Each wakeup is the end of an operation on a file.
