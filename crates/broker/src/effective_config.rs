@@ -164,7 +164,11 @@ impl EffectiveConfig {
     ) -> Option<String> {
         let warnings = set.filter_map(|(name, value)| definition(name)?.warning_for(value));
         let text = warnings.into_iter().collect::<Vec<_>>().join("; ");
-        (!text.is_empty() && self.is_new_problem(topic, Problem::WithoutEffect, text.clone())).then_some(text)
+        if text.is_empty() {
+            return None;
+        }
+        let is_new = self.is_new_problem(topic, Problem::WithoutEffect, text.clone());
+        is_new.then_some(text)
     }
 
     /// Whether this problem differs from the topic's last logged one of its kind.

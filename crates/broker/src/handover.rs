@@ -97,8 +97,8 @@ impl Handler<DrainRequest> for PartitionService {
     async fn handle(&self, asked: DrainRequest, deadline: Instant) -> Answer<DrainRequest> {
         let leaders =
             asked.leaders.iter().map(|leader| Some((leader.id()?, LeaderEpoch(leader.value as i32))));
-        let leaders: Vec<Led> =
-            Option::from_iter(leaders).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+        let leaders: Option<Vec<Led>> = leaders.collect();
+        let leaders = leaders.ok_or_else(|| Status::invalid_argument("no topic id"))?;
         Ok(DrainResponse { drained: drain_here(&self.table(), &leaders, deadline).await })
     }
 }
@@ -121,7 +121,10 @@ async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) 
     // Only a leader that was drained once goes on to wait for its followers until the election.
     for until in [deadline, deadline + ELECTED_WITHIN] {
         let begin = |(((topic, index), epoch), is_drained): (&Led, &bool)| {
-            let leader = table.resolve(None, *topic, index.0).ok().filter(|_| *is_drained)?;
+            if !*is_drained {
+                return None;
+            }
+            let leader = table.resolve(None, *topic, index.0).ok()?;
             Some(leader.drain(Handover::Preferred { until }, *epoch))
         };
         let drains: Vec<_> = leaders.iter().zip(&drained).map(begin).collect();
@@ -235,10 +238,8 @@ async fn drain_leaders(
 }
 
 /// The leader that a preferred election would replace; `None` if there is none.
-fn leader_to_drain(
-    image: &Image,
-    (topic, index): PartitionId,
-) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
+fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
+    let (topic, index) = id;
     let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(index)) else {
         return Ok(None);
     };

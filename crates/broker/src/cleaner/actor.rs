@@ -29,7 +29,7 @@ use crate::{
     partition::{CleanerInbox, Partition},
 };
 
-/// A log whose passes fail waits twice as long each time, up to so many doublings of `log.cleaner.backoff.ms`.
+/// A log whose passes fail waits twice as long each time, up to this number of doublings of `log.cleaner.backoff.ms`.
 const DOUBLINGS_MAX: u32 = 5;
 /// A pass that reads less is logged only for debugging: a busy coordinator causes several each second.
 const LOGGED_BYTES_MIN: u64 = 64 << 20;
@@ -160,7 +160,11 @@ impl Cleaner {
         });
 
         let id = self.id;
-        let own: Vec<_> = table.iter().filter(|it| (it.dir(), it.is_internal()) == id).cloned().collect();
+        let own: Vec<_> = table
+            .iter()
+            .filter(|partition| (partition.dir(), partition.is_internal()) == id)
+            .cloned()
+            .collect();
         for some in own.chunks(CHECKS_AT_ONCE) {
             for partition in some {
                 self.check(partition, Occasion::Interval).await;
@@ -206,8 +210,10 @@ impl Cleaner {
             all.logs.insert(log, status);
         });
 
-        let plan =
-            survey.plan.as_ref().filter(|_| failed.is_none_or(|failed| failed.retry_at <= clock::now()))?;
+        let plan = survey.plan.as_ref()?;
+        if failed.is_some_and(|failed| clock::now() < failed.retry_at) {
+            return None;
+        }
         self.due.insert(id, plan.urgency(), partition.clone());
         Some(job)
     }
@@ -272,7 +278,13 @@ impl Cleaner {
 /// The status of a compacted log that is not cleaned because no replica has its corrupt records.
 fn status_without_job(partition: &Partition) -> Option<LogStatus> {
     let view = partition.view();
-    let offset = *view.missing.as_ref().filter(|_| view.compaction.rules.is_some())?.first()?;
+    let is_compacted = view.compaction.rules.is_some();
+    if !is_compacted {
+        return None;
+    }
+
+    let missing = view.missing.as_ref()?;
+    let offset = *missing.first()?;
     let dirty =
         view.log.segments.iter().filter(|segment| segment.next_offset() > view.compaction.cleaned.offset);
     Some(LogStatus {

@@ -50,8 +50,12 @@ impl Job {
 
     async fn survey(partition: &Arc<Partition>) -> Option<Job> {
         let view = partition.view();
+        if view.compaction.is_paused || view.is_offline() {
+            return None;
+        }
+
         let target = Target {
-            rules: view.compaction.rules.filter(|_| !view.compaction.is_paused && !view.is_offline())?,
+            rules: view.compaction.rules?,
             log: view.log.clone(),
             // A transaction whose marker is corrupt has no outcome yet.
             stable: view.in_doubt.iter().map(|unread| unread.from).fold(view.last_stable, Offset::min),

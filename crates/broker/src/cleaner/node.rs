@@ -28,7 +28,7 @@ pub(crate) struct CleanerSetup {
     pub min_free_bytes: u64,
 }
 
-/// See the module.
+/// The state that all cleaners of a broker share.
 pub(super) struct Node {
     pub setup: CleanerSetup,
     /// The number of open data directories.

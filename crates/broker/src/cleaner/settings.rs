@@ -21,7 +21,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// A value that only another build accepts counts as the default.
+    /// Reads the settings. A value that only another build accepts counts as the default.
     pub fn resolve(layers: &ConfigLayers<'_>) -> Settings {
         let def = |name| BROKER_CONFIGS.get(name).expect("the table has the settings of the cleaner");
         let number = |name| {
@@ -36,10 +36,10 @@ impl Settings {
 
         // The conversion saturates.
         let rate = fraction("log.cleaner.io.max.bytes.per.second") as u64;
+        let backoff_ms = number("log.cleaner.backoff.ms").min(u32::MAX.into());
         Settings {
             is_enabled: number("log.cleaner.enable") != 0,
-            backoff: Duration::from_millis(number("log.cleaner.backoff.ms").min(u32::MAX.into()))
-                .max(BACKOFF_MIN),
+            backoff: Duration::from_millis(backoff_ms).max(BACKOFF_MIN),
             map_bytes: size("log.cleaner.dedupe.buffer.size"),
             load_factor: fraction("log.cleaner.io.buffer.load.factor"),
             io_bytes: size("log.cleaner.io.buffer.size"),

@@ -86,7 +86,7 @@ struct QuorumStopped;
 /// What the controller's task is started with.
 pub(crate) struct ControllerSetup {
     pub config: ControllerConfig,
-    /// That of this process.
+    /// The incarnation of this process.
     pub incarnation: Uuid,
     pub quorum: Quorum,
     /// The latest metadata.
@@ -193,7 +193,7 @@ impl ControllerActor {
                 // News come before the tick, so that what arrived in time counts even if this task is late.
                 Some(report) = self.reports.recv() => self.report(report),
                 Some(dialed) = self.dials.next(), if !self.dials.is_empty() => {
-                    for event in dialed {
+                    if let Some(event) = dialed {
                         self.step(event);
                     }
                 }

@@ -37,8 +37,10 @@ impl Forwarded {
         }
         let sent: Value = serde_json::from_slice(bytes)?;
         let understood: Value = serde_json::from_slice(&understood)?;
-        unknown_field(&sent, &understood)
-            .map_or(Ok(forwarded), |name| Err(NotUnderstood::Field(name.to_owned())))
+        match unknown_field(&sent, &understood) {
+            Some(name) => Err(NotUnderstood::Field(name.to_owned())),
+            None => Ok(forwarded),
+        }
     }
 }
 

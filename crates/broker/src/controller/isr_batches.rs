@@ -12,7 +12,7 @@ use super::{batches::Batches, request::RequestError};
 
 /// How long the controller may take to answer. The outcome is unknown then, and the leader asks again.
 const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
-/// See the module.
+/// The ISR changes that wait to be sent to the controller in one request.
 #[derive(Default)]
 pub(super) struct IsrBatches(Batches<IsrChange, AlterOutcome>);
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use crate::controller::batches::ITEMS_MAX;
 
-    /// The sizes of the requests for so many changes at once. The controller rejects those of odd partitions.
+    /// The sizes of the requests for `count` changes at once. The controller rejects those of odd partitions.
     async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
         let batches = IsrBatches::default();
         let sizes = Arc::new(Mutex::new(vec![]));

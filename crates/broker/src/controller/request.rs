@@ -287,7 +287,8 @@ impl Remote {
         let image = self.image.borrow().clone();
         let mut topics_of: BTreeMap<NodeId, Vec<Vec<u8>>> = BTreeMap::new();
         for topic in topics.iter().filter_map(|id| image.topic(*id)) {
-            let leaders: BTreeSet<NodeId> = topic.partitions().filter_map(|(_, it)| it.leader).collect();
+            let leaders: BTreeSet<NodeId> =
+                topic.partitions().filter_map(|(_, partition)| partition.leader).collect();
             for leader in leaders.into_iter().filter(|leader| *leader != self.node) {
                 topics_of.entry(leader).or_default().push(topic.id.0.as_bytes().to_vec());
             }

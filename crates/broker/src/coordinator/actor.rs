@@ -192,7 +192,7 @@ impl<M: Machine> Actor<M> {
     fn show_if_idle(&self) {
         let Seat { topic_id, index, .. } = self.seat;
         if let Some(state) =
-            self.state.as_ref().filter(|it| self.appends.is_empty() && it.pending_changes() == 0)
+            self.state.as_ref().filter(|state| self.appends.is_empty() && state.pending_changes() == 0)
         {
             norn_env::observe!(Observation::Coordinator(topic_id, index.0, CoordinatorObservation::Idle));
             state.observe_core();
@@ -269,7 +269,8 @@ impl<M: Machine> Actor<M> {
                 Effect::Append { token, records, batch } => {
                     M::probe(Milestone::Appended);
                     debug!(partition, append = token.0, records, "appending {} records", M::KIND);
-                    let batch = if admits_state { batch.and_then(|it| self.limited(it)) } else { batch };
+                    let batch =
+                        if admits_state { batch.and_then(|batch| self.limited(batch)) } else { batch };
                     self.append(token, batch, None).await;
                 }
                 Effect::AppendInTransaction { token, write, batch } => {

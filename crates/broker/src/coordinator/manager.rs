@@ -58,10 +58,12 @@ pub(crate) struct CoordinatorManager<M: Machine> {
 impl<M: Machine> CoordinatorManager<M> {
     /// `stopping` is signaled when the broker stops serving clients.
     pub fn new(
-        PartitionService { controller, tables }: &PartitionService,
-        (board, stopping): (&Arc<Board>, &Shutdown),
+        service: &PartitionService,
+        board: &Arc<Board>,
+        stopping: &Shutdown,
         context: M::Context,
     ) -> (Self, Coordinators<M>) {
+        let PartitionService { controller, tables } = service;
         let (table, published) = watch::channel(Arc::default());
         let manager = CoordinatorManager {
             partitions: tables.clone(),

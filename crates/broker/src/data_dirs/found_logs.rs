@@ -55,10 +55,12 @@ pub(crate) async fn find_logs(
         for log in logs.logs {
             let Some(other) = identified.insert(log.clone(), index) else { continue };
             // A replica that was copied anew while its disk was away must not be replaced by what the disk had.
-            let used = if is_assigned(&image.borrow(), node, &log, dirs, other) { other } else { index };
-            let unused = other + index - used;
+            let is_other_assigned = is_assigned(&image.borrow(), node, &log, dirs, other);
+            let used = if is_other_assigned { other } else { index };
+            let unused = if is_other_assigned { index } else { other };
             identified.insert(log.clone(), used);
-            let [unused, used] = [unused, used].map(|index| dirs[index].disk().root().display());
+            let used = dirs[used].disk().root().display();
+            let unused = dirs[unused].disk().root().display();
             warn!("two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}");
         }
     }

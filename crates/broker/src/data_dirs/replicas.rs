@@ -42,7 +42,9 @@ fn moved(
 ) -> Vec<(TopicId, PartitionIndex, Uuid)> {
     let moved = logs.iter().filter_map(|(log, dir)| {
         let index = PartitionIndex(log.partition);
-        let assigned = image.topic(log.topic_id)?.partition(index)?.directory_on(node)?;
+        let topic = image.topic(log.topic_id)?;
+        let partition = topic.partition(index)?;
+        let assigned = partition.directory_on(node)?;
         let directory = *ids.get(*dir)?;
         (assigned != directory).then_some((log.topic_id, index, directory))
     });

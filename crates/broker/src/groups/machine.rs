@@ -31,7 +31,7 @@ use crate::{
 /// The internal topic that holds offsets and group metadata.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// A step for a request with so many names takes about a millisecond.
+/// A step for a request with this number of names takes about a millisecond.
 const NAMES_AT_ONCE: usize = 2048;
 
 /// The names in a request that cannot be split into several steps.

@@ -82,10 +82,11 @@ impl Collector for ClusterMetrics {
             ("norn_feature_level_max".to_owned(), "Highest feature level of this node's build", level_max),
             (applied.to_owned(), "Last entry of the metadata log that is applied", image.applied() as i64),
         ];
-        gauges.iter().try_for_each(|(name, help, value)| {
+        for (name, help, value) in &gauges {
             let gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            ConstGauge::new(*value).encode(gauge)
-        })
+            ConstGauge::new(*value).encode(gauge)?;
+        }
+        Ok(())
     }
 }
 

@@ -44,8 +44,11 @@ impl FrozenTopics {
         let affected: Vec<&Arc<Topic>> = if delta.concerns_configs_of(node) {
             image.topics().collect()
         } else {
-            let changed = delta.changed.iter().filter(|it| it.configs || before.topic(it.topic.id).is_none());
-            changed.map(|it| &it.topic).collect()
+            let changed = delta
+                .changed
+                .iter()
+                .filter(|change| change.configs || before.topic(change.topic.id).is_none());
+            changed.map(|change| &change.topic).collect()
         };
         for topic in affected {
             match TopicConfig::resolve_stored(&config.topic_layers(image, &topic.configs)) {

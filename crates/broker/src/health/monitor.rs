@@ -57,7 +57,10 @@ impl Monitor {
 
     /// `Ok` unless clients should use another node, since this one is fenced or isolated.
     pub fn readiness(&self) -> Result<(), String> {
-        self.board.report().unready.map_or(Ok(()), |reason| Err(reason.to_owned()))
+        match self.board.report().unready {
+            Some(reason) => Err(reason.to_owned()),
+            None => Ok(()),
+        }
     }
 
     /// Why this node should not be stopped now; empty if it can be. Asks the other nodes, which takes 3 s at most.
@@ -70,7 +73,7 @@ impl Monitor {
         [self.failures(), self.problems.of_clients(), self.problems.of_cluster()].concat()
     }
 
-    /// Those [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits, and
+    /// The [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits, and
     /// the replicas of single partitions.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = self.problems.of_components();

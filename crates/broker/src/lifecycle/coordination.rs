@@ -35,7 +35,6 @@ pub(super) fn start(
 ) -> (Component<()>, Coordination) {
     let Partitions { service: local, board, metrics, .. } = partitions;
     let controller = &local.controller;
-    let status = (board, stopping);
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
     let timeout_max = config.transactions.max_timeout;
     let id_expiration = config.transactions.id_expiration;
@@ -49,9 +48,10 @@ pub(super) fn start(
         producer_ids: producer_ids.clone(),
         metrics: metrics.clone(),
     });
-    let (txn_manager, coordinators) = CoordinatorManager::<TxnMachine>::new(local, status, context);
+    let (txn_manager, coordinators) = CoordinatorManager::<TxnMachine>::new(local, board, stopping, context);
     let context = Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone()));
-    let (group_manager, groups) = CoordinatorManager::<group::Coordinator>::new(local, status, context);
+    let (group_manager, groups) =
+        CoordinatorManager::<group::Coordinator>::new(local, board, stopping, context);
     let transactions = Arc::new(TxnCoordinators {
         coordinators,
         groups: Arc::new(groups),
@@ -59,7 +59,8 @@ pub(super) fn start(
         controller: controller.clone(),
     });
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
-    let (share_manager, coordinators) = CoordinatorManager::<ShareMachine>::new(local, status, context);
+    let (share_manager, coordinators) =
+        CoordinatorManager::<ShareMachine>::new(local, board, stopping, context);
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {

@@ -146,7 +146,7 @@ fn registration(
         previous_epoch: None,
         directories: data_dirs::ids(dirs),
         endpoints: ports::endpoints(&config.listeners),
-        replication: endpoint.clone().filter(|_| config.is_broker()),
+        replication: if config.is_broker() { endpoint.clone() } else { None },
         rpc: endpoint,
         rack: config.rack.clone(),
         features: levels::supported(config),

@@ -23,8 +23,10 @@ pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError>
     let Some(quorum) = &config.quorum else { return Ok(()) };
     // A refused start has created the directories, and has written neither of these.
     let has_run = dirs.iter().any(|dir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some());
-    if let Some(protocol) = quorum.unsupported_protocol.clone().filter(|_| !has_run) {
-        return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
+    if !has_run {
+        if let Some(protocol) = quorum.unsupported_protocol.clone() {
+            return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
+        }
     }
     if let Some(warning) = warning(config) {
         warn!("{warning}");

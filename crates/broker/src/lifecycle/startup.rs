@@ -132,8 +132,9 @@ async fn start_in_order(
     let threads = config.threads();
     let links = Links::new(TailMemory::new(threads.scale(), tls.peers.has_tls()));
     let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
-    let replication = membership.peers.as_ref().filter(|_| config.is_broker()).map(|peers| {
-        start_replication(&peers.context, &controller, (links, dirs.dirs.len(), threads), &partitions)
+    let broker_peers = if config.is_broker() { membership.peers.as_ref() } else { None };
+    let replication = broker_peers.map(|peers| {
+        start_replication(&peers.context, &controller, links, dirs.dirs.len(), threads, &partitions)
     });
     let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opened).await;
@@ -146,7 +147,7 @@ async fn start_in_order(
     let peers = membership.peers.as_ref().map(|peers| &peers.context);
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
     partitions.metrics.register_collector(peers.map(|peers| peers.strangers.clone()).unwrap_or_default());
-    let security = (tls.clone(), logins);
+    let security = ClientSecurity { tls: tls.clone(), logins };
     let ctx = context(config, &dirs, controller, &partitions, coordination, security, stopping);
     let ctx = Arc::new(Context { loggers, ..ctx });
     let (servers, listening) = match server::listen(&ctx.config.listeners, bound) {
@@ -281,7 +282,9 @@ async fn start_partitions(
 fn start_replication(
     peers: &PeerContext,
     controller: &Controller,
-    (links, dirs, threads): (Links, usize, Threads),
+    links: Links,
+    dirs: usize,
+    threads: Threads,
     partitions: &Partitions,
 ) -> (Handle<()>, [Service; 4]) {
     let connections = Connections {
@@ -330,7 +333,7 @@ fn start_oversight(
         silence_timeout: config.sessions.silence_timeout,
     };
     let (questions, health) = health::start(watched, &partitions.metrics);
-    let interval = config.replication.leader_imbalance_check_interval.filter(|_| peers.is_some());
+    let interval = if peers.is_some() { config.replication.leader_imbalance_check_interval } else { None };
     let balance =
         |interval| task::spawn("balance of leaders", handover::balance_leaders(controller.clone(), interval));
     let hanging = HangingTransactions {
@@ -378,15 +381,22 @@ async fn wait_until_unfenced(controller: &Controller, replicas: &Replicas) {
     wait_until_led(&image, node, &replicas.table()).await;
 }
 
+/// How the connections of clients are encrypted and authenticated.
+struct ClientSecurity {
+    tls: Arc<NodeTls>,
+    logins: Logins,
+}
+
 fn context(
     config: Config,
     dirs: &OpenDirs,
     controller: Controller,
     partitions: &Partitions,
     coordination: Coordination,
-    (tls, logins): (Arc<NodeTls>, Logins),
+    security: ClientSecurity,
     stopping: Shutdown,
 ) -> Context {
+    let ClientSecurity { tls, logins } = security;
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
     let budgets = Budgets::new(config.network.queued_max_request_bytes, config.threads(), paths);
     partitions.metrics.register_collector(budgets.clone());

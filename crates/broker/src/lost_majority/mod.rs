@@ -96,7 +96,8 @@ impl Survivor {
                 reports.push(now.clone());
             }
 
-            let later = running.iter().map(|(_, recovery)| *recovery).filter(|it| *it > now.recovery());
+            let later =
+                running.iter().map(|(_, recovery)| *recovery).filter(|recovery| *recovery > now.recovery());
             let heard_of = later.fold(now.heard_of, u32::max);
             let last =
                 |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));

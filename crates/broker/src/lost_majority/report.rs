@@ -32,7 +32,7 @@ const OPEN_LOGS_MAX: usize = 32;
 /// The report of a node, and what only that node needs.
 pub(super) struct Inventory {
     pub report: Report,
-    /// Those of its metadata log.
+    /// The members in the node's metadata log.
     pub members: Option<Members>,
     pub dirs_of_logs: BTreeMap<LogId, usize>,
 }
@@ -43,6 +43,7 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
     let cluster_id = cluster_id(config).await?;
     data_dirs::open_all(config, open).await?;
     let mut problems: Vec<_> = open.unavailable.iter().map(|(_, reason)| reason.clone()).collect();
+
     let disk = open.dirs[0].disk().clone();
     let log_id = open.dirs[0].meta().quorum_id();
     let (metadata, members) = match read_metadata(&disk).await {
@@ -53,7 +54,9 @@ pub(super) async fn take_inventory(config: &Config, open: &mut OpenDirs) -> Resu
         }
         Err(error) => return Err(RecoveryError::Metadata(error)),
     };
-    let image = Arc::new(metadata.as_ref().map(|copy| copy.state.image().clone()).unwrap_or_default());
+
+    let image = metadata.as_ref().map(|copy| copy.state.image().clone());
+    let image = Arc::new(image.unwrap_or_default());
     let ids = data_dirs::ids(&open.dirs);
     if image.broker(node).is_some_and(|own| own.directories.iter().any(|id| !ids.contains(id))) {
         problems.push("a data directory that it had is missing: check log.dirs and the mounts".to_owned());
@@ -84,7 +87,7 @@ async fn cluster_id(config: &Config) -> Result<String, RecoveryError> {
     Err(RecoveryError::NoData { dirs: dirs.join(",") })
 }
 
-/// `None` if there is no log, or only the founding snapshot with which a learner begins.
+/// Reads the metadata log. `None` if there is no log, or only the founding snapshot with which a learner begins.
 async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, StoredMetadataError> {
     recovery::finish_installation(disk, METADATA_DIR).await?;
     let Some(stored) = StoredMetadata::read(disk).await? else { return Ok(None) };
@@ -114,14 +117,16 @@ async fn read_logs(
 ) -> Vec<FoundLog> {
     let all: Vec<_> = dirs_of_logs.iter().collect();
     let mut logs = vec![];
-    for some in all.chunks(OPEN_LOGS_MAX) {
-        let reads: Vec<_> = some.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)).collect();
+    for chunk in all.chunks(OPEN_LOGS_MAX) {
+        let reads: Vec<_> = chunk.iter().map(|(log, dir)| read_end(&dirs[**dir], log, image)).collect();
         let ends = join_all(reads).await;
-        for ((log, _), end) in some.iter().zip(ends) {
-            let end = end.map_err(|error| problems.push(format!("{log} cannot be opened: {error}"))).ok();
+        for ((log, _), end) in chunk.iter().zip(ends) {
+            if let Err(error) = &end {
+                problems.push(format!("{log} cannot be opened: {error}"));
+            }
             let topic = log.topic.clone();
             let partition = PartitionIndex(log.partition);
-            logs.push(FoundLog { topic_id: log.topic_id, topic, partition, end });
+            logs.push(FoundLog { topic_id: log.topic_id, topic, partition, end: end.ok() });
         }
     }
     logs
@@ -133,7 +138,9 @@ async fn read_end(dir: &LogDir, id: &LogId, image: &Image) -> Result<LogEnd, Log
     let mut ignore = |_: Visit<'_>| {};
     let (log, recovered) =
         dir.open_replica(id.clone(), LogConfig::default(), is_replicated, &mut ignore).await?;
-    let last = log.epochs().iter().rfind(|epoch| epoch.start < log.end()).filter(|_| log.start() < log.end());
+
+    let has_records = log.start() < log.end();
+    let last = if has_records { log.epochs().iter().rfind(|epoch| epoch.start < log.end()) } else { None };
     let epoch = last.map_or(LeaderEpoch::NONE, |last| last.epoch);
     let offset = dir.close_log(log).await?;
     Ok(LogEnd { epoch, offset, is_intact: recovered.corrupt.is_empty() })

@@ -296,7 +296,7 @@ impl Metrics {
         self.fetch_failed.inc();
     }
 
-    /// So many bytes were sent to a follower: for a reassignment, under a throttle, both or neither.
+    /// Counts bytes that were sent to a follower: for a reassignment, under a throttle, both or neither.
     pub(crate) fn copied_out(&self, bytes: usize, is_move: bool, is_throttled: bool) {
         if is_move {
             self.replication.move_bytes_out.inc_by(bytes as u64);

@@ -34,9 +34,9 @@ pub(crate) fn encode_nodes(
         nodes,
     )?;
 
-    let replicas = image
-        .registrations()
-        .map(|it| (vec![("node_id", it.node.0.to_string())], image.replicas_on(it.node).all as i64));
+    let replicas = image.registrations().map(|broker| {
+        (vec![("node_id", broker.node.0.to_string())], image.replicas_on(broker.node).all as i64)
+    });
     encode_family(
         encoder,
         "norn_cluster_node_replicas",

@@ -133,7 +133,10 @@ async fn find_logs(used: &[UsedDir]) -> Result<BTreeMap<LogId, Uuid>, MigrationE
     let mut found = BTreeMap::new();
     for UsedDir { disk, meta, .. } in used {
         for entry in old_files::list(disk, "").await? {
-            let Some((topic, partition)) = LogId::parse_dir_name(&entry.name).filter(|_| entry.is_dir) else {
+            if !entry.is_dir {
+                continue;
+            }
+            let Some((topic, partition)) = LogId::parse_dir_name(&entry.name) else {
                 continue;
             };
             let topic_id = read_topic_id(disk, &entry.name).await.map_err(|error| {

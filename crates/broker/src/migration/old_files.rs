@@ -79,8 +79,10 @@ impl JournalFile {
         let mut at = 0;
         loop {
             let scan = frames::scan(&bytes, at, None);
-            if let Some(first) = scan.frames.first().filter(|_| at > 0) {
-                after_invalid = first.sequence;
+            if at > 0 {
+                if let Some(first) = scan.frames.first() {
+                    after_invalid = first.sequence;
+                }
             }
             frames.extend(scan.frames);
             let Tail::Corrupt { next } = scan.tail else { break };

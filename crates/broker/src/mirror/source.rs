@@ -47,7 +47,7 @@ impl Sources {
     ) -> Result<Client, ClientError> {
         let file = format!("{name}.properties");
         let plain = Connector::checking(&format!("norn-mirror-{name}"));
-        let path = self.dir.as_ref().filter(|_| !name.contains('/')).map(|dir| dir.join(&file));
+        let path = if name.contains('/') { None } else { self.dir.as_ref().map(|dir| dir.join(&file)) };
         let shown = path.as_ref().map_or(file, |path| path.display().to_string());
         let content = match &path {
             Some(path) => files::read(path).await,

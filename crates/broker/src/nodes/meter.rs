@@ -54,7 +54,9 @@ impl Meter {
     async fn report(&self) -> UsageReport {
         let space = self.space().await;
         let table = self.tables.borrow().clone();
-        let logs = task::compute(true, || table.iter().map(|it| (it.id(), it.view().log.size())).collect());
+        let logs = task::compute(true, || {
+            table.iter().map(|partition| (partition.id(), partition.view().log.size())).collect()
+        });
         UsageReport { space, logs, founds_alone: self.founds_alone }
     }
 
@@ -75,7 +77,7 @@ impl Meter {
         let own = controller.node();
         let deadline = clock::now() + REPORT_TIMEOUT;
         let may_ask = image.has_level(FeatureLevel::NODE_CHANGES);
-        let others = image.registrations().filter(|it| may_ask && !it.fenced && it.node != own);
+        let others = image.registrations().filter(|other| may_ask && !other.fenced && other.node != own);
         let reports = others.map(|other| async {
             let report = controller.calls().call(other.node, UsageRequest {}, deadline).await.ok()?;
             Some((other.node, report.into_report()))

@@ -60,7 +60,7 @@ pub(super) struct ActorSetup {
     pub tier: Option<metadata::Tier>,
     /// Offsets of corrupt records that were found when the log was opened.
     pub corrupt: BTreeSet<Offset>,
-    /// Those that the producers' states lack.
+    /// The corrupt offsets of batches that the producers' states lack.
     pub hidden: BTreeSet<Offset>,
     /// Whether the log has lost records that other replicas may have.
     pub is_incomplete: bool,

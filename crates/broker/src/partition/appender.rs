@@ -46,7 +46,7 @@ pub(super) struct Conditions<'a> {
     pub blocks_producers: bool,
 }
 
-/// See the module.
+/// Admits the batches that a leader appends, and assigns their offsets.
 pub(super) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
@@ -152,7 +152,7 @@ impl Appender {
         if let Origin::Marker(ending) | Origin::CoordinatorMarker { ending, .. } = request.origin {
             let epoch = conditions.replica.leads_in().unwrap_or(LeaderEpoch::NONE);
             let verdict = admission.marker_verdict(&ending, epoch, producers, &self.markers);
-            return self.assign_marker(producers, request, (ending, verdict), write);
+            return self.assign_marker(producers, request, ending, verdict, write);
         }
 
         let Produce { batch, acks, deadline, reply, .. } = request;
@@ -191,7 +191,8 @@ impl Appender {
         &mut self,
         producers: &mut ProducerTable,
         request: Produce,
-        (ending, verdict): (Ending, MarkerVerdict),
+        ending: Ending,
+        verdict: MarkerVerdict,
         write: &mut Write,
     ) -> Option<WritingRequest> {
         let Produce { batch, acks, deadline, reply, .. } = request;

@@ -24,7 +24,7 @@ pub(super) enum Failure {
     Lasting,
 }
 
-/// See the module.
+/// Tracks whether a partition's log has failed, is stalled or is being closed.
 pub(super) struct Availability {
     /// The first failure. Later ones may result from it.
     failure: Option<Failure>,

@@ -18,7 +18,7 @@ use super::{
 /// cleaner at this size, unless the rest of the log is larger.
 pub(crate) const INTERNAL_ACTIVE_BYTES: u64 = 8 << 20;
 
-/// See the module.
+/// The state of compaction that a partition shows to its cleaner.
 #[derive(Default)]
 pub(super) struct Compaction {
     /// How far another replica needs this log cleaned, to repair its own.
@@ -82,11 +82,14 @@ impl Compaction {
         has_changed
     }
 
-    /// `None` if the log is not cleaned now.
+    /// The state whose change wakes the cleaner. `None` if the log is not cleaned now.
     pub fn milestone(context: &PartitionContext, view: &View) -> Option<Milestone> {
         let CompactionView { rules, is_paused, cleaned, wanted, .. } = view.compaction;
-        let rules = rules.filter(|_| !is_paused)?;
-        let active = view.log.segments.last().filter(|_| is_internal(&context.id.topic));
+        if is_paused {
+            return None;
+        }
+        let rules = rules?;
+        let active = if is_internal(&context.id.topic) { view.log.segments.last() } else { None };
         Some(Milestone {
             stable_segments: view.log.segments.partition_point(|segment| segment.base() <= view.last_stable),
             active_size: active.map_or(0, |segment| segment.size() / INTERNAL_ACTIVE_BYTES),

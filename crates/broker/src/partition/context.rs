@@ -13,7 +13,7 @@ use crate::{
     DerivedObservation, Observation, ReplicaObservation,
 };
 
-/// See the module. Only `config` ever changes.
+/// A partition's identity and settings, and the services of its node. Only `config` ever changes.
 pub(super) struct PartitionContext {
     pub id: LogId,
     pub node: NodeId,

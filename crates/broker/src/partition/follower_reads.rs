@@ -14,7 +14,7 @@ use crate::replication::ToReplica;
 /// and the consumers of that follower would lack the last records until the next ones are written.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Tracks which replicas of a partition may serve consumers.
 #[derive(Default)]
 pub(super) struct ReadState {
     published: FollowerReads,

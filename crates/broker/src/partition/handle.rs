@@ -168,7 +168,10 @@ impl Partition {
         if !self.refetches.add(offset, clock::now) {
             return Ok(());
         }
-        log.corrupt_range(offset).await?.map_or(Ok(()), |range| Err(range.into()))
+        match log.corrupt_range(offset).await? {
+            Some(range) => Err(range.into()),
+            None => Ok(()),
+        }
     }
 
     /// Adds `slot` to `set` whenever the view changes for readers, until [`Self::unwatch`].
@@ -205,7 +208,10 @@ impl Partition {
             changes.take();
         }
         // The wait also ends with the leadership.
-        self.view().unavailable.map_or(Ok(()), Err)
+        match self.view().unavailable {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Sends a batch to the task. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.

@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::{availability::Availability, context::PartitionContext};
 
-/// See the module.
+/// A partition's deferred election and pending resignation.
 #[derive(Default)]
 pub(super) struct Leadership {
     /// An assignment that starts a leader epoch, deferred until the write in progress ends.
@@ -78,7 +78,10 @@ impl Leadership {
 
     /// Lets a simulation move leadership at any moment, as a disk that hangs for an instant would.
     pub fn resign_at_fail_point(&mut self, context: &PartitionContext, replica: &Replica) {
-        let Some(epoch) = replica.leads_in().filter(|_| self.resigning.is_none()) else { return };
+        if self.resigning.is_some() {
+            return;
+        }
+        let Some(epoch) = replica.leads_in() else { return };
         let Some(delay) = norn_env::fail_point!("leader resigns") else { return };
         self.resign(context, epoch, false);
         self.resigning = self.resigning.take().map(|request| clock::sleep(delay).then(|()| request).boxed());

@@ -47,7 +47,7 @@ pub(super) enum LogOrder {
     Roll,
 }
 
-/// See the module.
+/// The latest snapshot of a partition's log, and the work that waits for the log.
 pub(super) struct LogState {
     /// The log after the latest operation.
     snapshot: LogSnapshot,

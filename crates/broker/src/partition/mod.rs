@@ -21,6 +21,7 @@ mod cleaner_inbox;
 mod compaction;
 mod context;
 mod control_mailbox;
+mod current_view;
 mod events;
 mod follower_reads;
 mod handle;

@@ -52,7 +52,7 @@ pub(super) const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Receives the new log start offset.
 pub(super) type DeletionReply = oneshot::Sender<Result<Offset, ErrorCode>>;
 
-/// See the module.
+/// The requests of a partition that wait for their write or for its acknowledgement.
 #[derive(Default)]
 pub(super) struct PendingAcks {
     writing: Vec<WritingRequest>,

@@ -13,7 +13,7 @@ use crate::rpc::{Question, Target};
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Tracks the offset below which all producers of a partition have expired.
 #[derive(Default)]
 pub(super) struct ProducerExpiry {
     active_from: Offset,

@@ -11,7 +11,8 @@ use tracing::warn;
 /// Adds a producer snapshot or a batch of the log to the producers' states. The offsets of corrupt records, which the states
 /// then lack, are added to `hidden`.
 pub(super) fn visit_producers(
-    (producers, hidden): (&mut ProducerTable, &mut BTreeSet<Offset>),
+    producers: &mut ProducerTable,
+    hidden: &mut BTreeSet<Offset>,
     found: Visit<'_>,
     now: Millis,
     log: &LogId,
@@ -44,7 +45,7 @@ pub(super) async fn replay(log: &PartitionLog) -> Result<(ProducerTable, BTreeSe
     let mut producers = ProducerTable::new();
     let mut hidden = BTreeSet::new();
     let now = Millis(clock::wall_ms());
-    let mut visit = |found: Visit<'_>| visit_producers((&mut producers, &mut hidden), found, now, log.id());
+    let mut visit = |found: Visit<'_>| visit_producers(&mut producers, &mut hidden, found, now, log.id());
     log.replay_producers(&mut visit).await?;
     Ok((producers, hidden))
 }

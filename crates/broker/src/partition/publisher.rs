@@ -14,7 +14,7 @@ enum Freshness {
     Stale,
 }
 
-/// See the module.
+/// Publishes a partition's view and its metrics.
 pub(super) struct Publisher {
     published: Arc<PublishedView>,
     freshness: Freshness,

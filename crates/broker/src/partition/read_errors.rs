@@ -24,7 +24,11 @@ pub(super) enum LogLine {
 impl ReadErrors {
     pub fn add(&self, cause: &ReadError) -> LogLine {
         let mut logged = self.0.lock();
-        if logged.len() >= LOGGED_MAX || !logged.insert(cause.to_string()) {
+        if logged.len() >= LOGGED_MAX {
+            return LogLine::Skip;
+        }
+        let is_new = logged.insert(cause.to_string());
+        if !is_new {
             return LogLine::Skip;
         }
         match logged.len() {

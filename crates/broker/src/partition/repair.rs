@@ -22,7 +22,7 @@ use crate::metrics::IncompleteLog;
 /// Pause before the replicas are asked again for records that none of them had.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// A partition's corrupt records, and the search for their replacements.
 #[derive(Default)]
 pub(super) struct Repairs {
     records: CorruptRecords,
@@ -78,7 +78,10 @@ impl Repairs {
 
     /// The first corrupt offset for whose repair producers wait. It may hide a marker, so `read_committed` waits too.
     pub fn awaited(&self) -> Option<Offset> {
-        self.records.hidden_from().filter(|_| self.blocks_producers())
+        if !self.blocks_producers() {
+            return None;
+        }
+        self.records.hidden_from()
     }
 
     /// The first offset whose batch the producers' states may lack.
@@ -191,7 +194,9 @@ impl Repairs {
                     };
                     self.stage = Stage::Pausing(pause.boxed());
                 }
-                self.incomplete.take_if(|_| restored.log);
+                if restored.log {
+                    self.incomplete = None;
+                }
                 restored
             }
         }

@@ -22,7 +22,7 @@ use crate::{
     ReplicaObservation,
 };
 
-/// See the module.
+/// Sends a partition's messages to its other replicas, and its ISR changes to the controller.
 #[derive(Default)]
 pub(super) struct Replication {
     routes: Routes,
@@ -109,7 +109,8 @@ impl Replication {
         &mut self,
         context: &PartitionContext,
         number: u64,
-        (leader_epoch, partition_epoch): (LeaderEpoch, PartitionEpoch),
+        leader_epoch: LeaderEpoch,
+        partition_epoch: PartitionEpoch,
         isr: Vec<(NodeId, BrokerEpoch)>,
     ) {
         if !context.controller.image().are_joiners_active(&isr) {

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Also handles the calls of the modules above that need nothing but the partitions.
+/// Handles the calls of other nodes that need nothing but the partitions, also for the modules above this one.
 pub(crate) struct PartitionService {
     pub controller: Controller,
     pub tables: watch::Receiver<Arc<PartitionTable>>,
@@ -47,11 +47,11 @@ impl PartitionService {
 }
 
 impl Handler<AwaitLeadersRequest> for PartitionService {
-    async fn handle(&self, asked: AwaitLeadersRequest, deadline: Instant) -> Answer<AwaitLeadersRequest> {
-        let topics: Vec<_> = asked.topics.iter().filter_map(|id| topic_id(id)).collect();
+    async fn handle(&self, request: AwaitLeadersRequest, deadline: Instant) -> Answer<AwaitLeadersRequest> {
+        let topics: Vec<_> = request.topics.iter().filter_map(|id| topic_id(id)).collect();
         let mut images = self.controller.images();
         let led = async {
-            if images.wait_for(|image| image.applied() >= asked.applied).await.is_ok() {
+            if images.wait_for(|image| image.applied() >= request.applied).await.is_ok() {
                 wait_until_topics_led(images, self.controller.node(), self.tables.clone(), topics).await;
             }
         };
@@ -61,30 +61,32 @@ impl Handler<AwaitLeadersRequest> for PartitionService {
 }
 
 impl Handler<ReadProducersRequest> for PartitionService {
-    async fn handle(&self, asked: ReadProducersRequest, deadline: Instant) -> Answer<ReadProducersRequest> {
-        let topic = topic_id(&asked.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+    async fn handle(&self, request: ReadProducersRequest, deadline: Instant) -> Answer<ReadProducersRequest> {
+        let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
         let not_led = |_| Status::unavailable("the partition is not led here");
-        let partition = self.table().resolve(None, topic, asked.partition).map_err(not_led)?;
-        let question = |reply| LeaderQuestion::ProducersBefore { start: Offset(asked.before), reply };
-        let producers = partition.ask_leader(LeaderEpoch(asked.leader_epoch), question, deadline).await;
+        let partition = self.table().resolve(None, topic, request.partition).map_err(not_led)?;
+        let question = |reply| LeaderQuestion::ProducersBefore { start: Offset(request.before), reply };
+        let producers = partition.ask_leader(LeaderEpoch(request.leader_epoch), question, deadline).await;
         Ok(ReadProducersResponse { snapshot: producers.map_err(not_led)?.encode() })
     }
 }
 
 impl Handler<ReadRecordsRequest> for PartitionService {
-    async fn handle(&self, asked: ReadRecordsRequest, deadline: Instant) -> Answer<ReadRecordsRequest> {
-        let topic = topic_id(&asked.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
+    async fn handle(&self, request: ReadRecordsRequest, deadline: Instant) -> Answer<ReadRecordsRequest> {
+        let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
         let missing = || Status::unavailable("the replica is not there yet");
-        let partition = self.table().resolve(None, topic, asked.partition).map_err(|_| missing())?;
-        let read = clock::timeout_at(deadline, read(&partition, Offset(asked.offset), Offset(asked.cleaned)));
+        let partition = self.table().resolve(None, topic, request.partition).map_err(|_| missing())?;
+        let read =
+            clock::timeout_at(deadline, read(&partition, Offset(request.offset), Offset(request.cleaned)));
         let read = task::wait(|| "records for another replica".into(), read).await;
-        read.map_err(|_| Status::deadline_exceeded("the records could not be read in time"))?
-            .ok_or_else(missing)
+        let response =
+            read.map_err(|_| Status::deadline_exceeded("the records could not be read in time"))?;
+        response.ok_or_else(missing)
     }
 }
 
 /// Reads the committed batches from `offset` on, for a replica on another broker that has lost them. Empty if the replica here lacks
-/// them too. `None` if it has not reached that offset, or cannot read them yet. A compacted log is first `cleaned` as far as the other.
+/// them too. `None` if it has not reached that offset, or cannot read them yet. A compacted log is first cleaned up to `cleaned`.
 async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<ReadRecordsResponse> {
     let view = partition.view();
     if view.high_watermark <= offset {
@@ -94,12 +96,15 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     let sparse_end = view.compaction.cleaned.sparse_end.0;
     let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
     let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
+
     // A log is not cleaned during its own repair, which may wait for the caller. No replica has removed a tombstone or a marker in the
     // part that is still dirty here, so the caller can clean those records itself.
     let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
     let bases = view.log.segments.iter().map(|segment| segment.base());
-    let sends_dirty = (view.compaction.is_paused && offset >= dirty_from)
-        || (view.epoch != LeaderEpoch::NONE
+    let is_paused_and_dirty = view.compaction.is_paused && offset >= dirty_from;
+    let is_leader = view.epoch != LeaderEpoch::NONE;
+    let sends_dirty = is_paused_and_dirty
+        || (is_leader
             && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");
@@ -108,8 +113,13 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
         return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
     }
 
-    let limit =
-        view.committed_limit(offset).await.inspect_err(|cause| partition.log_read_error(cause)).ok()?;
+    let limit = match view.committed_limit(offset).await {
+        Ok(limit) => limit,
+        Err(cause) => {
+            partition.log_read_error(&cause);
+            return None;
+        }
+    };
     let records = Records { log: view.log.clone(), limit, chunks: vec![] };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     match read_batches(&records, prev).await {

@@ -61,7 +61,10 @@ impl StallDetector {
 
     /// When to call [`Self::check`] next, unless an operation ends before. `None` while the disk is stalled.
     pub fn deadline(&self) -> Option<Instant> {
-        self.oldest().filter(|_| self.stalled.is_none()).map(|oldest| oldest + self.timeout)
+        if self.is_stalled() {
+            return None;
+        }
+        self.oldest().map(|oldest| oldest + self.timeout)
     }
 
     pub fn is_stalled(&self) -> bool {

@@ -54,7 +54,7 @@ fn add_bounded(drains: &mut Vec<Drain>, drain: Drain) {
     }
 }
 
-/// See the module.
+/// Tracks a leader's handover, its isolation and the progress of its followers.
 pub(super) struct Standing {
     log: LogId,
     board: Arc<Board>,

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use norn_core::{
     metadata,
     producer::ProducerTable,
-    record_rules::RecordRules,
     repair::Loss,
     replica::{Action, Event, Message, Replica},
 };
@@ -26,6 +25,7 @@ use super::{
     compaction::{stored_cleaned, Compaction},
     context::PartitionContext,
     control_mailbox::ControlMailbox,
+    current_view::current_view,
     leadership::Leadership,
     log_state::{opened_log, LogOrder, LogState},
     message::Produce,
@@ -41,7 +41,7 @@ use super::{
     standing::Standing,
     tiering::Tiering,
     verifications::Verifications,
-    view::{PublishedView, View},
+    view::PublishedView,
 };
 use crate::{data_dirs::DirStalls, metrics::PartitionCount, DerivedObservation, ReplicaObservation};
 
@@ -73,7 +73,7 @@ pub(super) struct PartitionState {
     pub publisher: Publisher,
     pub standing: Standing,
     pub control: Arc<ControlMailbox>,
-    /// What the latest view shows.
+    /// Whether the latest view shows suspect transactions.
     has_suspects: bool,
     /// Orders of the replica, kept as a field to reuse its memory.
     actions: Vec<Action>,
@@ -120,7 +120,7 @@ impl PartitionState {
         let is_new_epoch =
             self.replica.partition().is_none_or(|known| known.leader_epoch < partition.leader_epoch);
         let is_elected = is_new_epoch && partition.leader == Some(self.context.node);
-        let tier = self.tiering.tier().filter(|_| is_elected);
+        let tier = if is_elected { self.tiering.tier() } else { None };
         if tier.is_some() && self.replica.is_writing() {
             // Only a log at rest can be compared with the tier.
             return self.leadership.defer(partition);
@@ -131,8 +131,10 @@ impl PartitionState {
         let previous = self.replica.leads_in();
         self.publisher.invalidate();
         self.replication.watch(&self.context, &partition, &self.control);
-        self.actions
-            .extend(tier.and_then(|tier| self.replica.yield_to_tier(&partition, &tier, clock::now())));
+        if let Some(tier) = tier {
+            self.actions.extend(self.replica.yield_to_tier(&partition, &tier, clock::now()));
+        }
+
         self.step(Event::Assigned(partition));
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
@@ -149,11 +151,13 @@ impl PartitionState {
 
     /// The epoch in which this replica may change its log for a client, or the error for that client.
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        match self.availability.is_offline() {
-            true => Err(ErrorCode::KafkaStorageError),
-            false if self.tiering.is_outdated() => Err(ErrorCode::NotLeaderOrFollower),
-            false => self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower),
+        if self.availability.is_offline() {
+            return Err(ErrorCode::KafkaStorageError);
         }
+        if self.tiering.is_outdated() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
     /// See [`Appender::assign_offsets`]. A batch that would open a transaction waits for its verification instead.
@@ -242,12 +246,7 @@ impl PartitionState {
                 self.replication.send(&self.context, &self.replica, self.log.snapshot(), to, message);
             }
             Action::AlterPartition { request, leader_epoch, partition_epoch, isr } => {
-                self.replication.alter_partition(
-                    &self.context,
-                    request,
-                    (leader_epoch, partition_epoch),
-                    isr,
-                );
+                self.replication.alter_partition(&self.context, request, leader_epoch, partition_epoch, isr);
             }
             // The caller of `accepts_append` writes the records.
             Action::AppendReceived => {}
@@ -286,18 +285,21 @@ impl PartitionState {
     }
 
     pub fn check_stall(&mut self) {
-        self.publisher.invalidate_if(self.availability.check_stall(&self.context.id));
+        let has_changed = self.availability.check_stall(&self.context.id);
+        self.publisher.invalidate_if(has_changed);
     }
 
     /// Takes the partition offline after a failed operation on its log.
     pub fn log_failed(&mut self, cause: &LogError) {
-        self.take_offline(if cause.is_full() { Failure::DiskFull } else { Failure::Lasting }, cause);
+        let failure = if cause.is_full() { Failure::DiskFull } else { Failure::Lasting };
+        self.take_offline(failure, cause);
     }
 
-    /// The failed write may have left records behind, so the log must not assign their offsets again in this epoch.
+    /// Ends all work on the log. A failed write may have left records behind, so the log must not assign their offsets again in
+    /// this epoch.
     fn take_offline(&mut self, failure: Failure, cause: &dyn Display) {
         self.availability.fail(&self.context.id, failure, cause);
-        // They hold permits for records that are not written any more.
+        // Repairs and orders hold permits for records that are not written any more.
         self.repairs.stop();
         self.log.clear_orders();
         self.publisher.invalidate();
@@ -306,7 +308,7 @@ impl PartitionState {
         self.reject_unverified(ErrorCode::KafkaStorageError);
     }
 
-    /// Must be called after each operation that changed the log.
+    /// Renews the snapshot of the log. Must be called after each operation that changed the log.
     pub fn log_changed(&mut self, log: &PartitionLog) {
         self.context.observe(|| ReplicaObservation::LogStart(log.start()));
         forget_aborted(&mut self.producers, log);
@@ -314,7 +316,7 @@ impl PartitionState {
         self.publisher.invalidate();
     }
 
-    /// Must be called after records were deleted at the start of the log.
+    /// Passes the new log start to the replica. Must be called after records were deleted at the start of the log.
     pub fn log_start_changed(&mut self, log: &PartitionLog) {
         self.log_changed(log);
         self.step(Event::LogStartMoved { start: log.start() });
@@ -431,19 +433,16 @@ impl PartitionState {
 
         let is_isolated = self.standing.is_isolated();
         let is_stopping = self.availability.is_stopping();
-        self.publisher.invalidate_if(self.replication.update_reads(
-            context,
-            replica,
-            is_isolated,
-            is_stopping,
-        ));
-        self.publisher.invalidate_if(self.compaction.update(context, replica, self.repairs.is_active()));
+        let have_reads_changed = self.replication.update_reads(context, replica, is_isolated, is_stopping);
+        self.publisher.invalidate_if(have_reads_changed);
+        let has_compaction_changed = self.compaction.update(context, replica, self.repairs.is_active());
+        self.publisher.invalidate_if(has_compaction_changed);
         if !self.publisher.is_stale() {
             return;
         }
         self.leadership.resign_at_fail_point(context, replica);
 
-        let view = self.view();
+        let view = current_view(self);
         if view.is_abandoned {
             self.acks.clear();
         }
@@ -451,54 +450,10 @@ impl PartitionState {
         let milestone = Compaction::milestone(context, &view);
         let has_suspects = view.has_suspects;
         self.publisher.publish(view, replica);
-        if !std::mem::replace(&mut self.has_suspects, has_suspects) && has_suspects {
+        if has_suspects && !self.has_suspects {
             context.suspected.notify_one();
         }
+        self.has_suspects = has_suspects;
         self.compaction.published(context, milestone);
-    }
-
-    fn view(&self) -> View {
-        let bounds = self.replica.bounds();
-        let leads_in = self.replica.leads_in();
-        let log = self.log.snapshot();
-        // The image with the new leader never arrives if the metadata log is on the same disk. So a resignation counts at once.
-        let is_abandoned =
-            self.availability.is_stalled() && (self.leadership.is_resigning() || leads_in.is_none());
-        let transactions = self.producers.transactions();
-        let before_repair =
-            self.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
-        let stable = transactions.last_stable(bounds.high_watermark);
-        let log_start = self.tiering.log_start(bounds.start).min(bounds.high_watermark);
-        let last_stable = before_repair.unwrap_or(stable).min(stable).max(bounds.start).max(log_start);
-
-        // The bounds move to the tiered end before the log has begun anew there. Readers must not get the old log meanwhile.
-        let is_restarting = self.tiering.is_on() && log.view.start < bounds.start;
-        View {
-            epoch: leads_in.unwrap_or(LeaderEpoch::NONE),
-            epoch_start: self.replica.epoch_start().unwrap_or(bounds.start),
-            unavailable: self
-                .availability
-                .error(leads_in.is_some() && !is_abandoned && !is_restarting && !self.standing.redirects()),
-            is_abandoned,
-            reads: self.replication.reads().clone(),
-            service: self.standing.service(),
-            log_start,
-            tier: self.tiering.tier().filter(|_| !self.tiering.is_hidden),
-            last_stable,
-            is_stable_lowered: last_stable < stable,
-            aborted: transactions.aborted().clone(),
-            in_doubt: transactions.in_doubt().filter(|unread| unread.at >= bounds.start).collect(),
-            oldest_open: transactions.oldest_open(),
-            has_suspects: self.appender.suspects().is_any(&self.producers),
-            high_watermark: bounds.high_watermark,
-            high_watermark_at: log.position_of(bounds.high_watermark),
-            is_position_exact: log.knows_position_of(bounds.high_watermark),
-            log_end: bounds.end,
-            record_rules: RecordRules::of(&self.context.config),
-            missing: self.repairs.missing(&self.context, &self.replica),
-            is_restoring: self.repairs.is_restoring(),
-            compaction: self.compaction.shown().clone(),
-            log: log.view.clone(),
-        }
     }
 }

@@ -15,7 +15,7 @@ use norn_protocol::{
 
 use super::Partition;
 
-/// So many views are read in well below a millisecond.
+/// The number of views that are read in well below a millisecond.
 const VIEWS_AT_ONCE: usize = 1000;
 
 /// Contains a partition once its task has become leader or follower, so that no request meets an error only because the

@@ -64,7 +64,7 @@ impl Paces {
         });
     }
 
-    /// Producers have appended so many bytes.
+    /// Credits the bytes that producers have appended to each follower that the partition moves to.
     pub fn credit_moves(&self, context: &PartitionContext, bytes: u64) {
         for (node, _) in self.followers.iter().filter(|(_, pace)| pace.is_move()) {
             context.links.buckets().credit_move(*node, bytes);

@@ -17,7 +17,7 @@ use super::{context::PartitionContext, pending_acks::DeletionReply};
 /// The DeleteRecords requests of one partition that wait for the controller at most.
 const COMMITS_MAX: usize = 64;
 
-/// See the module.
+/// A partition's tier, and the pending commits to it.
 #[derive(Default)]
 pub(super) struct Tiering {
     /// `None` unless the topic is tiered.
@@ -88,7 +88,8 @@ impl Tiering {
         start: Offset,
         reply: DeletionReply,
     ) {
-        let Some(tier) = self.tier.filter(|_| self.commit_count() < COMMITS_MAX) else {
+        let tier = if self.commit_count() < COMMITS_MAX { self.tier } else { None };
+        let Some(tier) = tier else {
             // The sender may have timed out.
             let _ = reply.send(Err(ErrorCode::RequestTimedOut));
             return;

@@ -32,7 +32,7 @@ struct Answer {
     result: Result<Verified, ErrorCode>,
 }
 
-/// See the module. Each producer with waiting batches has one call, or its answer.
+/// The batches that wait for their coordinator. Each producer with waiting batches has one call, or its answer.
 #[derive(Default)]
 pub(super) struct Verifications {
     waiting: Unverified<Produce>,
@@ -109,7 +109,8 @@ impl Verifications {
                 if let (true, Origin::Transaction(claim)) = (is_meant, &mut request.origin) {
                     claim.verified = result.ok();
                 }
-                released.push((request, result.err().filter(|_| is_meant)));
+                let error = if is_meant { result.err() } else { None };
+                released.push((request, error));
             }
         }
         released

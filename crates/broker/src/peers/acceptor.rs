@@ -89,7 +89,8 @@ impl PeerAcceptor {
 
 /// Admits a new connection, and returns the bytes that say what it is for.
 async fn admit(
-    (reader, writer): (&mut ReadHalf, &mut WriteHalf),
+    reader: &mut ReadHalf,
+    writer: &mut WriteHalf,
     peer: SocketAddr,
     context: &PeerContext,
 ) -> io::Result<(BytesMut, OpenConnection)> {
@@ -105,7 +106,7 @@ async fn admit(
 async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> io::Result<()> {
     let peer = stream.peer_addr();
     let (mut reader, mut writer) = stream.split();
-    let admitted = admit((&mut reader, &mut writer), peer, context);
+    let admitted = admit(&mut reader, &mut writer, peer, context);
     let (first, _open) = slot.guard(admitted).await.map_err(io::Error::other)??;
     // Without a certificate, anybody can have sent these bytes. So the connection stays pending until its first frame or call.
     let slot = (!writer.is_tls()).then_some(slot);

@@ -81,9 +81,10 @@ impl Addresses {
             return BTreeMap::new();
         }
         let elsewhere = |member: &Member| {
-            let stated = self
-                .stated(member.node)
-                .filter(|_| member.node != own.node && !members.has_moved(member.node))?;
+            if member.node == own.node || members.has_moved(member.node) {
+                return None;
+            }
+            let stated = self.stated(member.node)?;
             (stored(members, member)? != *stated).then(|| (member.node, stated.clone()))
         };
         members.raft_ids().filter_map(|raft_id| elsewhere(members.get(raft_id)?)).collect()
@@ -137,7 +138,7 @@ impl Addresses {
     pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
         match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
             Some(answer) => {
-                for members in answer.members() {
+                if let Some(members) = answer.members() {
                     self.learn(members);
                 }
                 self.reached(node, endpoint);
@@ -175,9 +176,9 @@ impl Addresses {
 
     fn choose(&self, node: u64, greeted: Option<&Endpoint>, stored: Option<Endpoint>) -> Option<Endpoint> {
         let stated = self.stated.get(&node);
-        let certain =
-            stated.filter(|_| !self.members.has_moved(node)).or(greeted).or(self.reached.get(&node));
-        let stored = stored.filter(|_| !self.stated_is_next.contains(&node));
+        let unmoved = if self.members.has_moved(node) { None } else { stated };
+        let certain = unmoved.or(greeted).or(self.reached.get(&node));
+        let stored = if self.stated_is_next.contains(&node) { None } else { stored };
         certain.cloned().or(stored).or_else(|| stated.cloned())
     }
 
@@ -217,6 +218,9 @@ mod tests {
             assert!(addresses.greeted(member, at(port)));
         }
         assert_eq!([1, 2].map(|node| addresses.of_node(node)), [Some(at(10)), Some(at(21))]);
-        assert_eq!(addresses.to_store().values().map(|it| it.port).collect::<Vec<_>>(), [11, 21, 29]);
+        assert_eq!(
+            addresses.to_store().values().map(|address| address.port).collect::<Vec<_>>(),
+            [11, 21, 29]
+        );
     }
 }

@@ -124,8 +124,10 @@ impl FrameSource {
             if self.first.is_some() {
                 return Ok(());
             }
-            if let Some(len) = self.frames.large_len().filter(|_| memory.is_none()) {
-                memory = Some(slot.reserve(len).await);
+            if memory.is_none() {
+                if let Some(len) = self.frames.large_len() {
+                    memory = Some(slot.reserve(len).await);
+                }
             }
             self.read().await?;
         }

@@ -97,9 +97,15 @@ pub(super) struct Received {
     pub incoming: mpsc::Receiver<Incoming>,
 }
 
+/// Where and how other nodes connect to this one.
+pub(super) struct OwnPort {
+    pub endpoint: Endpoint,
+    pub transport: PeerTransport,
+}
+
 impl PeerContext {
     pub(super) fn new(
-        (endpoint, transport): (Endpoint, PeerTransport),
+        port: OwnPort,
         mut addresses: Addresses,
         image: watch::Receiver<Arc<Image>>,
         hello: Hello,
@@ -107,9 +113,10 @@ impl PeerContext {
         reports: mpsc::Sender<PeerReport>,
         request_timeout: Duration,
     ) -> (PeerContext, Received) {
+        let OwnPort { endpoint, transport } = port;
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
-        for members in hello.members() {
+        if let Some(members) = hello.members() {
             addresses.learn(members);
         }
         addresses.greeted(hello.member(), endpoint.clone());

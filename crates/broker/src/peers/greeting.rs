@@ -139,13 +139,15 @@ impl Greeting {
     pub fn decode(frame: &[u8]) -> io::Result<Greeting> {
         let decoded = GreetingFields::decode(frame).ok().and_then(|fields| {
             let endpoint = Endpoint { host: fields.host, port: fields.port.try_into().ok()? };
-            let reached = fields.reached.into_iter().map(|it| {
-                let member = Member { node: it.node, directory: Uuid::from_slice(&it.directory).ok()? };
-                Some((member, Uuid::from_slice(&it.incarnation).ok()?))
+            let reached = fields.reached.into_iter().map(|process| {
+                let member =
+                    Member { node: process.node, directory: Uuid::from_slice(&process.directory).ok()? };
+                Some((member, Uuid::from_slice(&process.incarnation).ok()?))
             });
             let expected = fields.expected.into_iter();
-            let expected = expected
-                .map(|it| Some((it.node, Endpoint { host: it.host, port: it.port.try_into().ok()? })));
+            let expected = expected.map(|address| {
+                Some((address.node, Endpoint { host: address.host, port: address.port.try_into().ok()? }))
+            });
             let company = Company {
                 reached: reached.collect::<Option<_>>()?,
                 expected: expected.collect::<Option<_>>()?,

@@ -157,10 +157,12 @@ impl Joining {
                 self.own_server = Some(endpoint);
                 return None;
             }
-            Target::Server(_) => hello.as_ref().filter(|it| it.members().is_some())?.from.node,
+            Target::Server(_) => hello.as_ref().filter(|hello| hello.members().is_some())?.from.node,
         };
         self.context.lost(|member| member.node == asked);
-        if let Some(hello) = hello.as_ref().filter(|it| it.from.node == asked && own.accept(it).is_ok()) {
+        if let Some(hello) =
+            hello.as_ref().filter(|hello| hello.from.node == asked && own.accept(hello).is_ok())
+        {
             self.context.admit(hello, Some(endpoint.clone()));
         }
         self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 /// How long a node that has not heard all founders leaves the new cluster's first request to one that has.
 const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// Compares the feature levels of other nodes with those of this node and its cluster.
 pub(crate) struct Levels {
     own: ProtocolVersions,
     image: watch::Receiver<Arc<Image>>,

@@ -29,7 +29,7 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// Becomes the next question to so many processes, unless that would exceed the rate.
+    /// Becomes the next question to this number of processes, unless that would exceed the rate.
     fn ask(&mut self, processes: usize, now: Instant) -> bool {
         let cost = PING_SPACING * u32::try_from(processes).unwrap_or(u32::MAX / BURST);
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + cost;

@@ -77,7 +77,8 @@ impl Processes {
 
     /// The member that an admitted process of the node stands for.
     pub fn member_of(&self, node: u64, incarnation: Uuid) -> Option<&Member> {
-        let found = self.0.iter().find(|(member, it)| member.node == node && it.incarnation == incarnation);
+        let found =
+            self.0.iter().find(|(member, process)| member.node == node && process.incarnation == incarnation);
         found.map(|(member, _)| member)
     }
 
@@ -153,7 +154,10 @@ mod tests {
         for directory in [7, 8, 9] {
             processes.admit(&member(directory), FIRST, &members);
         }
-        assert_eq!([7, 8, 9].map(|it| processes.is_admitted(&member(it), FIRST)), [true, false, true]);
+        assert_eq!(
+            [7, 8, 9].map(|directory| processes.is_admitted(&member(directory), FIRST)),
+            [true, false, true]
+        );
         processes.admit(&member(7), SECOND, &members);
         assert!(processes.is_replaced(&member(7), FIRST));
     }

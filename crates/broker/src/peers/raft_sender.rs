@@ -70,7 +70,7 @@ pub(super) async fn run(
                 context.liveness.connected(raft_id, node, question);
                 reach.opened();
 
-                let peer = (raft_id, &member, incarnation);
+                let peer = ConnectedPeer { raft_id, member: &member, incarnation };
                 let ended = carry(peer, source, sink, &mut messages, &mut questions, &context).await;
                 context.liveness.disconnected(node, incarnation);
                 context.report(PeerReport::Ended { node, incarnation });
@@ -80,9 +80,10 @@ pub(super) async fn run(
                 }
             }
             Err(error) => {
-                let known = context.incarnation_of(node);
-                if let Some(known) = known.filter(|_| error.kind() == io::ErrorKind::ConnectionRefused) {
-                    context.liveness.refused(node, known);
+                if let Some(known) = context.incarnation_of(node) {
+                    if error.kind() == io::ErrorKind::ConnectionRefused {
+                        context.liveness.refused(node, known);
+                    }
                 }
                 context.liveness.removed(raft_id);
                 error
@@ -127,8 +128,10 @@ async fn greet(
         }
         _ => context.outdated_by(&answer.hello).map(|recovery| Incoming::Outdated { recovery }),
     };
-    if let Some(removal) = removal.filter(|_| !answer.is_accepted) {
-        let _ = context.incoming.try_send(removal);
+    if !answer.is_accepted {
+        if let Some(removal) = removal {
+            let _ = context.incoming.try_send(removal);
+        }
     }
 
     let from = &answer.hello.from;
@@ -180,15 +183,23 @@ impl Confirmations {
     }
 }
 
+/// The process at the other end of a connection.
+struct ConnectedPeer<'a> {
+    raft_id: u64,
+    member: &'a Member,
+    incarnation: Uuid,
+}
+
 /// Carries messages until the connection ends. `Ok` if the member was removed.
 async fn carry(
-    (raft_id, member, incarnation): (u64, &Member, Uuid),
+    peer: ConnectedPeer<'_>,
     mut source: FrameSource,
     mut sink: FrameSink,
     messages: &mut mpsc::Receiver<Outgoing>,
     questions: &mut watch::Receiver<Question>,
     context: &Arc<PeerContext>,
 ) -> io::Result<()> {
+    let ConnectedPeer { raft_id, member, incarnation } = peer;
     let timeout = context.request_timeout.max(CONFIRM_TIMEOUT_MIN);
     let mut confirmations = Confirmations { timeout, ..Confirmations::default() };
     let mut sending: Option<Handle<()>> = None;

@@ -41,9 +41,10 @@ impl Collector for MetadataRepairs {
                 &self.snapshots,
             ),
         ];
-        counters.iter().try_for_each(|(name, help, value)| {
+        for (name, help, value) in &counters {
             let counter = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            ConstCounter::new(value.load(Relaxed)).encode(counter)
-        })
+            ConstCounter::new(value.load(Relaxed)).encode(counter)?;
+        }
+        Ok(())
     }
 }

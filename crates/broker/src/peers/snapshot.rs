@@ -35,12 +35,12 @@ pub(super) async fn send(
     if let Some(delay) = norn_env::fail_point!("snapshot is lost") {
         return clock::sleep(delay).await;
     }
-    let file = match context.files.open(&message).await {
-        Ok(Some(file)) => file,
+    let (file, len) = match context.files.open(&message).await {
+        Ok(Some(opened)) => opened,
         Ok(None) => return,
         Err(error) => return not_opened(&error, message, &context).await,
     };
-    match try_send(&member, &message, file, &context).await {
+    match try_send(&member, &message, file, len, &context).await {
         Ok(()) => send.delivered(),
         // Dropping `send` reports the failure, and Raft tries again.
         Err(error) => debug!(node = member.node, "a snapshot of the metadata was not delivered: {error}"),
@@ -63,7 +63,8 @@ async fn not_opened(error: &QuorumError, message: RaftMessage, context: &PeerCon
 async fn try_send(
     member: &Member,
     message: &RaftMessage,
-    (file, len): (File, u64),
+    file: File,
+    len: u64,
     context: &PeerContext,
 ) -> io::Result<()> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{
     acceptor::PeerAcceptor,
     addresses::Addresses,
-    context::{PeerContext, PeerReport, Received},
+    context::{OwnPort, PeerContext, PeerReport, Received},
     joining::{Joined, Joining},
     members::follow_members,
 };
@@ -32,7 +32,7 @@ pub(crate) struct PeerSetup<'a> {
     pub port: Port,
     pub transport: &'a PeerTransport,
     pub incarnation: Uuid,
-    /// That of the data directories.
+    /// The cluster id of the data directories.
     pub cluster_id: Option<String>,
     pub reports: mpsc::Sender<PeerReport>,
     pub image: watch::Receiver<Arc<Image>>,
@@ -75,7 +75,7 @@ pub(crate) async fn join<S: StateMachine>(
     let (port, listener) =
         former_port(settings, &founding.hello()).unwrap_or((port, settings.listener.clone()));
     let (context, received) = PeerContext::new(
-        (Endpoint::from(&listener.advertised), transport.clone()),
+        OwnPort { endpoint: Endpoint::from(&listener.advertised), transport: transport.clone() },
         Addresses::new(settings),
         image,
         founding.hello(),
@@ -104,8 +104,13 @@ pub(crate) async fn join<S: StateMachine>(
 /// The port that the members have for this node, if the settings allow any and that one is free. If all nodes took new ports at a
 /// restart, none would find another.
 fn former_port(settings: &config::Quorum, own: &Hello) -> Option<(Port, config::Listener)> {
-    let members = own.members().filter(|_| settings.takes_any_port)?;
-    let former = members.address(members.raft_id(own.from.node, own.from.directory)?)?.port;
+    if !settings.takes_any_port {
+        return None;
+    }
+    let members = own.members()?;
+    let raft_id = members.raft_id(own.from.node, own.from.directory)?;
+    let former = members.address(raft_id)?.port;
+
     let mut listener = settings.listener.clone();
     listener.bind.port = former;
     listener.advertised.port = former;

@@ -116,7 +116,8 @@ impl PeerContext {
         known.insert(own.member(), own.from.incarnation);
         let addresses = self.addresses.borrow();
         let members = addresses.members();
-        let others = members.raft_ids().filter_map(|id| members.get(id)).filter(|it| it.node != sender);
+        let others =
+            members.raft_ids().filter_map(|id| members.get(id)).filter(|member| member.node != sender);
         let dispute = |member: &Member| match reached.get(member) {
             Some(named) => (known.get(member) != Some(named)).then(|| (member.clone(), Some(*named))),
             None => addresses
@@ -158,7 +159,7 @@ impl PeerContext {
         let addresses = self.addresses.borrow();
         self.processes.send_modify(|processes| {
             processes.admit(&member, hello.from.incarnation, addresses.members());
-            for endpoint in reached_at {
+            if let Some(endpoint) = reached_at {
                 processes.reached(&member, endpoint);
             }
         });
@@ -234,7 +235,8 @@ impl PeerContext {
 }
 
 /// The refusal of a greeting, since `node` runs at this endpoint.
-fn refusal(greeting: &Greeting, node: u64, Endpoint { host, port }: &Endpoint) -> Refusal {
+fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint) -> Refusal {
+    let Endpoint { host, port } = endpoint;
     let sender = greeting.hello.from.node;
     let from = &greeting.endpoint;
     let is_copy = node == sender;

@@ -16,7 +16,7 @@ use norn_protocol::types::Offset;
 
 use super::{memory::Charge, table::Key};
 
-/// From so many bytes on, a thread for blocking work checks an answer.
+/// From this size on, a thread for blocking work checks an answer.
 const CHECKED_HERE_MAX: usize = 64 << 10;
 /// The memory of an entry beside its content, and that of each aborted transaction.
 const ENTRY_BYTES: u64 = 512;
@@ -36,7 +36,7 @@ pub(super) struct Object {
 pub(crate) struct Records {
     pub chunk: Chunk,
     pub batches: Bytes,
-    /// Those that overlap the chunk. They are evicted with it, so no reader gets one without the other.
+    /// The aborted transactions that overlap the chunk. They are evicted with it, so no reader gets one without the other.
     pub aborted: Aborted,
 }
 
@@ -71,8 +71,8 @@ pub(super) enum Piece {
 impl Piece {
     pub fn chunk(object: &Object, chunk: Chunk) -> Piece {
         let mut aborted = Aborted::default();
-        for it in object.footer.aborted.overlapping(chunk.first, chunk.next) {
-            aborted.add(*it);
+        for transaction in object.footer.aborted.overlapping(chunk.first, chunk.next) {
+            aborted.add(*transaction);
         }
         Piece::Chunk(chunk, aborted)
     }
@@ -141,7 +141,7 @@ pub(super) type Cached = (Value, Arc<Charge>);
 /// The end of a load.
 pub(super) struct Outcome {
     pub topic: Arc<str>,
-    /// Those that the store has sent.
+    /// The bytes that the store has sent.
     pub bytes: u64,
     pub entries: Vec<(Key, Result<Cached, LoadError>)>,
 }

@@ -38,7 +38,7 @@ pub(crate) enum OnMiss<'a> {
     Wake(&'a Arc<ReadySet>, u32),
 }
 
-/// See the module.
+/// A reader of the tiered records of one partition.
 #[derive(Clone, Copy)]
 pub(crate) struct RemoteLog<'a> {
     pub cache: &'a RemoteCache,

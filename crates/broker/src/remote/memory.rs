@@ -40,7 +40,7 @@ impl Memory {
         Arc::new(Memory { limit, used, changed: Notify::new(), shortage: Shortage::default() })
     }
 
-    /// Whether so many more bytes fit. A batch of more than half the limit needs only that half, or it might never be read.
+    /// Whether further `bytes` fit. A batch of more than half the limit needs only that half, or it might never be read.
     pub fn admits(&self, bytes: u64) -> bool {
         self.used.get() as u64 + bytes.min(self.limit / 2) <= self.limit
     }

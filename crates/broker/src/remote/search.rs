@@ -108,13 +108,16 @@ impl RemoteLog<'_> {
         let local = &self.view.log;
         let first_local = local.epochs.entries().first().map_or(view.epoch, |first| first.epoch);
         let is_tiered = is_remote(view, view.log_start) && (LeaderEpoch(0)..first_local).contains(&epoch);
-        let Some(tier) = view.tier.filter(|_| is_tiered) else { return Ok(local.end_of_epoch(epoch)) };
+        let tier = match view.tier {
+            Some(tier) if is_tiered => tier,
+            _ => return Ok(local.end_of_epoch(epoch)),
+        };
         if (LeaderEpoch(0)..=epoch).contains(&tier.end_epoch) {
             return Ok((tier.end_epoch, tier.end.max(local.start)));
         }
         let manifest = self.manifest(deadline).await?;
         let (up_to, later) =
-            manifest.epochs.split_at(manifest.epochs.partition_point(|it| it.epoch <= epoch));
+            manifest.epochs.split_at(manifest.epochs.partition_point(|entry| entry.epoch <= epoch));
         let end = later.first().map_or(local.start, |next| next.start.max(view.log_start));
         Ok((up_to.last().map_or(epoch, |last| last.epoch), end))
     }
@@ -170,8 +173,9 @@ impl RemoteLog<'_> {
             unreachable!("an entry has the kind of its key")
         };
         let all = BatchIter::new(&records.batches).map_while(Result::ok);
-        let wanted =
-            all.filter(|(it, _)| !it.is_empty() && start < it.next_offset() && it.max_timestamp >= timestamp);
+        let wanted = all.filter(|(header, _)| {
+            !header.is_empty() && start < header.next_offset() && header.max_timestamp >= timestamp
+        });
         Ok(wanted.map(|(header, bytes)| Batch { header, bytes: records.batches.slice_ref(bytes) }).collect())
     }
 

@@ -29,7 +29,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a failed load grows by this with each failure, up to the maximum.
 const RETRY_STEP: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After the same invalid bytes so many times, the object is corrupt, and not its transfer.
+/// After this number of reads with the same invalid bytes, the object is corrupt, and not its transfer.
 const CORRUPT_AFTER: u32 = 3;
 
 /// A partition in one leader epoch. Within that, an offset never gets another record, so an older manifest is as good as the latest.
@@ -38,7 +38,7 @@ pub(super) struct Source {
     pub topic_id: TopicId,
     pub partition: i32,
     pub epoch: LeaderEpoch,
-    /// That of its tier, which begins anew when it is switched off or recovered.
+    /// The generation of the partition's tier, which resets when it is switched off or recovered.
     pub generation: u32,
 }
 
@@ -121,7 +121,7 @@ pub(super) struct History {
     pub was_evicted_unread: bool,
 }
 
-/// See the module.
+/// The loaded and loading entries of the cache, and their order of eviction.
 pub(super) struct Table<V> {
     entries: BTreeMap<Key, Entry<V>>,
     by_rank: [BTreeSet<(Instant, Key)>; 4],
@@ -189,7 +189,8 @@ impl<V: Clone> Table<V> {
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
         let replaced =
             hiding.into_iter().collect::<Vec<_>>().into_iter().filter_map(|other| self.remove(other));
-        let failures = replaced.map(|entry| entry.failures).max_by_key(|it| it.count).unwrap_or_default();
+        let failures =
+            replaced.map(|entry| entry.failures).max_by_key(|failures| failures.count).unwrap_or_default();
         let state = State::Loading { waiters: vec![], asked_at: None, was_evicted_unread: false };
         self.insert(key, Entry { state, bytes, failures, rank: None });
     }
@@ -259,7 +260,7 @@ impl<V: Clone> Table<V> {
     pub fn forget_way_to(&mut self, key: Key) {
         for kind in [Kind::Manifest, Kind::Footer] {
             let found = self.key_at(key.source, kind, key.first);
-            if let Some(found) = found.filter(|it| matches!(self.entries[it].state, State::Loaded(_))) {
+            if let Some(found) = found.filter(|found| matches!(self.entries[found].state, State::Loaded(_))) {
                 self.remove(found);
             }
         }

@@ -64,7 +64,7 @@ impl Backlog {
 }
 
 impl Backlogs {
-    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker in so many `lanes`, and share the limit on
+    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker in `lanes` lanes, and share the limit on
     /// unacknowledged parts.
     pub fn new(dirs: usize, lanes: usize) -> Self {
         let (backlogs, round_robin, paused) = Default::default();

@@ -30,7 +30,8 @@ impl EarlyMessages {
     fn arrived(&mut self, received: Received, pass: impl FnOnce(Received) -> Option<Received>) {
         // An older message must not follow this one: it belongs to an exchange that has ended.
         self.0.remove(&received.partition);
-        if let Some(received) = pass(received).filter(|_| self.0.len() < EARLY_MAX) {
+        let Some(received) = pass(received) else { return };
+        if self.0.len() < EARLY_MAX {
             self.0.insert(received.partition, received);
         }
     }
@@ -50,12 +51,15 @@ struct CurrentTable {
 
 impl CurrentTable {
     fn get(&mut self) -> Arc<PartitionTable> {
-        let unchanged = self.last.upgrade().filter(|_| self.tables.has_changed().is_ok_and(|is| !is));
-        unchanged.unwrap_or_else(|| {
-            let table = self.tables.borrow_and_update().clone();
-            self.last = Arc::downgrade(&table);
-            table
-        })
+        if let Some(table) = self.last.upgrade() {
+            if matches!(self.tables.has_changed(), Ok(false)) {
+                return table;
+            }
+        }
+
+        let table = self.tables.borrow_and_update().clone();
+        self.last = Arc::downgrade(&table);
+        table
     }
 }
 

@@ -75,7 +75,7 @@ async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::R
     let queues = link.connected(lanes[0].epoch, count, context.dirs);
     let mut tasks = Tasks::new();
     for (index, (Opened { source, sink, .. }, queues)) in lanes.into_iter().zip(queues).enumerate() {
-        let lane = sender::run(node, Lane { index, count }, (source, sink), queues, context.clone());
+        let lane = sender::run(node, Lane { index, count }, source, sink, queues, context.clone());
         tasks.spawn(format!("replication to node {node}, lane {index}"), lane);
     }
 

@@ -22,8 +22,11 @@ impl Lane {
 
 /// The lane of a partition among `count`. Both brokers compute it, so it is part of their protocol.
 ///
+/// The index of a partition's lane, among `count` lanes.
+///
 /// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a remainder would not.
-pub(super) fn lane_of((topic, partition): PartitionId, count: usize) -> usize {
+pub(super) fn lane_of(id: PartitionId, count: usize) -> usize {
+    let (topic, partition) = id;
     let (high, low) = topic.0.as_u64_pair();
     let hash = (high ^ low).wrapping_add(partition.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (((hash >> 32) * count as u64) >> 32) as usize

@@ -49,7 +49,7 @@ pub(super) type Queued = (ToReplica, Instant);
 pub(crate) struct Records {
     pub log: LogView,
     pub limit: FilePosition,
-    /// Those of the Append's records that need not be read from the log.
+    /// The Append's records that need not be read from the log.
     pub chunks: Vec<Arc<Chunk>>,
 }
 
@@ -254,7 +254,7 @@ impl Link {
         };
     }
 
-    /// So many `lanes` to the broker with this epoch are open. Returns the queues of each, one for each of so many data directories.
+    /// Records that the lanes to the broker with this epoch are open. Returns each lane's queues, one for each data directory.
     pub fn connected(&self, epoch: BrokerEpoch, lanes: usize, dirs: usize) -> Vec<LaneQueues> {
         let lane = |_| {
             let (senders, queues) = (0..dirs).map(|_| mpsc::channel(QUEUE_LEN_MAX)).unzip();

@@ -104,14 +104,13 @@ impl Identity {
     pub(super) fn encode(&self, lane: Lane) -> Bytes {
         let node = self.node.0;
         let broker_epoch = self.broker_epoch.0;
-        let (lane, last_lane) = (lane.index as u32, lane.count as u32 - 1);
         IdentityFields {
             version: VERSION,
             node,
             broker_epoch,
             cluster_id: self.cluster_id.clone(),
-            lane,
-            last_lane,
+            lane: lane.index as u32,
+            last_lane: lane.count as u32 - 1,
             incarnation: self.incarnation.map(|id| id.as_bytes().to_vec()).unwrap_or_default(),
         }
         .encode_to_vec()
@@ -148,7 +147,8 @@ impl Identity {
 }
 
 /// The frame of a message, without the records that end that of an Append.
-pub(super) fn encode((topic, partition): PartitionId, message: &Message) -> Bytes {
+pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
+    let (topic, partition) = id;
     let mut fields = MessageFields {
         topic: topic.0.as_bytes().to_vec(),
         partition: partition.0,

@@ -77,7 +77,7 @@ impl Buckets {
         operation(buckets.entry(bucket_id(limit, follower)).or_insert_with(|| Bucket::new(clock::now())))
     }
 
-    /// Producers have added so many bytes to a partition that moves to `follower`. These come on top of `reassignment.rate`, so
+    /// Credits bytes that producers added to a partition that moves to `follower`. These come on top of `reassignment.rate`, so
     /// that the move ends at any load.
     pub fn credit_move(&self, follower: NodeId, bytes: u64) {
         for limit in [Limit::MoveOut, Limit::MoveIn] {

@@ -18,7 +18,11 @@ const RECORDS_MAX: u64 = 1 << 20;
 pub(super) fn from_tail(records: &Records, prev: EpochEnd, bytes_max: u64) -> Option<(Vec<Piece>, EpochEnd)> {
     let is_small = norn_env::buggify!("kept records are replicated in small parts");
     let bytes_max = if is_small { 1 } else { bytes_max.min(RECORDS_MAX) };
-    next_pieces(&records.chunks, prev, bytes_max).filter(|_| !records.log.is_truncated())
+    let next = next_pieces(&records.chunks, prev, bytes_max)?;
+    if records.log.is_truncated() {
+        return None;
+    }
+    Some(next)
 }
 
 /// The next batches after `prev`, and the position after them. `None` if there are none now.

@@ -33,33 +33,35 @@ use crate::{
     peers::{FrameSink, FrameSource, Piece},
 };
 
-/// Frames that are written together, up to so many bytes.
+/// A write takes no further message from the queue once its frames have this size.
 const BYTES_PER_WRITE: usize = 1 << 20;
 
 /// Sends the messages of a lane's queues, and passes the answers to their partitions, until the connection ends.
 pub(super) async fn run(
     node: NodeId,
     lane: Lane,
-    (source, sink): (FrameSource, FrameSink),
-    LaneQueues { queues, transit }: LaneQueues,
+    source: FrameSource,
+    sink: FrameSink,
+    lane_queues: LaneQueues,
     context: Connections,
 ) -> io::Result<()> {
+    let LaneQueues { queues, transit } = lane_queues;
     let arrived = |received: Option<&Received>| {
         if let Some(messages) = received.and_then(as_receipt) {
             transit.arrived(messages, clock::now());
         }
     };
     let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
-    let pass = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
+    let pass_answer = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
     let (writer, frames) = mpsc::channel(1);
     let senders = queues.into_iter().zip(&acknowledgements).map(|(queue, acknowledgements)| {
-        send_all((node, lane), queue, writer.clone(), acknowledgements, &transit, &context)
+        send_all(node, lane, queue, writer.clone(), acknowledgements, &transit, &context)
     });
     select! {
         // The link has closed its queues.
         _ = join_all(senders) => Ok(()),
         ended = write_all(node, frames, sink, &transit) => ended,
-        ended = pass_all(source, context.partitions.clone(), arrived, pass) => ended,
+        ended = pass_all(source, context.partitions.clone(), arrived, pass_answer) => ended,
     }
 }
 
@@ -72,10 +74,10 @@ fn pass(
 ) -> Option<Received> {
     match table.get(received.partition) {
         Ok(partition) => {
-            if let (Body::Ack { flushed, .. }, Some(of_dir)) =
-                (&received.message.body, acknowledgements.get(partition.dir()))
-            {
-                of_dir.add(received.partition, *flushed);
+            if let Body::Ack { flushed, .. } = &received.message.body {
+                if let Some(of_dir) = acknowledgements.get(partition.dir()) {
+                    of_dir.add(received.partition, *flushed);
+                }
             }
             partition.receive_from(node, received.message);
             None
@@ -86,7 +88,7 @@ fn pass(
 
 /// Frames that are written together.
 struct Frames {
-    /// Each with the records that follow its fields.
+    /// The encoded fields of each frame, with the records that follow them.
     frames: Vec<(Bytes, Vec<Piece>)>,
     bytes: usize,
     /// When the oldest of their messages was queued.
@@ -126,7 +128,8 @@ async fn write_all(
 /// Sends what the partitions of one data directory have for their followers. Each directory has its own queue and its own reads,
 /// since a disk that does not respond must not delay the partitions of another one.
 async fn send_all(
-    (node, lane): (NodeId, Lane),
+    node: NodeId,
+    lane: Lane,
     mut queue: mpsc::Receiver<Queued>,
     writer: mpsc::Sender<Frames>,
     acknowledgements: &Acknowledgements,
@@ -152,16 +155,18 @@ async fn send_all(
                 None => return,
             }
         };
+
         let queued_at = next.as_ref().map_or_else(clock::now, |(_, at)| *at);
         let mut frames = Frames { frames: vec![], bytes: 0, queued_at };
         while let Some((outgoing, _)) = next.take() {
             if let Some(outgoing) = backlogs.add(outgoing) {
-                push((outgoing, None), &mut frames, &mut backlogs, &mut throttler).await;
+                push(outgoing, None, &mut frames, &mut backlogs, &mut throttler).await;
             }
             if frames.bytes < BYTES_PER_WRITE {
                 next = queue.try_recv().ok();
             }
         }
+
         acknowledgements.pass_to(&mut backlogs);
         if backlogs.is_full() {
             let image = context.images.borrow().clone();
@@ -172,18 +177,25 @@ async fn send_all(
             backlogs.end_abandoned(checked_at, transit.delay(checked_at));
         }
         if let Some(append) = backlogs.next() {
-            push((append, None), &mut frames, &mut backlogs, &mut throttler).await;
+            push(append, None, &mut frames, &mut backlogs, &mut throttler).await;
         }
 
         let released = throttler.release(&mut backlogs);
         has_released = released.is_some();
         if let Some((append, limits)) = released {
             norn_env::sometimes!("throttled records sent");
-            push((append, Some(limits)), &mut frames, &mut backlogs, &mut throttler).await;
+            push(append, Some(limits), &mut frames, &mut backlogs, &mut throttler).await;
         }
 
-        let sent = async { frames.frames.is_empty() || writer.send(frames).await.is_ok() };
-        if !task::wait(|| format!("the connection to node {node}"), sent).on_nodes(|| vec![node.0]).await {
+        let send = async {
+            if frames.frames.is_empty() {
+                return true;
+            }
+            writer.send(frames).await.is_ok()
+        };
+        let is_open =
+            task::wait(|| format!("the connection to node {node}"), send).on_nodes(|| vec![node.0]).await;
+        if !is_open {
             return;
         }
     }
@@ -202,7 +214,7 @@ enum Next {
     Idle,
 }
 
-/// `None` if the link has closed the queue.
+/// Waits until there may be something to send. Returns `None` if the link has closed the queue.
 async fn next_message(
     node: NodeId,
     queue: &mut mpsc::Receiver<Queued>,
@@ -221,10 +233,12 @@ async fn next_message(
     task::idle(|| format!("records for node {node}"), next).await
 }
 
-/// Adds a message with its first records, and whatever of its partition follows if that is all. Pauses the records that are
-/// throttled, unless they were just `released` under their limits.
+/// Adds a message with its first records. If it has no more, also adds the messages of its partition that wait behind it.
+///
+/// Throttled records are paused. If the throttler has just released the message, `released` holds the limits that it is sent under.
 async fn push(
-    (outgoing, mut released): (ToReplica, Option<Limits>),
+    outgoing: ToReplica,
+    mut released: Option<Limits>,
     frames: &mut Frames,
     backlogs: &mut Backlogs,
     throttler: &mut Throttler<'_>,
@@ -233,26 +247,29 @@ async fn push(
     let partition = outgoing.partition;
     let mut waiting = VecDeque::from([outgoing]);
     while let Some(outgoing) = waiting.pop_front() {
-        let limits = match (released.take(), throttler.limits(&outgoing)) {
-            (_, None) => {
-                backlogs.remove(partition);
-                return;
-            }
-            (None, Some(limits)) if !limits.is_empty() => {
-                backlogs.pause(outgoing, limits);
+        let Some(applicable) = throttler.limits(&outgoing) else {
+            backlogs.remove(partition);
+            return;
+        };
+        let limits = match released.take() {
+            Some(limits) => limits,
+            None if applicable.is_empty() => Limits::default(),
+            None => {
+                backlogs.pause(outgoing, applicable);
                 for later in waiting {
                     let _ = backlogs.add(later);
                 }
                 return;
             }
-            (released, _) => released.unwrap_or_default(),
         };
+
         let before = frames.bytes;
         let is_move = outgoing.pace.as_ref().is_some_and(|pace| pace.is_move());
         let bytes_max = throttler.message_bytes(limits);
-        let pushed = push_part(outgoing, frames, (backlogs.is_full(), bytes_max), context).await;
-        throttler.sent(limits, frames.bytes - before);
-        context.metrics.copied_out(frames.bytes - before, is_move, !limits.is_empty());
+        let pushed = push_part(outgoing, frames, backlogs.is_full(), bytes_max, context).await;
+        let bytes = frames.bytes - before;
+        throttler.sent(limits, bytes);
+        context.metrics.copied_out(bytes, is_move, !limits.is_empty());
 
         let Some((end, rest)) = pushed else {
             // The follower finds that the next message does not continue its log, and says so.
@@ -270,11 +287,14 @@ async fn push(
 }
 
 /// Adds the frame of one message, with the first records of an Append. Returns where these end, and the Append without them if it
-/// has more. Each part is a complete Append. `is_full`: the follower has enough, so that a long Append only begins.
+/// has more. Each part is a complete Append. Returns `None` if the message has no records, or if they cannot be read.
+///
+/// `is_full` says that the follower has its limit of unacknowledged parts. A long Append then sends only its first batch.
 async fn push_part(
     outgoing: ToReplica,
     frames: &mut Frames,
-    (is_full, bytes_max): (bool, u64),
+    is_full: bool,
+    bytes_max: u64,
     context: &Connections,
 ) -> Option<(Offset, Option<ToReplica>)> {
     let ToReplica { partition: id, message, records, pace } = outgoing;
@@ -282,10 +302,11 @@ async fn push_part(
         frames.push(encode(id, &message), vec![]);
         return None;
     };
-    let (pieces, last) = match next_records(&records, append, (is_full, bytes_max), context).await {
-        Ok(next) => next?,
+    let (pieces, last) = match next_records(&records, append, is_full, bytes_max, context).await {
+        Ok(Some(next)) => next,
+        Ok(None) => return None,
         Err(cause) => {
-            // The follower gets no record beyond it, and leaves the ISR in time.
+            // The follower gets no record beyond the unreadable one, and leaves the ISR in time.
             if let Ok(leader) = context.partitions.borrow().get(id) {
                 leader.log_read_error(&cause);
             }
@@ -307,14 +328,15 @@ async fn push_part(
 async fn next_records(
     records: &Records,
     append: &Append,
-    (is_full, bytes_max): (bool, u64),
+    is_full: bool,
+    bytes_max: u64,
     context: &Connections,
 ) -> Result<Option<(Vec<Piece>, EpochEnd)>, ReadError> {
-    if let Some(mut next) = from_tail(records, append.prev, bytes_max) {
-        if is_full && next.1.end < append.end {
-            next = from_tail(records, append.prev, 1).unwrap_or(next);
+    if let Some((mut pieces, mut last)) = from_tail(records, append.prev, bytes_max) {
+        if is_full && last.end < append.end {
+            (pieces, last) = from_tail(records, append.prev, 1).unwrap_or((pieces, last));
         }
-        for piece in &next.0 {
+        for piece in &pieces {
             let source = match piece {
                 Piece::Bytes(_) => RecordSource::Memory,
                 Piece::Cached(_) => {
@@ -324,8 +346,9 @@ async fn next_records(
             };
             context.metrics.replicated_out(source, piece.len());
         }
-        return Ok(Some(next));
+        return Ok(Some((pieces, last)));
     }
+
     let Some((mut bytes, mut last)) = read_up_to(records, append.prev, bytes_max).await? else {
         return Ok(None);
     };
@@ -362,7 +385,7 @@ mod tests {
     /// Two such records do not fit into one part.
     const RECORD_BYTES: usize = 600_000;
 
-    /// A broker without topics, and with so many data directories that each may have only one unacknowledged part.
+    /// A broker without topics. Each of its 1,000 data directories may have only one unacknowledged part.
     async fn context() -> Connections {
         let mut config = Config::default();
         Connections {
@@ -423,7 +446,7 @@ mod tests {
             let context = context().await;
             let acks = Acknowledgements::default();
             let transit = Transit::default();
-            let sender = send_all((NodeId(2), Lane::ONLY), queue, writer, &acks, &transit, &context);
+            let sender = send_all(NodeId(2), Lane::ONLY, queue, writer, &acks, &transit, &context);
             let exchange = async move {
                 leader.try_send(queued(Body::Append(append), Some(records))).unwrap();
                 assert_eq!(written.recv().await.unwrap().bytes / RECORD_BYTES, 1);

@@ -58,7 +58,11 @@ impl TailMemory {
         });
         let len = batches.iter().map(|batch| batch.header.total_len()).sum();
         let kept = if rest.is_some() { header.len() } else { len };
-        let permit = self.budget.try_count(kept + size_of::<Chunk>()).filter(|_| kept <= LONG_BYTES)?;
+        let permit = self.budget.try_count(kept + size_of::<Chunk>())?;
+        if kept > LONG_BYTES {
+            return None;
+        }
+
         let mut bytes = BytesMut::with_capacity(kept);
         match rest {
             Some(_) => bytes.extend_from_slice(header),

@@ -89,10 +89,11 @@ impl<'a> Throttler<'a> {
             .map_or(u64::MAX, |(_, rates)| rates.message_bytes(limits, self.sources).div_ceil(self.lanes))
     }
 
-    /// So many bytes were sent under these limits.
+    /// Charges the bytes that were sent to each of these limits.
     pub fn sent(&mut self, limits: Limits, bytes: usize) {
         for limit in limits.iter() {
-            let total = self.context.links.buckets().with(limit, self.follower, |it| it.spend(bytes as u64));
+            let total =
+                self.context.links.buckets().with(limit, self.follower, |bucket| bucket.spend(bytes as u64));
             self.totals.insert(limit, total);
         }
     }

@@ -25,7 +25,7 @@ const WRITES_MAX: usize = 4096;
 /// A receipt is an answer for a partition that cannot exist, so that a broker which knows no receipts drops it.
 const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
 
-/// The frame which says that so many messages have arrived on this connection. The number wraps.
+/// The frame which says how many messages have arrived on this connection. The number wraps.
 pub(super) fn receipt(messages: u32) -> Bytes {
     let id = OpenId { leader_epoch: LeaderEpoch::NONE, attempt: messages };
     encode(NO_PARTITION, &Message { id, body: Body::NotYet })
@@ -56,7 +56,7 @@ impl Transit {
         self.0.lock()
     }
 
-    /// So many messages are written, of which the oldest was queued at this time.
+    /// Records a write of messages, of which the oldest was queued at `queued_at`.
     pub fn sent(&self, messages: usize, queued_at: Instant) {
         let state = &mut *self.state();
         state.sent = state.sent.wrapping_add(messages as u32);
@@ -67,13 +67,14 @@ impl Transit {
         }
     }
 
-    /// A receipt for so many messages has come.
+    /// Records a receipt. `messages` is the number of messages that have arrived on this connection.
     pub fn arrived(&self, messages: u32, now: Instant) {
         let mut state = self.state();
         let oldest = state.writes.front().map(|(at, _)| *at);
         let before = state.writes.len();
         while state.writes.pop_front_if(|(_, last)| messages.wrapping_sub(*last) as i32 >= 0).is_some() {}
-        let arrived_from = oldest.filter(|_| state.writes.len() < before).unwrap_or(now);
+        let confirms_write = state.writes.len() < before;
+        let arrived_from = if confirms_write { oldest.unwrap_or(now) } else { now };
         state.last_transit = Some(now.saturating_duration_since(arrived_from));
     }
 

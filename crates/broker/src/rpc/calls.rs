@@ -100,7 +100,8 @@ impl Calls {
         let clients = self.clients.as_ref().ok_or_else(|| Status::unavailable("no port for other nodes"))?;
         let endpoint = clients.endpoint::<M>(node).ok_or_else(|| Status::unavailable("no address"))?;
         let mut permit = None;
-        if let Some(permits) = self.services.permits::<M>().filter(|_| request.takes_permit()) {
+        let permits = if request.takes_permit() { self.services.permits::<M>() } else { None };
+        if let Some(permits) = permits {
             let acquired = clock::timeout_at(deadline, permits.acquire(1)).await;
             permit = Some(acquired.map_err(|_| Status::deadline_exceeded("no permit in time"))?);
         }

@@ -81,13 +81,13 @@ impl Clients {
     /// present process, so it is made once more on a new connection, if its method allows that.
     pub async fn call<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
         let (node, _) = to;
-        let earlier = self.channels().get(&node).filter(|_| M::IS_REPEATABLE).cloned();
+        let earlier = if M::IS_REPEATABLE { self.channels().get(&node).cloned() } else { None };
         let earlier = earlier.filter(|opening| is_open(opening) == Some(true));
         match self.attempt(to, request.clone(), deadline).await {
             // An error that the other node has sent has no source.
             Err(status) if earlier.is_some() && status.source().is_some() => {
                 debug!(%node, "a call is repeated on a new connection: {status}");
-                for broken in &earlier {
+                if let Some(broken) = &earlier {
                     self.forget(node, broken);
                 }
                 self.attempt(to, request, deadline).await

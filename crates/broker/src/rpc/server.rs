@@ -128,7 +128,9 @@ fn is_addressed_to(headers: &http::HeaderMap, node: u64, cluster: Option<&str>) 
 
 /// The node id and the incarnation of the process that calls.
 fn caller_of(headers: &http::HeaderMap) -> Option<(u64, Uuid)> {
-    let (node, incarnation) = headers.get(FROM)?.to_str().ok()?.split_once('/')?;
+    let header = headers.get(FROM)?;
+    let text = header.to_str().ok()?;
+    let (node, incarnation) = text.split_once('/')?;
     Some((node.parse().ok()?, incarnation.parse().ok()?))
 }
 

@@ -58,7 +58,7 @@ type Supply = Option<(Offset, usize)>;
 
 pub(super) struct Actor {
     led: Arc<Led>,
-    /// Those of the latest request.
+    /// The settings of the latest request.
     settings: GroupSettings,
     state: State,
     store: Store,
@@ -260,7 +260,8 @@ impl Actor {
     }
 
     /// Acquires what a read has found.
-    fn offer(&mut self, Acquire { holder, want, .. }: &Acquire, found: &Found) -> Offer {
+    fn offer(&mut self, request: &Acquire, found: &Found) -> Offer {
+        let Acquire { holder, want, .. } = request;
         let State::Loaded { records, .. } = &mut self.state else {
             unreachable!("an unload cancels the read")
         };

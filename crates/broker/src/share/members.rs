@@ -21,15 +21,16 @@ struct Member {
 pub(super) struct Members {
     members: BTreeMap<Holder, Member>,
     departures: FuturesUnordered<BoxFuture<'static, Holder>>,
-    /// Those that wait for records, in the order in which they have asked.
+    /// The members that wait for records, in the order in which they have asked.
     waiting: Vec<Holder>,
     is_waiting: BTreeSet<Holder>,
-    /// Those that wait for a write.
+    /// The members that wait for a write.
     postponed: BTreeSet<Holder>,
 }
 
 impl Members {
-    pub fn add(&mut self, Join { holder, waker, present }: Join, admission: WriteNumber) {
+    pub fn add(&mut self, join: Join, admission: WriteNumber) {
+        let Join { holder, waker, present } = join;
         self.members.insert(holder, Member { waker, admission, postponed_at: None });
         self.departures.push(present.map(move |_| holder).boxed());
     }

@@ -78,7 +78,7 @@ pub(crate) enum Offer {
     Nothing,
     /// The state is being read or written, and there may be records after that.
     Postponed,
-    /// The partition has only so many bytes, or with 0, none that the member can get now.
+    /// The partition has only this number of bytes, or with 0, none that the member can get now.
     Short(u64),
     /// The next records are tiered, and not in the cache. The session is woken for them only if it has permitted their load.
     Uncached,

@@ -166,7 +166,7 @@ impl Reader {
     ) -> Result<Option<Offset>, ErrorCode> {
         let log = self.led.remote(&self.view);
         let on_miss = if self.want.may_load {
-            self.waker.as_ref().map_or(OnMiss::Load, |it| OnMiss::Wake(&it.ready, it.slot))
+            self.waker.as_ref().map_or(OnMiss::Load, |waker| OnMiss::Wake(&waker.ready, waker.slot))
         } else {
             OnMiss::Nothing
         };
@@ -176,8 +176,10 @@ impl Reader {
             return Ok(None);
         };
         let batches = BatchIter::new(&records.batches).map_while(Result::ok);
-        let pos: usize =
-            batches.take_while(|(it, _)| it.next_offset() <= offset).map(|(_, batch)| batch.len()).sum();
+        let pos: usize = batches
+            .take_while(|(header, _)| header.next_offset() <= offset)
+            .map(|(_, batch)| batch.len())
+            .sum();
         *scanned += records.batches.len() as u64;
         found.homes.push(Home::Tier(records.clone()));
 
@@ -211,8 +213,9 @@ impl Reader {
             }
 
             let overlapping = ranges.iter().take_while(|range| range.start < offsets.end);
-            let planned: usize =
-                overlapping.map(|it| count(&(it.start.max(offsets.start)..it.end.min(offsets.end)))).sum();
+            let planned: usize = overlapping
+                .map(|range| count(&(range.start.max(offsets.start)..range.end.min(offsets.end))))
+                .sum();
             let has_records = !header.is_control() && !header.is_empty() && !aborted(&header);
             if planned > 0 && has_records {
                 let is_first = found.bytes == 0 && self.want.at_least_one_batch;
@@ -244,7 +247,8 @@ impl Reader {
             let to =
                 BatchIter::new(batches).map_while(Result::ok).map(|(header, _)| header.next_offset()).max();
             let overlapping = all.overlapping(from, to.unwrap_or(from));
-            transactions.extend(overlapping.map(|it| (it.producer_id, it.marker, it.first)));
+            transactions
+                .extend(overlapping.map(|aborted| (aborted.producer_id, aborted.marker, aborted.first)));
             transactions.sort_unstable();
         }
         move |header: &BatchHeader| {

@@ -107,10 +107,11 @@ impl Shares {
     pub async fn link(
         &self,
         group: &Arc<str>,
-        (partition, epoch): (Arc<Partition>, LeaderEpoch),
+        led: (Arc<Partition>, LeaderEpoch),
         waker: Waker,
         deadline: Instant,
     ) -> Result<Link, LinkError> {
+        let (partition, epoch) = led;
         let topic_id = partition.topic_id();
         let index = PartitionIndex(partition.index());
         let key = ShareKey { group: group.clone(), topic_id, partition: index };

@@ -16,7 +16,7 @@ pub(crate) enum Rejected {
     Connection,
     /// A connection that could not be accepted. The problem ends with the next one that can.
     Accept,
-    /// A topic that is created on demand, while so many brokers were active. The problem ends with a further one.
+    /// A topic that is created on demand, while this number of brokers were active. The problem ends with a further one.
     Topic { brokers: usize },
 }
 

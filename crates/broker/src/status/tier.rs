@@ -11,7 +11,7 @@ use tracing::{info, warn};
 /// Stores fail single requests now and then. Health shows a failure that has lasted this long.
 const REPORTED_AFTER: Duration = Duration::from_secs(5);
 
-/// So many failures at once get a line in the log. A store that is down fails all partitions.
+/// The number of simultaneous failures that get a line in the log. A store that is down fails all partitions.
 const LOGGED_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

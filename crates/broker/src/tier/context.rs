@@ -36,7 +36,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The partitions that use the store at once. Each may hold a manifest and a listing.
 const PARTITIONS_AT_ONCE: u64 = 32;
 
-/// See the module.
+/// The state that the tasks of tiered storage share on one broker.
 pub(crate) struct TierContext {
     pub(super) settings: TierSettings,
     pub(super) store: Store,
@@ -102,7 +102,8 @@ impl TierContext {
         *resolved.topics.entry(topic.id).or_insert_with(|| {
             let config = self.effective_config.topic_config(image, topic);
             let own = TierConfig::resolve(&self.effective_config.topic_layers(image, &topic.configs));
-            (own.ok().filter(|_| !config.is_frozen).unwrap_or_default(), Retention::total(&config))
+            let own = if config.is_frozen { TierConfig::default() } else { own.unwrap_or_default() };
+            (own, Retention::total(&config))
         })
     }
 
@@ -159,7 +160,7 @@ impl TierContext {
         }
     }
 
-    /// Waits until `remote.log.manager.copy.max.bytes.per.second` allows so many more bytes.
+    /// Waits until `remote.log.manager.copy.max.bytes.per.second` allows further `bytes`.
     pub(super) async fn pace(&self, bytes: u64) {
         let bucket = || self.rate.lock();
         let rate = || self.effective_config.remote_copy_rate(&self.controller.image());

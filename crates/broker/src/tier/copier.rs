@@ -38,7 +38,7 @@ struct Copier<'a> {
     waiting_since: Option<Instant>,
     /// The bytes between two offsets, as last measured.
     measured: Option<(Offset, Offset, u64)>,
-    /// That of the committed manifest; `None` if another manifest is needed in any case.
+    /// The description of the committed manifest; `None` if another manifest is needed in any case.
     described: Option<Description>,
     /// What the committed manifest has replaced.
     garbage: Vec<String>,
@@ -90,7 +90,11 @@ impl Copier<'_> {
     /// Returns whether it has put an object, so that the next one may be due at once.
     async fn step(&mut self) -> Result<bool, TierError> {
         let context = &self.led.context;
-        let Some(now) = self.snapshot().filter(|_| context.is_verified()) else { return Ok(false) };
+        let Some(now) = self.snapshot() else { return Ok(false) };
+        if !context.is_verified() {
+            return Ok(false);
+        }
+
         let is_manifest_due = self.manifest_at <= clock::now();
         let tier = now.tier;
         // The original of this cluster keeps replacing the manifest that readers need.
@@ -190,7 +194,9 @@ impl Copier<'_> {
             context.metrics.tier.lost_offsets.inc_by(entry.next.0.abs_diff(entry.first.0));
         }
         self.uploads.add(entry, object.epochs);
-        self.waiting_since.take_if(|_| entry.next >= stable);
+        if entry.next >= stable {
+            self.waiting_since = None;
+        }
         Ok(true)
     }
 

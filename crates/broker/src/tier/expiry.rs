@@ -18,7 +18,7 @@ use super::{
 };
 use crate::status::TierWork;
 
-/// One deletion from the disks covers at most so many objects. Its partition then lets others use the store.
+/// One deletion from the disks covers at most this number of objects. Its partition then lets others use the store.
 const CONFIRMED_MAX: usize = 256;
 
 /// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
@@ -99,8 +99,10 @@ async fn discard_local(
 
     // The settings may have changed meanwhile, and total retention may have deleted objects.
     let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return Ok(()) };
-    if let Some(start) = wanted_start(led, &now, move_start).filter(|_| confirmed > offsets.start) {
-        now.partition.want_local_start(led.epoch, start.min(confirmed));
+    if let Some(start) = wanted_start(led, &now, move_start) {
+        if confirmed > offsets.start {
+            now.partition.want_local_start(led.epoch, start.min(confirmed));
+        }
     }
     match unconfirmed.filter(|(object, _)| object.next > now.tier.start) {
         Some((object, error))

@@ -18,7 +18,8 @@ use super::{
 
 /// The tier's manifest; an empty one before the first commit.
 pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
-    let read = match now.tier.manifest.filter(|_| now.tier.has_records()) {
+    let manifest = if now.tier.has_records() { now.tier.manifest } else { None };
+    let read = match manifest {
         Some(id) => while_mounted(&led.context, led.context.store.manifest(&led.prefix, id)).await,
         None => while_mounted(&led.context, obsolete_manifest(led, &now.tier)).await,
     };
@@ -128,5 +129,6 @@ pub(super) async fn reject_foreign(led: &LedPartition, names: &[ObjectName]) -> 
 }
 
 fn continues(log: &LogView, tier: &Tier) -> bool {
-    tier.is_continued_by(log.end, log.epoch_at(tier.end.plus(-1)).filter(|_| log.start < tier.end))
+    let last_epoch = if log.start < tier.end { log.epoch_at(tier.end.plus(-1)) } else { None };
+    tier.is_continued_by(log.end, last_epoch)
 }

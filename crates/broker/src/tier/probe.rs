@@ -50,9 +50,13 @@ pub(crate) async fn probe_folder(
     topic: &str,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let unused = controller.image().topic_by_name(topic).filter(|it| !it.uses_store()).map(|it| it.id);
+    let unused =
+        controller.image().topic_by_name(topic).filter(|topic| !topic.uses_store()).map(|topic| topic.id);
+    let Some(id) = unused else { return Ok(()) };
     // After a recovery the disks lack such records, and the leaders adopt them: see `finding`.
-    let Some(id) = unused.filter(|_| controller.members().recovery() == 0) else { return Ok(()) };
+    if controller.members().recovery() != 0 {
+        return Ok(());
+    }
     let request = ProbeStoreRequest { topic: id.0.as_bytes().to_vec(), ..Default::default() };
     ask(controller, controller.node(), request, deadline).await
 }
@@ -205,7 +209,7 @@ async fn check_folder(context: &TierContext, topic: TopicId, deadline: Instant) 
     let folder = topic_folder(&context.cluster, topic);
     let list =
         async { Ok(context.store.objects.list(&folder, None, NAMES_CHECKED, in_time_for(deadline)).await?) };
-    if while_mounted(context, list).await?.iter().all(|it| ObjectName::parse(&it.name).is_none()) {
+    if while_mounted(context, list).await?.iter().all(|object| ObjectName::parse(&object.name).is_none()) {
         return Ok(());
     }
     // Another request may have tiered the topic meanwhile.

@@ -128,8 +128,8 @@ fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offs
     error!(log = %led.name, %first, %next, "no replica has these offsets: the remote storage lists them as lost");
     let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
     builder.skip_lost(next);
-    let begun = view.log.epochs.entries().iter().filter(|it| (first..next).contains(&it.start));
-    let epochs = begun.map(|it| EpochStart { epoch: it.epoch, start: it.start }).collect();
+    let begun = view.log.epochs.entries().iter().filter(|entry| (first..next).contains(&entry.start));
+    let epochs = begun.map(|entry| EpochStart { epoch: entry.epoch, start: entry.start }).collect();
     BuiltObject { epochs, ..builder.finish(id, &Aborted::default()) }
 }
 
@@ -183,8 +183,9 @@ async fn with_unfinished(view: &View, first: Offset, corrupt: Offset) -> Result<
     }
 
     let all = view.aborted.overlapping(first, corrupt).chain(open.values());
-    let by_marker: BTreeMap<_, _> =
-        all.map(|it| (it.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*it })).collect();
+    let by_marker: BTreeMap<_, _> = all
+        .map(|aborted| (aborted.marker, AbortedTransaction { last_stable: Offset::ZERO, ..*aborted }))
+        .collect();
     let mut aborted = Aborted::default();
     for transaction in by_marker.into_values() {
         aborted.add(transaction);

@@ -18,7 +18,7 @@ use crate::config::TierSettings;
 /// The names in one request, which must fit its deadline.
 const LISTED_AT_ONCE: usize = 10_000;
 const DELETED_AT_ONCE: usize = 1000;
-/// So many reads in a row must give the same wrong bytes before an object counts as corrupt.
+/// This number of reads in a row must give the same wrong bytes before an object counts as corrupt.
 const READS_MAX: usize = 3;
 
 /// A manifest or a listing with more objects takes longer than other tasks should wait.

@@ -155,11 +155,13 @@ async fn call<'a>(
     targets.iter().enumerate().map(|(index, (partition, _))| (partition, outcome(index))).collect()
 }
 
-fn exists(image: &Image, (topic, index): &TopicPartition) -> bool {
+fn exists(image: &Image, partition: &TopicPartition) -> bool {
+    let (topic, index) = partition;
     image.topic_by_name(topic).is_some_and(|topic| topic.partition(*index).is_some())
 }
 
-fn route(image: &Image, (topic, index): &TopicPartition) -> Option<(NodeId, Target)> {
+fn route(image: &Image, partition: &TopicPartition) -> Option<(NodeId, Target)> {
+    let (topic, index) = partition;
     let topic = image.topic_by_name(topic)?;
     let partition = topic.partition(*index)?;
     let topic_id = topic.id.0.as_bytes().to_vec();

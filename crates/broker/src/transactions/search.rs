@@ -53,7 +53,8 @@ pub(super) async fn testimony(
         match answer.and_then(|answer| answer.testimony()) {
             Ok(found) if found == Testimony::default() => {}
             Ok(found) => {
-                return Ok(Testimony { aborted_until: found.aborted_until.filter(|_| is_complete), ..found })
+                let aborted_until = if is_complete { found.aborted_until } else { None };
+                return Ok(Testimony { aborted_until, ..found });
             }
             Err(error) => denial = Err(error),
         }

@@ -40,7 +40,8 @@ pub(crate) struct Submitted {
 impl Submitted {
     /// The producer that owns the transactional id after the request.
     pub async fn owner(self) -> Result<Producer, ErrorCode> {
-        match await_response(self.response, self.deadline).await?? {
+        let answer = await_response(self.response, self.deadline).await?;
+        match answer? {
             Answer::Owner(producer) => Ok(producer),
             Answer::IsOpen(_) => Err(ErrorCode::UnknownServerError),
         }
@@ -50,7 +51,8 @@ impl Submitted {
 impl TxnCoordinators {
     /// The coordinator of a transactional id. Waits a moment for one that starts, which spares the client a backoff.
     pub async fn of(&self, id: &str, deadline: Instant) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
-        require_transactions(&self.controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
+        let supported = require_transactions(&self.controller, deadline).await?;
+        supported.map_err(|_| ErrorCode::UnsupportedVersion)?;
         self.coordinators.await_loaded(id).await;
         self.coordinators.of(id)
     }
@@ -104,15 +106,15 @@ impl TxnCoordinators {
             ));
         }
 
-        let mut denial = Ok(Testimony::default());
+        let mut fallback = Ok(Testimony::default());
         while let Some(answer) = calls.next().await {
             match answer {
                 Ok(Some(testimony)) => return Ok(testimony),
                 Ok(None) => {}
-                Err(error) => denial = Err(error),
+                Err(error) => fallback = Err(error),
             }
         }
-        denial
+        fallback
     }
 
     async fn testify(
@@ -130,9 +132,12 @@ impl TxnCoordinators {
         // A search for a producer that nobody has makes the coordinator commit a record, which proves that it still leads.
         let searched = partition.clone();
         let proof = move |slot| Event::FindOpen { slot, producer_id: ProducerId::NONE, partition: searched };
-        await_response(coordinator.submit(deadline, proof).await?, deadline).await??;
+        let response = coordinator.submit(deadline, proof).await?;
+        await_response(response, deadline).await??;
+
         let read = move |state: &TxnMachine| state.core.testimony(producer_id, &partition);
-        await_response(coordinator.query(deadline, read).await?, deadline).await?
+        let response = coordinator.query(deadline, read).await?;
+        await_response(response, deadline).await?
     }
 
     async fn active_from(&self, target: Target, deadline: Instant) -> Result<Offset, ErrorCode> {
@@ -173,11 +178,14 @@ impl TxnCoordinators {
 async fn abort_ongoing(
     coordinator: &CoordinatorHandle<TxnMachine>,
     producer: Producer,
-    (topic, index): &TopicPartition,
+    partition: &TopicPartition,
     deadline: Instant,
 ) -> Result<(), ErrorCode> {
+    let (topic, index) = partition;
     let find = move |state: &TxnMachine| state.core.ongoing_id(producer);
-    let Some(id) = await_response(coordinator.query(deadline, find).await?, deadline).await?? else {
+    let response = coordinator.query(deadline, find).await?;
+    let ongoing = await_response(response, deadline).await?;
+    let Some(id) = ongoing? else {
         return Ok(());
     };
     warn!(
@@ -186,7 +194,8 @@ async fn abort_ongoing(
          tell it from an earlier one that was aborted"
     );
     let abort = move |slot| Event::Request { slot, id, request: Request::Abort { producer } };
-    await_response(coordinator.submit(deadline, abort).await?, deadline).await?.map(drop)
+    let response = coordinator.submit(deadline, abort).await?;
+    await_response(response, deadline).await?.map(drop)
 }
 
 impl Handler<TxnCall> for TxnCoordinators {

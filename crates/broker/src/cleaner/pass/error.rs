@@ -35,7 +35,8 @@ impl From<RewriteError> for PassError {
 }
 
 impl From<UnreadableBatch> for PassError {
-    fn from(UnreadableBatch { offset, source }: UnreadableBatch) -> PassError {
+    fn from(batch: UnreadableBatch) -> PassError {
+        let UnreadableBatch { offset, source } = batch;
         PassError::Records { offset, source }
     }
 }

@@ -31,7 +31,7 @@ struct Replica {
     _dir: LogDir,
     directory: Handle<DirExit>,
     steps_left: u64,
-    /// Those of the log before the latest step.
+    /// The segments of the log before the latest step.
     segments: Vec<Weak<Segment>>,
 }
 

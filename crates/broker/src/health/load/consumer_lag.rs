@@ -41,7 +41,7 @@ const OFFSETS_AT_ONCE: usize = 2000;
 /// The most committed offsets of one measurement, and the most start offsets. This bounds its memory, and its messages to leaders.
 const OFFSETS_MAX: usize = 100_000;
 
-/// Groups whose ids are equal in so many characters share a series.
+/// Group ids are truncated to this length. Groups whose ids are then equal share a series.
 const GROUP_CHARS_MAX: usize = 200;
 
 const LAG: Family<2> = Family {
@@ -135,7 +135,8 @@ async fn read_offsets(
         let image = image.clone();
         let query = coordinator
             .query(deadline, move |groups| groups.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image));
-        let (part, last) = await_response(query.await?, deadline).await??;
+        let response = query.await?;
+        let (part, last) = await_response(response, deadline).await??;
         offsets.extend(part);
         if last.is_none() {
             return Ok(true);

@@ -62,7 +62,8 @@ async fn count(
         let read = move |state: &Coordinator| {
             state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE)
         };
-        let (listed, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        let response = coordinator.query(deadline, read).await?;
+        let (listed, last) = await_response(response, deadline).await??;
         for group in &listed {
             *counts.entry((group.kind.name(), group.state)).or_default() += 1;
         }

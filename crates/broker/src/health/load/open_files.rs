@@ -38,7 +38,11 @@ impl OpenFileMetrics {
             }
             Ok::<(), fmt::Error>(())
         };
-        counter("norn_log_file_reopens", "Closed segment files that were opened again", |it| it.reopens)?;
-        counter("norn_log_file_write_backs", "Syncs of files so that they can be closed", |it| it.write_backs)
+        counter("norn_log_file_reopens", "Closed segment files that were opened again", |counts| {
+            counts.reopens
+        })?;
+        counter("norn_log_file_write_backs", "Syncs of files so that they can be closed", |counts| {
+            counts.write_backs
+        })
     }
 }

@@ -71,7 +71,8 @@ async fn list(
                 last,
             )
         };
-        let (groups, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        let response = coordinator.query(deadline, read).await?;
+        let (groups, last) = await_response(response, deadline).await??;
         for (stored, group) in groups {
             for (&topic_id, partitions) in &stored.initialized {
                 if requests.len() + partitions.len() > most {

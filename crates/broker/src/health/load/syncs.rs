@@ -30,7 +30,7 @@ impl Collector for SyncMetrics {
             // The encoder writes `f64::MAX` as infinity.
             let buckets: Vec<(f64, u64)> = times
                 .buckets()
-                .map(|(bound, count)| (bound.map_or(f64::MAX, |it| it.as_secs_f64()), count))
+                .map(|(bound, count)| (bound.map_or(f64::MAX, |bound| bound.as_secs_f64()), count))
                 .collect();
             let sum = times.sum().as_secs_f64();
             let count = buckets.iter().map(|(_, count)| count).sum();

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::series::{largest, Family};
 use crate::partition::{PartitionTable, Traffic};
 
-/// So many partitions take about a millisecond.
+/// The number of partitions that are read in about a millisecond.
 const PARTITIONS_AT_ONCE: usize = 500;
 
 const fn by_topic(name: &'static str, kind: MetricType, help: &'static str) -> Family<1> {
@@ -96,8 +96,10 @@ impl TopicMetrics {
     }
 
     fn encode_sizes(&self, table: &PartitionTable, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let partitions: Vec<((&str, i32), u64)> =
-            table.iter().map(|it| ((&**it.topic(), it.index()), it.view().log.size())).collect();
+        let partitions: Vec<((&str, i32), u64)> = table
+            .iter()
+            .map(|partition| ((&**partition.topic(), partition.index()), partition.view().log.size()))
+            .collect();
         let mut topics: BTreeMap<&str, u64> = BTreeMap::new();
         for &((topic, _), size) in &partitions {
             *topics.entry(topic).or_default() += size;

@@ -54,7 +54,7 @@ impl Handler<MirrorCall> for Mirrors {
             ),
             Call::Copied(partitions) => encoded(&self.copied_here(&partitions).await),
             Call::Store { mark, is_last, groups } => {
-                encoded(&offsets::store_here(&self.coordinators, (mark, is_last), groups, deadline).await)
+                encoded(&offsets::store_here(&self.coordinators, mark, is_last, groups, deadline).await)
             }
         })
     }
@@ -106,7 +106,9 @@ impl Mirrors {
         for (topic, _) in image.topics_of_mirror(mirror).into_iter().filter(|(_, origin)| origin.is_copying())
         {
             copies.insert(topic.id, vec![None; topic.partitions().len()]);
-            for (index, leader) in topic.partitions().filter_map(|(index, it)| Some((index, it.leader?))) {
+            for (index, leader) in
+                topic.partitions().filter_map(|(index, partition)| Some((index, partition.leader?)))
+            {
                 led.entry(leader).or_default().push((topic.id, index));
             }
         }

@@ -192,8 +192,9 @@ fn select<'a>(
     is_forced: bool,
 ) -> Result<Vec<&'a Topic>, MirrorError> {
     let named = |name: &String| {
-        let topic =
-            image.topic_by_name(name).filter(|topic| topic.origin().is_some_and(|it| it.mirror == mirror));
+        let topic = image
+            .topic_by_name(name)
+            .filter(|topic| topic.origin().is_some_and(|origin| origin.mirror == mirror));
         topic
             .map(|topic| &**topic)
             .ok_or_else(|| MirrorError::UnknownTopic { name: mirror.to_owned(), topic: one_line(name) })

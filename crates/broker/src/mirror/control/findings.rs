@@ -60,8 +60,9 @@ impl Findings {
 
     /// What the promotion of these topics waits for. Without any, it is that of all.
     pub fn waits(&self, topics: &[String]) -> Vec<String> {
-        let concerns =
-            |topic: &Option<String>| topics.is_empty() || topic.as_ref().is_none_or(|it| topics.contains(it));
+        let concerns = |topic: &Option<String>| {
+            topics.is_empty() || topic.as_ref().is_none_or(|name| topics.contains(name))
+        };
         let all = self.errors.iter().chain(&self.obstacles);
         lines(all.filter(|(topic, _)| concerns(topic)))
     }

@@ -39,7 +39,7 @@ pub(super) struct GroupReader<'a> {
     is_strict: bool,
     /// The groups of the present broker that have members.
     active: BTreeSet<GroupId>,
-    /// Those of them that may read any topic: a rebalance hides their subscriptions, and they have no offsets.
+    /// The active groups that may read any topic: a rebalance hides their subscriptions, and they have no offsets.
     unknown: BTreeSet<GroupId>,
     bytes: usize,
 }
@@ -134,7 +134,10 @@ impl<'a> GroupReader<'a> {
             let request = DescribeGroupsRequest::default().with_groups(ids.to_vec());
             for group in self.reader.call(Some(broker), &request).await?.groups {
                 self.described(&group.group_id, group.error_code, group.members.len());
-                for member in group.members.iter().filter(|_| group.protocol_type.as_str() == "consumer") {
+                if group.protocol_type.as_str() != "consumer" {
+                    continue;
+                }
+                for member in &group.members {
                     if member.member_metadata.is_empty() {
                         self.unknown.extend(self.active.get(&group.group_id).cloned());
                     }
@@ -171,10 +174,14 @@ impl<'a> GroupReader<'a> {
                     if self.check($id, $group.error_code) {
                         let shared = Arc::from($id.as_str());
                         for topic in &$group.topics {
-                            for it in &topic.partitions {
-                                let commit =
-                                    commit(&shared, it.partition_index, it.committed_offset, &it.metadata);
-                                self.add($id, &topic.name, it.error_code, commit)?;
+                            for partition in &topic.partitions {
+                                let commit = commit(
+                                    &shared,
+                                    partition.partition_index,
+                                    partition.committed_offset,
+                                    &partition.metadata,
+                                );
+                                self.add($id, &topic.name, partition.error_code, commit)?;
                             }
                         }
                     }

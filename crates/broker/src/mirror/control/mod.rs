@@ -14,6 +14,7 @@ mod mailbox;
 mod offsets;
 mod probe;
 mod reader;
+mod report;
 mod round;
 mod supervisor;
 

@@ -39,7 +39,8 @@ pub(super) struct GroupOffsets {
 impl GroupOffsets {
     /// Splits the sorted commits of a topic.
     pub fn of(topic: &Topic, commits: &[Commit], copied: &[Option<Copied>]) -> Vec<GroupOffsets> {
-        let capped = |it: &Commit| Some((it.partition, it.capped(copied)?, it.metadata.clone()));
+        let capped =
+            |commit: &Commit| Some((commit.partition, commit.capped(copied)?, commit.metadata.clone()));
         let chunks =
             commits.chunk_by(|one, next| one.group == next.group).flat_map(|all| all.chunks(OFFSETS_AT_ONCE));
         chunks
@@ -56,7 +57,8 @@ impl GroupOffsets {
 /// Returns the offsets that are not all stored, each with the reason.
 pub(super) async fn store<'a>(
     mirrors: &Mirrors,
-    (mark, is_last): (CopyMark, bool),
+    mark: CopyMark,
+    is_last: bool,
     all: &'a [GroupOffsets],
 ) -> Vec<(&'a GroupOffsets, ErrorCode)> {
     if !all.is_empty() && mirrors.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
@@ -68,8 +70,9 @@ pub(super) async fn store<'a>(
     let mut by_node: BTreeMap<Option<NodeId>, Vec<&GroupOffsets>> = BTreeMap::new();
     for offsets in all {
         let topic = image.topic_by_name(OFFSETS_TOPIC);
-        let node = topic
-            .and_then(|it| it.partition(group::partition_for(&offsets.group, it.partition_count()))?.leader);
+        let node = topic.and_then(|topic| {
+            topic.partition(group::partition_for(&offsets.group, topic.partition_count()))?.leader
+        });
         by_node.entry(node).or_default().push(offsets);
     }
     for (mut node, of_node) in by_node {
@@ -80,13 +83,18 @@ pub(super) async fn store<'a>(
                 None => None,
             };
             // A silent node costs a round only one timeout.
-            node = node.filter(|_| codes.is_some());
+            if codes.is_none() {
+                node = None;
+            }
             let codes = codes
                 .into_iter()
                 .flatten()
                 .chain(std::iter::repeat(ErrorCode::CoordinatorNotAvailable.code()));
             failed.extend(
-                chunk.iter().zip(codes).filter_map(|(it, code)| Some((*it, ErrorCode::try_from_code(code)?))),
+                chunk
+                    .iter()
+                    .zip(codes)
+                    .filter_map(|(offsets, code)| Some((*offsets, ErrorCode::try_from_code(code)?))),
             );
         }
     }
@@ -96,7 +104,8 @@ pub(super) async fn store<'a>(
 /// Returns a code for each of `groups`.
 pub(super) async fn store_here(
     coordinators: &Coordinators,
-    (mark, is_last): (CopyMark, bool),
+    mark: CopyMark,
+    is_last: bool,
     groups: Vec<GroupOffsets>,
     deadline: Instant,
 ) -> Vec<i16> {

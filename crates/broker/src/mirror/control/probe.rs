@@ -20,7 +20,8 @@ use super::{
     findings::Findings,
     groups::GroupReader,
     reader::{Reader, View, SOURCE_TIMEOUT},
-    round::{count_groups, new_topics, note_unreadable, taken},
+    report::{count_groups, new_topics, taken},
+    round::note_unreadable,
     Mirrors,
 };
 use crate::client::str_bytes;
@@ -67,13 +68,16 @@ async fn probe(mirrors: &Mirrors, name: &str, options: &MirrorOptions) -> Result
 
     let names = [&compared.new[..], &compared.continued].concat();
     let mut readings: BTreeMap<_, _> = names.into_iter().map(|name| (name, Reading::default())).collect();
-    if let Some(first) = view.brokers.first().filter(|_| !options.groups.is_empty()) {
+    let first_broker = if options.groups.is_empty() { None } else { view.brokers.first() };
+    if let Some(first) = first_broker {
         let mut groups = GroupReader::new(&mut reader, &mut readings, &mut findings, false);
         if clock::timeout_at(clock::now() + GROUPS_TIMEOUT, groups.read_all(&view.brokers, &selection)).await
             == Ok(0)
         {
-            let ids: Vec<_> =
-                prefixes(&options.groups).into_iter().map(|it| GroupId(str_bytes(&or_any(it)))).collect();
+            let ids: Vec<_> = prefixes(&options.groups)
+                .into_iter()
+                .map(|prefix| GroupId(str_bytes(&or_any(prefix))))
+                .collect();
             let mut probed = Findings::default();
             GroupReader::new(&mut reader, &mut readings, &mut probed, false)
                 .read_offsets(*first, &ids)

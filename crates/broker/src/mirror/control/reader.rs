@@ -184,12 +184,15 @@ impl Reader {
                         &format!("topic {name}"),
                     )
                 });
-                let configs = result.into_iter().flat_map(|result| &result.configs).filter_map(|it| {
-                    let value =
-                        copied_setting(&it.name, it.value.as_deref()?, it.config_source == SET_ON_TOPIC)?;
-                    Some((it.name.to_string(), value))
+                let configs = result.into_iter().flat_map(|result| &result.configs).filter_map(|config| {
+                    let value = copied_setting(
+                        &config.name,
+                        config.value.as_deref()?,
+                        config.config_source == SET_ON_TOPIC,
+                    )?;
+                    Some((config.name.to_string(), value))
                 });
-                match ConfigMap::from_iter(configs) {
+                match configs.collect::<ConfigMap>() {
                     configs if configs.contains_key("cleanup.policy") => {
                         all.insert(name.clone(), configs);
                     }
@@ -212,7 +215,7 @@ impl Reader {
         for (name, topic) in names.iter().filter_map(|name| Some((name, found(&view.topics, name)?))) {
             ends.insert(name.clone(), vec![None; topic.leaders.len()]);
             for (index, (leader, epoch)) in
-                (0..).zip(&topic.leaders).filter(|(_, (it, _))| view.brokers.contains(it))
+                (0..).zip(&topic.leaders).filter(|(_, (leader, _))| view.brokers.contains(leader))
             {
                 let asked =
                     ListOffsetsPartition::default().with_partition_index(index).with_timestamp(LATEST);
@@ -269,19 +272,19 @@ impl Reader {
 
         let mut acls = BTreeSet::new();
         let mut bytes = 0;
-        for (of, it) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {
+        for (of, acl) in response.resources.iter().flat_map(|of| of.acls.iter().map(move |acl| (of, acl))) {
             // No request here needs an unknown resource or operation.
             let Some((resource_type, operation)) =
-                ResourceType::from_code(of.resource_type).zip(Operation::from_code(it.operation))
+                ResourceType::from_code(of.resource_type).zip(Operation::from_code(acl.operation))
             else {
                 continue;
             };
             let known =
-                PatternType::from_code(of.pattern_type).zip(Permission::from_code(it.permission_type));
+                PatternType::from_code(of.pattern_type).zip(Permission::from_code(acl.permission_type));
             let (pattern, permission) = known.ok_or("the source has an ACL of an unknown kind")?;
-            let principal = it.principal.to_string();
+            let principal = acl.principal.to_string();
             let name = of.resource_name.to_string();
-            let host = it.host.to_string();
+            let host = acl.host.to_string();
             let acl = Acl { principal, resource_type, pattern, name, host, operation, permission };
             acl.validate().map_err(|error| format!("the source has an ACL that is invalid here: {error}"))?;
             bytes += acl.bytes();
@@ -325,7 +328,7 @@ fn view_of(response: MetadataResponse) -> Result<View, String> {
 fn listed(mut topic: MetadataResponseTopic) -> Listed {
     topic.partitions.sort_by_key(|partition| partition.partition_index);
     let is_whole = !topic.partitions.is_empty()
-        && (0..).zip(&topic.partitions).all(|(index, it)| it.partition_index == index);
+        && (0..).zip(&topic.partitions).all(|(index, partition)| partition.partition_index == index);
     let operations = topic.topic_authorized_operations;
     let may_read =
         matches!(operations, 0 | OPERATIONS_NOT_ASKED) || operations & (1 << Operation::Read.code()) != 0;

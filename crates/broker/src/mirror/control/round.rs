@@ -1,9 +1,6 @@
 //! One comparison of a mirror with its source: first topics and ACLs, then ends and offsets, and last a planned promotion.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::BTreeMap;
 
 use norn_core::{
     acl::Operation,
@@ -12,7 +9,6 @@ use norn_core::{
     metadata::{ConfigMap, Image, Mirror, MirrorStage},
     mirror::{
         acls,
-        api::TopicStatus,
         definition::{one_line, Selection},
         progress::{Reading, Tracker},
         status::{shortened, Report},
@@ -34,6 +30,7 @@ use super::{
     mailbox::Order,
     offsets::{self, GroupOffsets},
     reader::{Reader, View},
+    report::{count_groups, new_topics, taken},
     Mirrors,
 };
 use crate::groups::OFFSETS_TOPIC;
@@ -41,7 +38,7 @@ use crate::groups::OFFSETS_TOPIC;
 pub(super) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The changes in one request to the controller, which decides nothing else meanwhile.
 const CHANGES_AT_ONCE: usize = 50;
-/// The metadata learn when a topic was caught up once in so many rounds, which is hourly by default.
+/// The metadata learn when a topic was caught up once in this number of rounds, which is hourly by default.
 const ROUNDS_PER_NOTE: u32 = 720;
 /// A promotion needs a source that has not changed for two rounds, but for a time within these bounds.
 const QUIET_MIN: Duration = Duration::from_secs(2);
@@ -139,18 +136,24 @@ impl Round<'_> {
         let since = *self.memory.replaced_at.get_or_insert_with(clock::now);
         let lasted = clock::now().saturating_duration_since(since);
         let copies = self.mirrors.copies(&self.mirrors.controller.image(), &self.mirror.name).await;
-        let has_fetched =
-            copies.values().flatten().flatten().any(|it| it.since_fetch.is_some_and(|time| time < lasted));
-        self.memory.replaced_at.take_if(|_| has_fetched);
+        let has_fetched = copies
+            .values()
+            .flatten()
+            .flatten()
+            .any(|copy| copy.since_fetch.is_some_and(|time| time < lasted));
+        if has_fetched {
+            self.memory.replaced_at = None;
+        }
         if has_fetched || lasted < tolerance(self.mirrors.interval) {
             return Err(reason);
         }
 
         let mut halts = vec![];
         for (topic, origin) in self.mirrors.controller.image().topics_of_mirror(&self.mirror.name) {
-            let halt =
-                || (topic.name.to_string(), TopicChange::Halt { id: topic.id, reason: reason.clone() });
-            halts.extend(origin.is_copying().then(halt));
+            if origin.is_copying() {
+                let halt = TopicChange::Halt { id: topic.id, reason: reason.clone() };
+                halts.push((topic.name.to_string(), halt));
+            }
         }
         self.change(halts).await?;
         Err(reason)
@@ -301,7 +304,7 @@ impl Round<'_> {
             groups.read_all(&view.brokers, self.selection).await;
             let read: Vec<_> = readings
                 .iter()
-                .filter(|(_, it)| !it.commits.is_empty())
+                .filter(|(_, reading)| !reading.commits.is_empty())
                 .map(|(name, _)| name.clone())
                 .collect();
             self.reader.confirm(view, &read).await?;
@@ -323,8 +326,10 @@ impl Round<'_> {
         let copies = self.mirrors.copies(image, &self.mirror.name).await;
         let mut ready = BTreeMap::new();
         let mut offsets = vec![];
-        for (topic, origin) in
-            image.topics_of_mirror(&self.mirror.name).into_iter().filter(|(it, _)| it.mirrored().is_some())
+        for (topic, origin) in image
+            .topics_of_mirror(&self.mirror.name)
+            .into_iter()
+            .filter(|(topic, _)| topic.mirrored().is_some())
         {
             let name = topic.name.to_string();
             let Some((reading, copied)) = readings.remove(&name).zip(copies.get(&topic.id)) else {
@@ -350,8 +355,11 @@ impl Round<'_> {
         let interval = self.mirrors.interval * ROUNDS_PER_NOTE;
         let mut notes = vec![];
         for (topic, origin) in image.topics_of_mirror(&self.mirror.name) {
-            let tracker = self.memory.trackers.get(&topic.id).filter(|_| origin.is_copying());
-            let note = tracker.and_then(|it| it.note(topic, interval, !self.findings.has_error(&topic.name)));
+            if !origin.is_copying() {
+                continue;
+            }
+            let Some(tracker) = self.memory.trackers.get(&topic.id) else { continue };
+            let note = tracker.note(topic, interval, !self.findings.has_error(&topic.name));
             notes.extend(note.map(|note| (topic.name.to_string(), note)));
         }
         self.change(notes).await
@@ -361,7 +369,7 @@ impl Round<'_> {
     async fn store(&mut self, all: &[GroupOffsets], is_last: bool) -> Vec<String> {
         let mut skipped = BTreeMap::new();
         for (GroupOffsets { group, topic, .. }, error) in
-            offsets::store(self.mirrors, (self.mark, is_last), all).await
+            offsets::store(self.mirrors, self.mark, is_last, all).await
         {
             match error {
                 CopyRequest::COMMITTED_HERE => {
@@ -377,7 +385,9 @@ impl Round<'_> {
                 }
                 _ => {
                     // A recovery from a lost majority may have set the epoch back.
-                    self.memory.epoch.take_if(|_| error == CopyRequest::OUTDATED);
+                    if error == CopyRequest::OUTDATED {
+                        self.memory.epoch = None;
+                    }
                     self.findings.error(
                         Some(topic),
                         &format!("the offsets of group {group} are not stored here: {error:?}"),
@@ -466,28 +476,4 @@ pub(super) fn note_unreadable(listing: &Listing, names: &[String], findings: &mu
             _ => findings.error(Some(name), "not all brokers of the source describe it"),
         }
     }
-}
-
-pub(super) fn new_topics(view: &View, names: &[String]) -> Vec<TopicStatus> {
-    let status = |name: &String| {
-        Some(TopicStatus {
-            name: name.clone(),
-            partitions: found(&view.topics, name)?.leaders.len(),
-            ..TopicStatus::default()
-        })
-    };
-    names.iter().filter_map(status).collect()
-}
-
-pub(super) fn taken(names: &[String]) -> Vec<String> {
-    names
-        .iter()
-        .map(|name| format!("topic {name} is not copied, since this cluster has a topic of that name"))
-        .collect()
-}
-
-pub(super) fn count_groups(readings: &BTreeMap<String, Reading>) -> usize {
-    let groups: BTreeSet<&Arc<str>> =
-        readings.values().flat_map(|reading| &reading.commits).map(|it| &it.group).collect();
-    groups.len()
 }

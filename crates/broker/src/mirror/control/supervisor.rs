@@ -52,10 +52,14 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     loop {
         let due = {
             let image = images.borrow_and_update();
-            image.mirrors().filter(|_| image.mirror_supervisor() == Some(node)).cloned().collect::<Vec<_>>()
+            if image.mirror_supervisor() == Some(node) {
+                image.mirrors().cloned().collect::<Vec<_>>()
+            } else {
+                vec![]
+            }
         };
         for (id, (mirror, task)) in std::mem::take(&mut running) {
-            if due.iter().any(|it| (it.id, &it.options) == (id, &mirror.options)) {
+            if due.iter().any(|current| (current.id, &current.options) == (id, &mirror.options)) {
                 running.insert(id, (mirror, task));
                 continue;
             }
@@ -181,7 +185,7 @@ impl Supervisor {
             .map_err(|error| error.to_string())?;
         let present = image
             .mirror(&self.mirror.name)
-            .filter(|it| (it.id, &it.options) == (self.mirror.id, &self.mirror.options));
+            .filter(|current| (current.id, &current.options) == (self.mirror.id, &self.mirror.options));
         let epoch = present.ok_or("the mirror has changed")?.epoch;
         if self.memory.epoch == Some(epoch) {
             return Ok(epoch);
@@ -220,7 +224,8 @@ impl Supervisor {
     fn log_halts(&mut self, image: &Image) {
         self.logged_halts.retain(|id| image.topic(*id).is_some());
         for (topic, origin) in image.topics_of_mirror(&self.mirror.name) {
-            if let Some(reason) = origin.halt().filter(|_| self.logged_halts.insert(topic.id)) {
+            let Some(reason) = origin.halt() else { continue };
+            if self.logged_halts.insert(topic.id) {
                 warn!("mirror {} has halted topic {}: {reason}", origin.mirror, topic.name);
             }
         }
@@ -230,10 +235,11 @@ impl Supervisor {
         let name = &self.mirror.name;
         let memory = &self.memory;
         let now = clock::now();
-        let error = memory.report.errors.first().filter(|_| !round::is_promoted(image, name));
+        let error = if round::is_promoted(image, name) { None } else { memory.report.errors.first() };
         self.failing_since = error.map(|_| self.failing_since.unwrap_or(now));
         let tolerated = round::tolerance(self.mirrors.interval);
-        let error = error.filter(|_| self.failing_since.is_some_and(|since| since + tolerated <= now));
+        let is_lasting = self.failing_since.is_some_and(|since| since + tolerated <= now);
+        let error = if is_lasting { error } else { None };
         let mut problems: Vec<_> = error
             .map(|error| format!("mirror {name} cannot follow its source: {error}"))
             .into_iter()
@@ -247,7 +253,10 @@ impl Supervisor {
                 topic.name
             )
         }));
-        let late = late.iter().flat_map(|topic| &topic.behind).map(|it| it.source_end.abs_diff(it.copied));
+        let late = late
+            .iter()
+            .flat_map(|topic| &topic.behind)
+            .map(|partition| partition.source_end.abs_diff(partition.copied));
         let copying = image.topics_of_mirror(name).into_iter().filter(|(_, origin)| origin.is_copying());
         let times = copying.map(|(topic, origin)| {
             memory.trackers.get(&topic.id).map_or(origin.caught_up_at, Tracker::caught_up_at)

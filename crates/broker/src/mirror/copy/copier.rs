@@ -237,7 +237,7 @@ impl Copier {
         let client = self.lookup.client.take();
         let turn = self.lookup.turn;
         self.spawn("leaders", async move {
-            let result = Box::new(leaders::read(&node, &mirror, client, (&topics, turn)).await);
+            let result = Box::new(leaders::read(&node, &mirror, client, &topics, turn).await);
             Outcome::LookedUp { topics, result }
         });
     }
@@ -401,10 +401,13 @@ impl Copier {
         let is_split = is_too_long && sent.is_fetch && sent.asked.len() > 1;
         for asked in &sent.asked {
             let Some(cursor) = self.cursors.get_mut(&asked.id) else { continue };
-            match cursor.end_exchange(sent.ticket) {
-                true if is_split => cursor.group_max = sent.asked.len() / 2,
-                true => cursor.source_failed(explained.clone()),
-                false => {}
+            if !cursor.end_exchange(sent.ticket) {
+                continue;
+            }
+            if is_split {
+                cursor.group_max = sent.asked.len() / 2;
+            } else {
+                cursor.source_failed(explained.clone());
             }
         }
 

@@ -280,7 +280,10 @@ norn_env::sometimes!("mirror skips what its source has deleted");
     /// The reason to halt the topic, if it is time to have it confirmed.
     pub fn take_suspicion(&mut self, now: Instant) -> Option<Suspicion> {
         let Stage::Suspected(reason) = self.stage.clone() else { return None };
-        let leader = self.leader.filter(|_| self.retry_at <= now)?;
+        if now < self.retry_at {
+            return None;
+        }
+        let leader = self.leader?;
         self.retry_at = now + self.backoff.next_pause();
         Some(Suspicion {
             topic: self.local.partition.topic_id(),

@@ -125,11 +125,11 @@ fn accept(asked: &Asked, code: i16) -> Result<(), ClientError> {
 
 /// A broker fills its response in the order of the request, so the request keeps that of `asked`.
 fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
-    let partition = |it: &Asked| {
+    let partition = |asked: &Asked| {
         FetchPartition::default()
-            .with_partition(it.original.index)
-            .with_current_leader_epoch(it.leader_epoch.0)
-            .with_fetch_offset(it.at.end.0)
+            .with_partition(asked.original.index)
+            .with_current_leader_epoch(asked.leader_epoch.0)
+            .with_fetch_offset(asked.at.end.0)
             .with_partition_max_bytes(size.partition_bytes as i32)
     };
     let topics = asked.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
@@ -148,10 +148,10 @@ fn fetch_request(asked: &[Asked], size: FetchSize) -> FetchRequest {
 
 fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<Answer> {
     let names: BTreeMap<_, _> =
-        asked.iter().map(|it| (it.original.topic_id.0, &*it.original.topic)).collect();
+        asked.iter().map(|asked| (asked.original.topic_id.0, &*asked.original.topic)).collect();
     let mut sent: BTreeMap<(&str, i32), &PartitionData> = BTreeMap::new();
     for topic in &response.responses {
-        let by_id = names.get(&topic.topic_id).copied().filter(|_| !topic.topic_id.is_nil());
+        let by_id = if topic.topic_id.is_nil() { None } else { names.get(&topic.topic_id).copied() };
         let name = by_id.unwrap_or(topic.topic.as_str());
         sent.extend(topic.partitions.iter().map(|data| ((name, data.partition_index), data)));
     }
@@ -159,7 +159,10 @@ fn convert_all(asked: &[Asked], response: FetchResponse, bytes: usize) -> Vec<An
     // Gaps and a split batch make the result longer than the response. The partitions beyond its length are fetched again.
     let mut space = bytes;
     let answers = asked.iter().map(|asked| {
-        let data = sent.get(&(&*asked.original.topic, asked.original.index)).filter(|_| space > 0);
+        if space == 0 {
+            return Answer::Nothing;
+        }
+        let data = sent.get(&(&*asked.original.topic, asked.original.index));
         let answer = data.map_or(Answer::Nothing, |data| convert_one(asked, data));
         if let Answer::Records { converted: Ok(converted), .. } = &answer {
             space = space.saturating_sub(converted.runs.iter().map(|run| run.bytes.len()).sum());
@@ -180,7 +183,9 @@ fn convert_one(asked: &Asked, data: &PartitionData) -> Answer {
     let aborted = data.aborted_transactions.iter().flatten();
     let fetched = Fetched {
         records: data.records.clone().unwrap_or_default(),
-        aborted: aborted.map(|it| (ProducerId(it.producer_id.0), Offset(it.first_offset))).collect(),
+        aborted: aborted
+            .map(|transaction| (ProducerId(transaction.producer_id.0), Offset(transaction.first_offset)))
+            .collect(),
         last_stable,
         leader_epoch: asked.leader_epoch,
     };
@@ -198,17 +203,17 @@ fn in_order<'a>(asked: &'a [Asked], found: BTreeMap<(&'a str, i32), (i16, i32, i
     let missing = (ErrorCode::UnknownTopicOrPartition.code(), -1, -1);
     let each = asked
         .iter()
-        .map(|it| found.get(&(&*it.original.topic, it.original.index)).copied().unwrap_or(missing));
+        .map(|asked| found.get(&(&*asked.original.topic, asked.original.index)).copied().unwrap_or(missing));
     each.map(|(code, epoch, offset)| (code, LeaderEpoch(epoch), Offset(offset))).collect()
 }
 
 /// The order matters. The start explains epochs that were missing before it was read, and cannot exceed an end that is read later.
 async fn check(connection: &mut Connection, asked: &[Asked]) -> Result<Vec<Answer>, ClientError> {
-    let epoch_ends = end_offsets(connection, asked, |it| it.at.epoch).await?;
+    let epoch_ends = end_offsets(connection, asked, |asked| asked.at.epoch).await?;
     let starts = start_offsets(connection, asked).await?;
-    let ends = end_offsets(connection, asked, |it| it.leader_epoch).await?;
-    // Those requests name no topic id. The start of a recreated topic would delete the copy of the former one.
-    let request = leaders::request(asked.iter().map(|it| &it.original.topic).collect::<BTreeSet<_>>());
+    let ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
+    // The requests above name no topic id. The start of a recreated topic would delete the copy of the former one.
+    let request = leaders::request(asked.iter().map(|asked| &asked.original.topic).collect::<BTreeSet<_>>());
     let metadata = connection.call(&request).await?;
     let ids: BTreeSet<_> =
         metadata.topics.iter().map(|topic| TopicId(topic.topic_id)).chain([TopicId::NONE]).collect();
@@ -242,23 +247,23 @@ async fn end_offsets(
     epoch: fn(&Asked) -> LeaderEpoch,
 ) -> Result<Offsets, ClientError> {
     let mut request = OffsetForLeaderEpochRequest::default().with_replica_id(NodeId::NONE.0.into());
-    let partition = |it: &Asked| {
+    let partition = |asked: &Asked| {
         OffsetForLeaderPartition::default()
-            .with_partition(it.original.index)
-            .with_current_leader_epoch(it.leader_epoch.0)
-            .with_leader_epoch(epoch(it).0)
+            .with_partition(asked.original.index)
+            .with_current_leader_epoch(asked.leader_epoch.0)
+            .with_leader_epoch(epoch(asked).0)
     };
-    for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
+    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
         request.topics.push(OffsetForLeaderTopic::default().with_topic(name).with_partitions(partitions));
     }
 
     let response = connection.call(&request).await?;
     let mut found = BTreeMap::new();
     for topic in &response.topics {
-        for it in &topic.partitions {
+        for partition in &topic.partitions {
             found.insert(
-                (topic.topic.as_str(), it.partition),
-                (it.error_code, it.leader_epoch, it.end_offset),
+                (topic.topic.as_str(), partition.partition),
+                (partition.error_code, partition.leader_epoch, partition.end_offset),
             );
         }
     }
@@ -268,23 +273,23 @@ async fn end_offsets(
 async fn start_offsets(connection: &mut Connection, asked: &[Asked]) -> Result<Offsets, ClientError> {
     let mut request =
         ListOffsetsRequest::default().with_replica_id(NodeId::NONE.0.into()).with_timeout_ms(LIST_TIMEOUT_MS);
-    let partition = |it: &Asked| {
+    let partition = |asked: &Asked| {
         ListOffsetsPartition::default()
-            .with_partition_index(it.original.index)
-            .with_current_leader_epoch(it.leader_epoch.0)
+            .with_partition_index(asked.original.index)
+            .with_current_leader_epoch(asked.leader_epoch.0)
             .with_timestamp(EARLIEST)
     };
-    for (name, partitions) in by_topic(asked.iter().map(|it| (&*it.original.topic, partition(it)))) {
+    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
         request.topics.push(ListOffsetsTopic::default().with_name(name).with_partitions(partitions));
     }
 
     let response = connection.call(&request).await?;
     let mut found = BTreeMap::new();
     for topic in &response.topics {
-        for it in &topic.partitions {
+        for partition in &topic.partitions {
             found.insert(
-                (topic.name.as_str(), it.partition_index),
-                (it.error_code, it.leader_epoch, it.offset),
+                (topic.name.as_str(), partition.partition_index),
+                (partition.error_code, partition.leader_epoch, partition.offset),
             );
         }
     }

@@ -136,7 +136,8 @@ pub(super) async fn read(
     node: &Node,
     mirror: &Mirror,
     client: Option<Client>,
-    (topics, turn): (&BTreeSet<Arc<str>>, Option<i32>),
+    topics: &BTreeSet<Arc<str>>,
+    turn: Option<i32>,
 ) -> Result<(Client, Leaders), ClientError> {
     let mut client = match client {
         Some(client) => client,

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::{cursor::Cursor, Node};
 use crate::{budgets::label_value, metrics::MirrorLabel};
 
-/// A failure is a trouble after so many sync intervals. With the default, that outlasts an election at the source.
+/// A failure is reported after this number of sync intervals. With the default, that outlasts an election at the source.
 const TROUBLE_INTERVALS: u32 = 6;
 const TROUBLE_AFTER_MAX: Duration = Duration::from_secs(60);
 

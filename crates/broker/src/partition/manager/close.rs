@@ -120,7 +120,8 @@ impl PartitionManager {
     }
 
     /// Deletes a log whose topic was deleted while the log was being opened.
-    fn delete_opened(&mut self, OpenOutcome { log, dir, opened, .. }: OpenOutcome) {
+    fn delete_opened(&mut self, outcome: OpenOutcome) {
+        let OpenOutcome { log, dir, opened, .. } = outcome;
         if opened.is_ok() {
             self.logs_on_disk.insert(log.clone(), dir);
         }

@@ -80,7 +80,8 @@ impl ReplicaToOpen {
     async fn resign_eligibility(&self, log: &LogId) -> bool {
         let is_electable = || {
             let image = self.controller.image();
-            assigned(&image, log.partition_id()).is_some_and(|it| it.is_electable(self.controller.node()))
+            assigned(&image, log.partition_id())
+                .is_some_and(|partition| partition.is_electable(self.controller.node()))
         };
         if is_electable() {
             self.controller.replica_lost(log.topic_id, log.partition).await;

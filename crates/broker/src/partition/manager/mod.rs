@@ -294,11 +294,13 @@ fn assigned_to(image: &Image, id: PartitionId, node: NodeId) -> Option<&Arc<meta
 }
 
 /// The state of a partition in the image.
-fn assigned(image: &Image, (topic, index): PartitionId) -> Option<&Arc<metadata::Partition>> {
+fn assigned(image: &Image, id: PartitionId) -> Option<&Arc<metadata::Partition>> {
+    let (topic, index) = id;
     image.topic(topic)?.partition(index)
 }
 
 /// The tier of a partition in the image, if its topic is tiered.
-fn tier_of(image: &Image, (topic, index): PartitionId) -> Option<Tier> {
+fn tier_of(image: &Image, id: PartitionId) -> Option<Tier> {
+    let (topic, index) = id;
     image.topic(topic).filter(|topic| topic.is_tiered())?.tier(index)
 }

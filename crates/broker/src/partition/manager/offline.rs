@@ -41,7 +41,7 @@ pub(super) struct OfflinePartition {
 #[derive(Default)]
 pub(super) struct OfflinePartitions {
     offline: BTreeMap<PartitionId, OfflinePartition>,
-    /// Those whose logs wait to be opened again, or are being opened. They count as offline in the metrics only.
+    /// The partitions whose logs wait to be opened again, or are being opened. They count as offline in the metrics only.
     reopening: BTreeMap<PartitionId, OfflinePartition>,
     reopen_at: Option<Instant>,
 }
@@ -77,7 +77,8 @@ impl OfflinePartitions {
     /// Schedules the logs of full disks to be opened again.
     pub fn reopen_full(&mut self, to_open: &mut OpenQueue) {
         self.reopen_at = None;
-        for (id, offline) in self.offline.extract_if(.., |_, it| it.cause == OfflineCause::DiskFull) {
+        for (id, offline) in self.offline.extract_if(.., |_, offline| offline.cause == OfflineCause::DiskFull)
+        {
             to_open.insert(id);
             self.reopening.insert(id, offline);
         }

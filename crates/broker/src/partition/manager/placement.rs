@@ -20,7 +20,8 @@ impl PartitionManager {
         let assigned_dir = self.assigned_dir(log).filter(|id| !id.is_nil());
         let available =
             assigned_dir.and_then(|id| self.setup.dirs.iter().position(|dir| dir.meta().directory_id == id));
-        if assigned_dir.is_some() && available.is_none() && (is_in_sync || self.setup.has_unopened_dirs) {
+        let is_dir_missing = assigned_dir.is_some() && available.is_none();
+        if is_dir_missing && (is_in_sync || self.setup.has_unopened_dirs) {
             return vec![];
         }
 
@@ -31,7 +32,8 @@ impl PartitionManager {
         }
 
         let mut dirs = self.emptiest_dirs();
-        if let Some(position) = available.and_then(|assigned| dirs.iter().position(|dir| *dir == assigned)) {
+        let position = dirs.iter().position(|dir| Some(*dir) == available);
+        if let Some(position) = position {
             dirs[..=position].rotate_right(1);
         }
         dirs

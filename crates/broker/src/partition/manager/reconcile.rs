@@ -34,8 +34,10 @@ impl PartitionManager {
                 let was_opened = !self.to_open.contains(id);
                 self.reconcile(id);
                 // No task of this process ends and has the log deleted.
-                if let Some(dir) = self.logs_on_disk.get(&log).copied().filter(|_| !was_opened) {
-                    self.begin_deletion(log, dir);
+                if !was_opened {
+                    if let Some(dir) = self.logs_on_disk.get(&log).copied() {
+                        self.begin_deletion(log, dir);
+                    }
                 }
             }
         }
@@ -103,7 +105,10 @@ impl PartitionManager {
         self.stop_deleted(id);
 
         // A log that is open or being opened has its name reserved, and is deleted after that.
-        if let Some(dir) = self.logs_on_disk.get(&log).copied().filter(|_| !self.names.is_reserved(&log)) {
+        if self.names.is_reserved(&log) {
+            return;
+        }
+        if let Some(dir) = self.logs_on_disk.get(&log).copied() {
             self.begin_deletion(log, dir);
         }
     }
@@ -197,7 +202,8 @@ impl PartitionManager {
     }
 
     /// Requests that the controller elects a leader for a partition that was offline.
-    pub(super) fn report_online(&mut self, (topic, partition): PartitionId) {
+    pub(super) fn report_online(&mut self, id: PartitionId) {
+        let (topic, partition) = id;
         let controller = self.setup.controller.clone();
         self.background.push(async move { controller.replica_online(topic, partition.0).await }.boxed());
     }
@@ -210,7 +216,8 @@ impl PartitionManager {
     }
 
     /// Removes the files of a renamed log in the background.
-    pub(super) fn log_renamed(&mut self, (log, dir, renamed): RenamedLog) {
+    pub(super) fn log_renamed(&mut self, outcome: RenamedLog) {
+        let (log, dir, renamed) = outcome;
         self.release_name(&log);
         self.background.extend(renamed.map(|name| self.deletions.removal(dir, name)));
     }

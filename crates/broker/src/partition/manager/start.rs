@@ -68,13 +68,14 @@ impl PartitionManager {
             None if self.missing_logs.contains(&log) => Origin::Missing,
             None => Origin::New,
         };
-        let is_replicated = assigned(&self.image, id).is_some_and(|it| it.replicas.len() > 1);
+        let is_replicated = assigned(&self.image, id).is_some_and(|partition| partition.replicas.len() > 1);
         let replica = ReplicaToOpen::new(&self.setup, origin, is_replicated);
         self.opening.push(LogOpening::new(dirs, replica, log, config));
     }
 
     /// Starts the task of a partition whose log is open. If opening failed, the partition is offline.
-    pub(super) fn log_opened(&mut self, OpenOutcome { log, first_dir, dir, opened }: OpenOutcome) {
+    pub(super) fn log_opened(&mut self, outcome: OpenOutcome) {
+        let OpenOutcome { log, first_dir, dir, opened } = outcome;
         self.to_open.end(first_dir);
         let id = log.partition_id();
         let was_offline = self.offline.end_reopening(id).is_some();

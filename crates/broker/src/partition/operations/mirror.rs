@@ -19,8 +19,10 @@ pub(in crate::partition) async fn append_mirrored(
     state: &mut PartitionState,
     request: MirroredAppend,
 ) {
-    if let Some(handover) = state.standing.shutdown().filter(|_| state.leader_epoch().is_ok()) {
-        state.step(Event::HandOver(handover));
+    if let Some(handover) = state.standing.shutdown() {
+        if state.leader_epoch().is_ok() {
+            state.step(Event::HandOver(handover));
+        }
     }
     if let Err(error) = admit(state, &request) {
         return reject(request.reply, error);

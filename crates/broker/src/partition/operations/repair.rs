@@ -27,8 +27,10 @@ pub(super) async fn repair(
     let headers = replacement.headers();
     let is_hidden = state.repairs.is_hidden(next.plus(-1));
     let needs_replay = state.producers.transactions().needs_replay(&headers, is_hidden);
-    if let Some(first) = headers.first().filter(|_| needs_replay) {
-        prepare_replay(log, state, first.base_offset).await?;
+    if needs_replay {
+        if let Some(first) = headers.first() {
+            prepare_replay(log, state, first.base_offset).await?;
+        }
     }
 
     let Some(repaired) = serve_during(state, log.repair(replacement)).await else { return Ok(()) };

@@ -99,8 +99,10 @@ pub(in crate::partition) async fn enforce_retention(
     state: &mut PartitionState,
     producer_ttl: Duration,
 ) {
-    if let Some(cause) = log.check_write_backs().err().filter(|_| !state.availability.is_offline()) {
-        return state.log_failed(&cause);
+    if let Err(cause) = log.check_write_backs() {
+        if !state.availability.is_offline() {
+            return state.log_failed(&cause);
+        }
     }
 
     // A segment that lacks its newest records seems older than it is.

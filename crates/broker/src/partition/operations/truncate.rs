@@ -52,12 +52,13 @@ pub(super) async fn restart(
     let from = log.end();
     let node = state.context.node;
     let partition = state.replica.partition();
-    let is_elected = partition.is_some_and(|it| it.leader == Some(node));
+    let is_elected = partition.is_some_and(|partition| partition.leader == Some(node));
     // A replica that may lead next has the leader's history, and may not get the time to ask for the producers.
     let is_prefix = !is_elected
-        && partition.is_some_and(|it| it.is_electable(node))
+        && partition.is_some_and(|partition| partition.is_electable(node))
         && (log.start()..=from).contains(&start);
-    let earlier = earlier_producers(state, start).filter(|_| is_prefix && state.producers.end() >= start);
+    let knows_producers = is_prefix && state.producers.end() >= start;
+    let earlier = if knows_producers { earlier_producers(state, start) } else { None };
 
     // The empty log of a restored topic has lost nothing.
     if is_elected && state.tiering.is_on() && from > Offset::ZERO {

@@ -118,7 +118,7 @@ proptest! {
         let began = clock::now();
         let mut queue = std::collections::VecDeque::new();
         let mut loads = BTreeMap::<Key, u32>::new();
-        let mut left: Vec<_> = (0..pauses.len() as i64).map(|it| it * CHUNKS..(it + 1) * CHUNKS).collect();
+        let mut left: Vec<_> = (0..pauses.len() as i64).map(|reader| reader * CHUNKS..(reader + 1) * CHUNKS).collect();
         for tick in 0..40_000 {
             if left.iter().all(|left| left.is_empty()) {
                 break;

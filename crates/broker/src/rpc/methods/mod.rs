@@ -60,7 +60,8 @@ pub(crate) struct PartitionValue {
 }
 
 impl PartitionValue {
-    pub fn new((topic, index): PartitionId, value: i64) -> PartitionValue {
+    pub fn new(id: PartitionId, value: i64) -> PartitionValue {
+        let (topic, index) = id;
         PartitionValue { topic: topic.0.as_bytes().to_vec(), partition: index.0, value }
     }
 

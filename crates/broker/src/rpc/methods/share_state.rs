@@ -162,7 +162,8 @@ impl Kind {
 }
 
 impl Fenced {
-    fn new(Fence { log, epoch, offset }: Fence, start_offset: Option<Offset>) -> Fenced {
+    fn new(fence: Fence, start_offset: Option<Offset>) -> Fenced {
+        let Fence { log, epoch, offset } = fence;
         let start_offset = start_offset.map(|offset| offset.0);
         Fenced { log: log.0.as_bytes().to_vec(), epoch: epoch.0, offset: offset.0, start_offset }
     }
@@ -173,7 +174,8 @@ impl Fenced {
 }
 
 impl WireSnapshot {
-    fn new(Snapshot { version, leader_epoch, progress }: Snapshot) -> WireSnapshot {
+    fn new(snapshot: Snapshot) -> WireSnapshot {
+        let Snapshot { version, leader_epoch, progress } = snapshot;
         let batch = |batch: StateBatch| WireBatch {
             first: batch.first.0,
             last: batch.last.0,
@@ -221,7 +223,8 @@ impl ShareAnswer {
         let outcome = |WireOutcome { error, snapshot }| match error {
             0 => snapshot.map(|snapshot| snapshot.into_snapshot().ok_or(StateError::Unavailable)).transpose(),
             _ => {
-                let known = StateError::ALL.into_iter().find(|it| i32::from(it.error_code().code()) == error);
+                let known =
+                    StateError::ALL.into_iter().find(|known| i32::from(known.error_code().code()) == error);
                 Err(known.unwrap_or(StateError::Unavailable))
             }
         };

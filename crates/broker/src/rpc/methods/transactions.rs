@@ -223,6 +223,10 @@ impl TxnAnswer {
     /// The outcome with this index. One that is missing is an error.
     pub fn outcome(&self, index: usize) -> Result<(), ErrorCode> {
         let code = self.errors.get(index).and_then(|code| i16::try_from(*code).ok());
-        code.map_or(Some(ErrorCode::UnknownServerError), ErrorCode::try_from_code).map_or(Ok(()), Err)
+        let code = code.ok_or(ErrorCode::UnknownServerError)?;
+        match ErrorCode::try_from_code(code) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }

@@ -27,7 +27,8 @@ pub(crate) struct UsageResponse {
 }
 
 impl UsageResponse {
-    pub fn new(UsageReport { space, logs, founds_alone }: UsageReport) -> UsageResponse {
+    pub fn new(report: UsageReport) -> UsageResponse {
+        let UsageReport { space, logs, founds_alone } = report;
         UsageResponse {
             total_bytes: space.map(|space| space.total),
             free_bytes: space.map(|space| space.free),

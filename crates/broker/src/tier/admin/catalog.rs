@@ -107,7 +107,9 @@ pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claim
         let folder = format!("{parent}/{child}");
         if parse_uuid(&child).is_none() {
             let listed = store.objects.list(&folder, None, PAGE, store.deadline()).await?;
-            names.extend(listed.into_iter().map(|it| it.name).filter(|name| Claim::of_name(name).is_some()));
+            names.extend(
+                listed.into_iter().map(|object| object.name).filter(|name| Claim::of_name(name).is_some()),
+            );
             names.truncate(PAGE);
         }
     }

@@ -83,10 +83,12 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
         ));
     }
 
-    for cluster in topic.reads_from.iter().filter(|_| asked.takes_over) {
-        warnings.push(format!(
-            "it was restored without --take-over before, so its records in cluster {cluster} are not taken over: only that cluster deletes them"
-        ));
+    if asked.takes_over {
+        for cluster in &topic.reads_from {
+            warnings.push(format!(
+                "it was restored without --take-over before, so its records in cluster {cluster} are not taken over: only that cluster deletes them"
+            ));
+        }
     }
 
     let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);

@@ -19,8 +19,9 @@ pub(super) async fn page(
     let (name, last) = after.unwrap_or_default();
     task::compute(true, || {
         let tiered = image.topics_by_name_from(&name).filter(|topic| topic.is_tiered());
-        let all =
-            tiered.flat_map(|topic| topic.partitions().map(move |(index, it)| (topic, index, it.leader)));
+        let all = tiered.flat_map(|topic| {
+            topic.partitions().map(move |(index, partition)| (topic, index, partition.leader))
+        });
         all.skip_while(|(topic, index, _)| *topic.name == *name && index.0 <= last)
             .filter(|(.., leader)| !is_led || *leader == Some(context.controller.node()))
             .map(|(topic, index, leader)| status(context, topic, index, leader))

@@ -13,7 +13,7 @@ use norn_protocol::types::{Offset, PartitionIndex};
 use super::catalog;
 use crate::tier::{error::TierError, TierContext};
 
-/// A command ends after so much time or so many problems. Its client then shows its progress, and other commands get the permit.
+/// A command ends after this time or `PROBLEMS_MAX` problems. Its client then shows its progress, and other commands get the permit.
 const STEP: Duration = Duration::from_secs(5);
 const PROBLEMS_MAX: usize = 100;
 
@@ -55,9 +55,9 @@ pub(super) async fn from_offset(
         // Retention may have deleted the objects since.
         let start = current_manifest(context, prefix).await?.map_or(manifest.start, |now| now.start);
         let kept = problems.into_iter().filter(|(offsets, _)| offsets.end > start);
-        verified
-            .problems
-            .extend(kept.map(|(it, cause)| format!("offsets {} to {}: {cause}", it.start, it.end.plus(-1))));
+        verified.problems.extend(kept.map(|(offsets, cause)| {
+            format!("offsets {} to {}: {cause}", offsets.start, offsets.end.plus(-1))
+        }));
     }
     Ok(verified)
 }
