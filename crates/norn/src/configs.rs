@@ -53,7 +53,7 @@ pub enum Resource<'a> {
 /// A setting with the value that applies.
 pub struct Setting {
     pub name: String,
-    /// `None` for a secret, and for a setting without a default.
+    /// The value. `None` for a secret, and for a setting without a default.
     pub value: Option<String>,
     /// Where the value comes from.
     source: &'static str,

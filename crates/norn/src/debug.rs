@@ -81,7 +81,7 @@ pub async fn waits(address: &str, with_idle: bool, config: &CommandConfig) -> Re
     Ok(if shown.is_empty() { "all tasks are idle; --idle lists them\n".to_owned() } else { shown })
 }
 
-/// In HTTP/1.0 a response has no chunks, and ends with its connection.
+/// Requests the report with HTTP/1.0, whose response has no chunks and ends with its connection.
 async fn get(stream: Stream) -> io::Result<String> {
     let (mut reader, mut writer) = stream.split();
     writer.write_all(&mut VecDeque::from([Bytes::from_static(b"GET /debug/waits HTTP/1.0\r\n\r\n")])).await?;

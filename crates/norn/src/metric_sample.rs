@@ -9,7 +9,7 @@ pub struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    /// `None` for a comment, and for a value that is negative or has a fraction.
+    /// Parses a line of metrics. `None` for a comment, and for a value that is negative or has a fraction.
     pub fn parse(line: &str) -> Option<Sample<'_>> {
         let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
         let value = value.parse().ok()?;

@@ -19,7 +19,7 @@ const UNITS_MS: [(&str, i64); 5] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
     Start,
-    /// So many offsets before the end.
+    /// The distance from the end, in offsets.
     BeforeEnd(i64),
     Offset(i64),
     /// The first record with at least this timestamp (Unix ms), or else the end.

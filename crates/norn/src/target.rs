@@ -39,7 +39,7 @@ impl Bootstrap {
         Client::connect(&addresses, settings).await
     }
 
-    /// The same for a command with a `timeout`, which is how long it waits for silent brokers.
+    /// Connects for a command with a `timeout`, which is how long it waits for silent brokers.
     pub async fn connect_within(&self, timeout: Duration) -> Result<Client, ClientError> {
         let (addresses, settings) = self.resolve().await?;
         while_silent(timeout, async || Client::connect(&addresses, settings.clone()).await).await

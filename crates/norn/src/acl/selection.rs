@@ -56,7 +56,7 @@ pub(super) struct Filter {
     pub permission: Option<Permission>,
     pub host: Option<String>,
     pub operation: Option<Operation>,
-    /// Without a pattern, all ACLs match that apply to a resource of this name.
+    /// The type, name and pattern of the resource. Without a pattern, all ACLs match that apply to a resource of this name.
     pub resource: Option<(ResourceType, String, Option<PatternType>)>,
 }
 

@@ -22,7 +22,7 @@ pub type Offsets = BTreeMap<Partition, i64>;
 pub struct Located {
     pub start: i64,
     pub end: i64,
-    /// It lies outside of `start..=end` only if the position is such an offset.
+    /// The offset of the position. It lies outside of `start..=end` only if the position names such an offset.
     pub offset: i64,
 }
 

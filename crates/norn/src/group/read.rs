@@ -18,7 +18,7 @@ const DEAD: &str = "Dead";
 pub(super) struct Group {
     pub coordinator: i32,
     pub described: Described,
-    /// Of a share group, the start offsets.
+    /// The committed offsets, or the start offsets of a share group.
     pub committed: Offsets,
 }
 

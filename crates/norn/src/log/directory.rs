@@ -60,7 +60,7 @@ impl Directory {
     }
 }
 
-/// It holds the lock only for a moment, so that a forgotten pager keeps no node from starting.
+/// Whether a node holds the directory's lock. The probe releases it at once, so that a forgotten pager keeps no node from starting.
 fn is_in_use(root: &Path) -> bool {
     File::open(root.join(LOCK))
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))

@@ -38,7 +38,7 @@ pub trait Monitor: Send + Sync + 'static {
     /// `Ok` if everything works, or else the problems for the operator.
     fn health(&self) -> Result<(), String>;
 
-    /// The same problems, one in each entry.
+    /// The node's health problems, one in each entry.
     fn problems(&self) -> Vec<String> {
         self.health().err().into_iter().collect::<Vec<_>>()
     }

@@ -135,7 +135,7 @@ struct Connection {
     access: Access,
     /// Notified for each request.
     active: Notify,
-    /// For the last response, which the peer may be slow to read.
+    /// The memory permit of the last response, which the peer may be slow to read.
     memory: Mutex<Option<Permit>>,
 }
 

@@ -18,7 +18,7 @@ pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
     Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path_in(&options)?))
 }
 
-/// As in Java, the last option counts. It may begin with a second `=`, and may be a URL.
+/// Finds the file's path in Java's options. As in Java, the last option counts. The path may begin with a second `=`, and may be a URL.
 fn path_in(options: &str) -> Option<&str> {
     let value = options.split_whitespace().rev().find_map(|option| option.strip_prefix(OPTION))?;
     let value = value.trim_start_matches('=').trim_matches(['"', '\'']);

@@ -21,7 +21,7 @@ Examples:
   norn tier restore --from CLUSTER orders         a drill: the old cluster may go on running
   norn tier restore --from CLUSTER --take-over    all topics of a cluster that is lost";
 
-/// For so many of their intervals the claims of a cluster must stand still before it counts as gone. Up to three pass until
+/// The number of intervals without a renewal of its leases after which a cluster counts as gone. Up to three pass until
 /// another broker stands in for one that has lost the store.
 const SILENT_INTERVALS: u64 = 5;
 const CLAIMS_PAUSE: Duration = Duration::from_millis(500);

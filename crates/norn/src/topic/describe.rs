@@ -100,7 +100,7 @@ async fn sizes(client: &mut Client, topics: &[MetadataResponseTopic]) -> Sizes {
 
 struct Description<'a> {
     topic: &'a MetadataResponseTopic,
-    /// Those of the topic itself, without inherited ones.
+    /// The topic's own settings, without inherited ones.
     settings: Vec<Setting>,
     partitions: Columns,
 }

@@ -40,7 +40,7 @@ pub struct CheckContext {
     /// What these causes have touched. Without it, each excuses all requests.
     #[serde(default)]
     pub troubles: Option<Troubles>,
-    /// `None` without tiered storage.
+    /// The facts about the object store. `None` without tiered storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreFacts>,
     /// How long a response may take without faults, beyond what its request allows: before and after the end of all faults.

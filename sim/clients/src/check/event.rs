@@ -128,11 +128,11 @@ pub struct TopicFacts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trim {
-    /// Not at all.
+    /// No records are removed.
     Never,
-    /// By DeleteRecords.
+    /// DeleteRecords removes records.
     Records,
-    /// By retention.
+    /// Retention removes records.
     Retention,
 }
 
@@ -144,7 +144,7 @@ pub enum MemberStep {
     ChangeBegan,
     /// The client has ended that, with any outcome.
     ChangeEnded,
-    /// The client leads a generation with so many members.
+    /// The client leads a generation with this number of members.
     Leads { members: usize },
     /// The coordinator has accepted a SyncGroup or a Heartbeat of a member with these timeouts.
     Renewed { session: Duration, rebalance: Duration },

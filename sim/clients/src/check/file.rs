@@ -15,7 +15,7 @@ use super::{CheckContext, Event};
 pub struct HistoryFile {
     pub run: Run,
     pub events: Vec<Event>,
-    /// Only for the page of the run: checkers use [`Run::context`].
+    /// The faults that the page of the run shows. Checkers use [`Run::context`] instead.
     pub faults: Vec<FaultLine>,
     pub log: Vec<LogLine>,
 }

@@ -59,7 +59,7 @@ pub fn check(
     found
 }
 
-/// In the order of their beginnings.
+/// All ownerships of partitions, in the order of their beginnings.
 fn ownerships<'a>(log: &Log<'a>, ctx: &CheckContext) -> Vec<Ownership<'a>> {
     let mut all = Vec::<Ownership<'a>>::new();
     let mut memberships = BTreeMap::<u64, Membership<'a>>::new();

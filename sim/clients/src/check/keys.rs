@@ -7,7 +7,7 @@ use super::{CheckContext, Content, Event, Log, TopicPartition, Trim};
 
 /// The number of bits in the largest key.
 const KEY_BITS_MAX: u64 = 9;
-/// So many records in a row draw their keys from one range, so that whole batches have frequent keys only.
+/// The number of consecutive records that draw their keys from one range, so that whole batches have frequent keys only.
 const RUN: u64 = 8;
 const TOMBSTONE_ONE_IN: u64 = 4;
 

@@ -42,7 +42,7 @@ impl Known<'_> {
         self.between(start, end)
     }
 
-    /// Those of them that a leader of the epoch `current` had. During faults it may have a successor that it does not know of, and
+    /// The known records that a leader of the epoch `current` had. During faults it may have a successor that it does not know of, and
     /// then lacks the records of later epochs.
     fn of_leader(&self, ctx: &CheckContext, span: Span, start: i64, current: i32) -> &[&Seen] {
         let here = self.by(span.sent, start);

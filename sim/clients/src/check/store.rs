@@ -30,7 +30,7 @@ pub struct StoreFacts {
 pub struct LocalStart {
     pub broker: usize,
     pub topic: String,
-    /// As Kafka prints it.
+    /// The topic's id, as Kafka prints it.
     pub topic_id: String,
     pub partition: i32,
     pub start: i64,

@@ -18,7 +18,7 @@ pub enum Subject {
     Node(usize),
     /// The links between a broker and a client. `None` stands for all.
     Link(Option<usize>, Option<u32>),
-    /// By the name of its topic, or by the id as Kafka prints it.
+    /// A partition, by the name of its topic, or by the id as Kafka prints it.
     Partition(String, i32),
     /// The partition of the offsets topic that has this group.
     Group(String),
@@ -47,7 +47,7 @@ impl Route {
 /// The times in which one subject was slow or out. Only the simulator knows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Course {
-    /// Each with what it adds to the time of a request.
+    /// The slow periods, each with the time that it adds to a request.
     pub delays: Vec<(RangeInclusive<Duration>, Duration)>,
     /// For a partition: when each leader epoch began, and its leader.
     pub leaders: Vec<(Duration, Option<usize>)>,
@@ -66,7 +66,7 @@ impl Troubles {
         self.longest(client, route, span, true)
     }
 
-    /// The same, with or without outages.
+    /// The longest delay of the links plus that of the cluster. Outages count only with `has_outages`.
     pub(super) fn longest(
         &self,
         client: Option<u32>,
@@ -131,7 +131,7 @@ impl Troubles {
         })
     }
 
-    /// Kafka's choice, by Java's hash of the name.
+    /// The group's partition of the offsets topic. Kafka chooses it by Java's hash of the name.
     fn partition_of(&self, group: &str) -> i32 {
         let hash =
             group.encode_utf16().fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()));

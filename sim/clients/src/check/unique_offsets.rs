@@ -145,7 +145,7 @@ mod tests {
     fn a_flip_explains_an_error_at_the_removed_records_before_it() {
         let values = || (0..).filter(|it| content(*it).key() == 0 && !content(*it).is_tombstone());
         let compacted = [topic(true, Trim::Never), setting_sent(1, "cleanup.policy", Some("compact"), 0)];
-        // So many values of one key from offset 4 on.
+        // Writes `count` values of one key, from offset 4 on.
         let events = |count| {
             let written =
                 values().zip(4..).take(count).flat_map(|(it, at)| [produced(it, 1), acked(it, 1, at)]);

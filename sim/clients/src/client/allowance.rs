@@ -47,7 +47,7 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
         );
     }
 
-    // One that closes a session has no records to wait for.
+    // A Fetch that closes a session has no records to wait for.
     let fetch = request
         .downcast_ref::<FetchRequest>()
         .filter(|fetch| fetch.session_epoch != FINAL_EPOCH || !fetch.topics.is_empty());
@@ -63,7 +63,7 @@ fn is_transactional(request: &dyn Any) -> bool {
         || request.is::<EndTxnRequest>()
 }
 
-/// The first heartbeat of all creates the topic of the state.
+/// Whether the request may wait for a share coordinator. The first heartbeat of all creates the topic of the state.
 fn needs_share_state(request: &dyn Any) -> bool {
     let is_shared =
         |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|name| name.starts_with(GROUP_PREFIX));

@@ -242,7 +242,7 @@ fn get_record(plain: &mut Bytes, base: i64, first_timestamp: i64) -> Option<Reco
     body.is_empty().then_some(Record { offset, timestamp, key, value, headers })
 }
 
-/// `None` if the bytes are malformed, `Some(None)` for null.
+/// Reads bytes that follow their length. `None` if they are malformed, `Some(None)` for null.
 fn get_bytes(from: &mut Bytes) -> Option<Option<Bytes>> {
     match get_varint(from)? {
         -1 => Some(None),

@@ -30,7 +30,7 @@ pub enum VersionChoice {
     Oldest,
     /// A random one for each request.
     Any,
-    /// Those of a client before Kafka 0.11 for records and commits, whatever the broker offers. Otherwise the oldest.
+    /// The versions of a client before Kafka 0.11 for records and commits, whatever the broker offers. Otherwise the oldest.
     Old(Release),
 }
 
@@ -198,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// The connection to a broker that is chosen anew at each call.
+    /// The connection to a broker that each call draws at random.
     pub async fn random(&mut self) -> Result<Arc<Connection>, CallError> {
         self.connect(*self.rng.pick(&self.bootstrap)).await
     }

@@ -21,7 +21,7 @@ pub enum Release {
 impl Release {
     pub const ALL: [Self; 4] = [Self::Kafka082, Self::Kafka090, Self::Kafka0100, Self::Kafka0101];
 
-    /// Its version of an API for records or commits. `None` for other APIs.
+    /// The release's version of an API for records or commits. `None` for other APIs.
     pub fn version(self, key: i16) -> Option<i16> {
         let versions = match ApiKey::try_from(key).ok()? {
             ApiKey::Produce => [0, 1, 2, 2],
@@ -134,7 +134,7 @@ fn apply(steps: &[Step], from: &mut Bytes, to: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Removes the first bytes, if there are so many.
+/// Removes the first `len` bytes. `None` if there are fewer.
 pub fn take(from: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= from.len()).then(|| from.split_to(len))
 }

@@ -87,7 +87,7 @@ fn is_in(need: &Subject, partition: &Subject) -> bool {
     matches!((need, partition), (Subject::Record(topic, index, _), Subject::Partition(its, at)) if (index, topic) == (at, its))
 }
 
-/// The needs of a Fetch, after its connection has `fetched` those. A later request of a session names only the positions that have changed.
+/// Returns the needs of a Fetch, and updates `fetched`, the needs of its session. Later requests name only the positions that have changed.
 pub fn of_session(fetched: &mut BTreeSet<Subject>, named: Vec<Subject>) -> Vec<Subject> {
     fetched.retain(|need| !named.iter().any(|partition| is_in(need, partition)));
     fetched.extend(named);

@@ -134,7 +134,7 @@ pub fn filter_committed(bytes: &Bytes, position: i64, aborted: &[Aborted]) -> Fi
     }
 }
 
-/// `None` for a record with the key of a marker.
+/// Reads the identity of a record. `None` for a record with the key of a marker.
 pub(super) fn identify(record: &Record) -> Result<Option<TxnRecord>, String> {
     let mut value = record.value.as_deref().ok_or("a record without a value")?;
     if value.is_empty() {

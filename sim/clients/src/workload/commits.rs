@@ -76,7 +76,7 @@ pub async fn send_commit<'a>(
     send_commit_from(1, actor, connection, by, offsets).await
 }
 
-/// The same with at least this version.
+/// Sends a commit in a version of at least `floor`.
 pub async fn send_commit_from<'a>(
     floor: i16,
     actor: &Actor,
@@ -281,7 +281,7 @@ pub async fn fetch_committed(
         committed.insert(tp.clone(), offset);
     }
     if all {
-        // Those without an offset are left out.
+        // The response leaves out partitions without an offset.
         for tp in partitions.iter().filter(|tp| !committed.contains_key(*tp)).cloned().collect::<Vec<_>>() {
             actor.record(event(tp.clone(), -1));
             committed.insert(tp, -1);

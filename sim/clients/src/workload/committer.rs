@@ -8,7 +8,7 @@ use super::commits::{fetch_committed, send_commit, Committer, REWINDING};
 use super::{Actor, Role};
 use crate::check::TopicPartition;
 
-/// The shortest time per commit. Without it, a fast broker gets so many commits that the seed costs many times what
+/// The shortest time per commit. Without it, the commits to a fast broker make the seed cost many times what
 /// others cost, and the later ones find nothing that the first thousand did not.
 const TIME_PER_COMMIT: Duration = Duration::from_millis(30);
 

@@ -23,7 +23,7 @@ const PARTITIONS: u32 = 6;
 pub const REPLICATION_FACTOR: i16 = 3;
 /// The time limit of a request, which a suspended broker costs a client at each attempt.
 const REQUEST_TIMEOUT_MS: u64 = 1_000;
-/// That of a patient client, which gets the broker's REQUEST_TIMED_OUT before it gives up the connection.
+/// The request timeout of a patient client, which gets the broker's REQUEST_TIMED_OUT before it gives up the connection.
 const PATIENT_TIMEOUT_MS: u64 = 2_000;
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

@@ -38,7 +38,7 @@ pub struct ConsumerMember {
     subscription: Subscription,
     /// The subscription that the coordinator has, if that is certain.
     subscribed: Option<Subscription>,
-    /// Only version 1 can state or remove a pattern.
+    /// Whether the member has had a pattern. Only version 1 can set or remove one.
     had_pattern: bool,
     /// Empty until the member or the coordinator has chosen it.
     id: String,
@@ -56,7 +56,7 @@ struct Tenure {
     number: Option<u64>,
     epoch: i32,
     assigned: BTreeSet<TopicPartition>,
-    /// With the epoch in which the member got each.
+    /// The owned partitions, each with the epoch in which the member got it.
     owned: BTreeMap<TopicPartition, i32>,
     /// The owned partitions as the coordinator knows them. `None` makes the next heartbeat a full one.
     claimed: Option<BTreeSet<TopicPartition>>,

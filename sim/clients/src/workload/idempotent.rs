@@ -137,7 +137,7 @@ impl Producer<'_> {
         }
     }
 
-    /// Begins anew with sequence 0 in the next epoch, as clients do after some errors (KIP-360).
+    /// Restarts with sequence 0 in the next epoch, as clients do after some errors (KIP-360).
     fn raise_epoch(&mut self) {
         let Producer { actor, partitions, id, first_sequence, .. } = self;
         id.1 += 1;

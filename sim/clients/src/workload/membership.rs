@@ -260,7 +260,7 @@ impl Membership {
         Ok(error)
     }
 
-    /// The same without a record for `undisturbed`, to which a migration would be an eviction.
+    /// Sends a heartbeat without a record for `undisturbed`, to which a migration would be an eviction.
     pub async fn send_heartbeat(
         &self,
         actor: &mut Actor,

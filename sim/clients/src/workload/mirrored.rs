@@ -39,14 +39,14 @@ const READ_COMMITTED: i8 = 1;
 const OF_GROUP: i8 = 0;
 const OF_TRANSACTION: i8 = 1;
 
-/// An idempotent producer. It begins anew after each failure.
+/// An idempotent producer. It resets after each failure.
 pub struct Producer {
     identity: Identity,
     sequences: BTreeMap<i32, i32>,
 }
 
 impl Producer {
-    /// With an empty id it has no transactions.
+    /// Creates a producer, which has no transactions if the id is empty.
     pub fn new(transactional_id: &str) -> Self {
         Self { identity: Identity::unknown(transactional_id.into()), sequences: BTreeMap::new() }
     }
@@ -82,7 +82,7 @@ pub struct TopicClient {
 }
 
 impl TopicClient {
-    /// Its records name the `client` as their writer.
+    /// Creates a client whose records name `client` as their writer.
     pub fn new(topic: &super::TopicPlan, client: u32, bootstrap: &[SocketAddr], rng: Stream) -> Self {
         let next = Content { client, stream: rng.below(1 << 20) as u32, counter: 0 };
         let cluster = common::client(&topic.name, bootstrap, REQUEST_TIMEOUT_MS, rng);
@@ -170,7 +170,7 @@ impl TopicClient {
         self.or_forget(requests::listed_offset(&response))
     }
 
-    /// Deletes all but so many offsets.
+    /// Deletes all but the last `kept` offsets.
     pub async fn trim(&mut self, partition: i32, kept: i64) -> Option<()> {
         let before = (self.end(partition).await? - kept).max(0);
         let (connection, _) = self.leader(partition).await?;

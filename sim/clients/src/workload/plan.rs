@@ -186,7 +186,7 @@ impl Plan {
         }
     }
 
-    /// The plan for topics with so many replicas. A failover may lose what only the leader has acknowledged, which would leave a gap
+    /// The plan for topics with this replication factor. A failover may lose what only the leader has acknowledged, which would leave a gap
     /// in the sequences of an idempotent producer. So only the others use `acks=1`, as with Kafka's clients.
     pub fn replicated(mut self, replication_factor: i16, rng: &Stream) -> Self {
         self.replication_factor = replication_factor;

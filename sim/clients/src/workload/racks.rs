@@ -17,7 +17,7 @@ const WITH_RACK: i16 = 11;
 #[derive(Default)]
 pub(super) struct ReadReplicas {
     rack: Option<&'static str>,
-    /// By topic and partition.
+    /// The preferred read replicas, by topic and partition.
     pub preferred: BTreeMap<(String, i32), i32>,
 }
 

@@ -37,7 +37,7 @@ pub struct PartitionPosition {
     pub tp: TopicPartition,
     pub position: i64,
     pub pass: u32,
-    /// Since when the record there is corrupt.
+    /// When the record at the position was first found corrupt.
     corrupt_since: Option<Instant>,
 }
 
@@ -53,7 +53,7 @@ const CLOSING_WAIT_MS: i32 = 60_000;
 #[derive(Default)]
 pub struct Reading {
     pub partitions: BTreeMap<(String, i32), PartitionPosition>,
-    /// By broker.
+    /// The connection and fetcher for each broker.
     fetchers: BTreeMap<i32, (Arc<Connection>, Fetcher)>,
     /// The broker that was polled last.
     last: i32,

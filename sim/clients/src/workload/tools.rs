@@ -148,7 +148,7 @@ impl Tools {
         response.topics.iter().any(|topic| matches!(topic.error_code, 0 | TOPIC_ALREADY_EXISTS))
     }
 
-    /// Returns when a batch of about so many bytes is acknowledged in that partition, with `acks=all`.
+    /// Returns when a batch of about this size is acknowledged in that partition, with `acks=all`.
     pub async fn produce(&mut self, topic: &str, bytes: usize) {
         let record = BatchSpec::single(Content { client: self.cluster.client(), stream: 0, counter: 0 });
         let batch = BatchSpec { padding: bytes, ..record };
@@ -187,7 +187,7 @@ impl Tools {
         self.call(requests::alter((TOPIC, topic), &edits)).await;
     }
 
-    /// By its id, so that a late request spares a successor.
+    /// Deletes a topic by its id, so that a late request spares a successor.
     pub async fn delete(&mut self, topic: Uuid) {
         let topic = DeleteTopicState::default().with_name(None).with_topic_id(topic);
         self.call(DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS)).await;

@@ -15,7 +15,7 @@ use crate::output;
 const ROWS_MAX: usize = 100;
 /// No name in the metrics is longer.
 const FILTER_CHARS_MAX: usize = 249;
-/// Its extension turns on the escaping of all values.
+/// The template's name, whose extension turns on the escaping of all values.
 const TEMPLATE: &str = "status.html";
 
 /// The values of `sort` beside `name`, in the order of the table's figures.

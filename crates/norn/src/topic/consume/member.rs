@@ -30,7 +30,7 @@ const REBALANCE_TIMEOUT_MS: i32 = 60_000;
 /// A rebalance waits for the slowest member, which may take five minutes by Kafka's defaults.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(310);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// Without an answer, the coordinator removes the member at the end of its session.
+/// How long a leaving member waits for the answer. Without one, the coordinator removes the member at the end of its session.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Member {

@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 pub enum Layout {
     Value,
-    /// With this separator.
+    /// The key, this separator, and the value.
     KeyAndValue(String),
     Json,
 }

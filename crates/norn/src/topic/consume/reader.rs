@@ -49,7 +49,7 @@ pub struct Reader {
     range: Range,
     /// The next offset to pass to the printer.
     next: Offsets,
-    /// The same at the last flush.
+    /// The positions at the last flush.
     written: Offsets,
     /// The offsets before which to stop.
     limits: Offsets,

@@ -202,7 +202,7 @@ impl Producer {
     }
 }
 
-/// It first only looks for the topic, so that a denial names the right grant.
+/// Finds the topic's leaders, or has it created. The first request only looks, so that a denial names the right grant.
 async fn find_or_create(client: &mut Client, topic: &str, timeout: Duration) -> Result<Leaders, ClientError> {
     let is_unknown = |error: &ClientError| error.code() == Some(ErrorCode::UnknownTopicOrPartition);
     let found = while_silent(timeout, async || Leaders::read(client, [topic], Operation::Write).await).await;

@@ -18,7 +18,7 @@ pub enum Quota {
 /// A part of the metadata that is absent or has a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Rule {
-    /// Its value is 1.
+    /// An ACL. The value of such a rule is 1.
     Acl(Acl),
     /// The dynamic `authorizer.mode`: 1 for `audit`, 0 for `enforce`.
     Audit,
@@ -55,7 +55,7 @@ pub enum AccessEvent {
     Holds { broker: usize, index: u64, rules: Rules, at: Duration },
     /// An administrator has asked to set a rule, or to remove it.
     ChangeSent { change: u64, rule: Rule, value: Option<u64>, at: Duration },
-    /// Without this event, the change may take effect at any later time.
+    /// A broker has acknowledged the change. Without this event, the change may take effect at any later time.
     ChangeAcked { change: u64, broker: usize, span: Span },
     /// A login was accepted or refused. `span` begins before the client connects.
     Login { client: u32, broker: usize, claim: Claim, is_accepted: bool, span: Span },
@@ -73,9 +73,9 @@ pub enum AccessEvent {
         is_in_session: bool,
         span: Span,
     },
-    /// Requests on one connection, before the last, have used so many bytes or partitions. `burst` is the time that a bucket saves.
+    /// Requests on one connection, before the last, have used `amount` bytes or partitions. `burst` is the time that a bucket saves.
     Used { client: u32, broker: usize, quota: Quota, amount: u64, burst: Duration, span: Span },
-    /// So many Fetch requests in a row brought a throttled consumer nothing, although it was not at the end.
+    /// A throttled consumer got nothing from `fetches` Fetch requests in a row, although it was not at the end.
     Starved { client: u32, broker: usize, topic: String, fetches: u32, at: Duration },
 }
 

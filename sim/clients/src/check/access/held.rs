@@ -64,7 +64,7 @@ impl<'a> Held<'a> {
         &all[first..all.partition_point(|version| version.at <= span.done)]
     }
 
-    /// Those of them that have all changes from before the start of the broker's process, or with `is_current` of the span.
+    /// The rules held during the span that include all changes from before the broker's startup, or with `is_current` from before the span.
     pub fn permitted(
         &self,
         ctx: &CheckContext,

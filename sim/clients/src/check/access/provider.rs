@@ -10,7 +10,7 @@ use crate::check::event::Span;
 /// Key 0 is always published. Each rotation publishes the next key, and retires the one before the last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderPlan {
-    /// In order.
+    /// The times of the key rotations, in order.
     pub rotations_ms: Vec<u64>,
     /// When it gives no key set.
     pub outages_ms: Vec<Range<u64>>,

@@ -54,7 +54,7 @@ fn may_be_reset(
     )
 }
 
-/// A loss may give the offset to another record, or take the state.
+/// Whether a loss explains the second acquisition. A loss may give the offset to another record, or take the state.
 fn may_be_lost(log: &Log<'_>, ctx: &CheckContext, tp: &TopicPartition, first: &Lock, again: &Lock) -> bool {
     // The replicas of a cluster lose different records, and the next leader drops the state of all that it lacks.
     let is_same_record =

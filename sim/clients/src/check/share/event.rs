@@ -72,7 +72,7 @@ pub enum ShareEvent {
     Drained { start: i64, end: i64, from_latest: bool, at: Duration },
     /// The leader on the broker with this index has loaded the state, and forgotten its earlier locks. Only the simulator knows.
     Loaded { broker: usize, leader_epoch: i32, start: i64, at: Duration },
-    /// That leader has dropped the state. Only the simulator knows.
+    /// The leader on `broker` has dropped the state. Only the simulator knows.
     Unloaded { broker: usize, at: Duration },
     /// These offsets were acquired for the last time that the delivery limit allows. Only the simulator knows, since the response
     /// may be lost.

@@ -45,9 +45,9 @@ struct Load {
 #[derive(Default)]
 pub struct Ledger<'a> {
     pub events: Vec<&'a ShareEvent>,
-    /// By offset, in the order in which they arrived.
+    /// The locks of each offset, in the order in which they arrived.
     pub locks: BTreeMap<i64, Vec<Lock>>,
-    /// By their numbers, which rise.
+    /// The resets by their numbers, which rise.
     pub resets: BTreeMap<u64, Reset>,
     answers: BTreeMap<u64, (i16, ShareCall)>,
     /// When the last successful request of each session was sent.

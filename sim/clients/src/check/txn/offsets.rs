@@ -10,7 +10,7 @@ use crate::check::{CheckContext, Log, Lookup, Span, TopicPartition, TxnEvent};
 /// An offset that a coordinator has accepted into a transaction.
 struct Written<'a> {
     number: u64,
-    /// `None` if the offset need not have the transaction's outcome.
+    /// The transaction. `None` if the offset need not share its outcome.
     txn: Option<&'a Txn<'a>>,
     consumed: Range<i64>,
     lookup: Lookup,

@@ -12,7 +12,7 @@ use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord}
 struct Committed<'a> {
     record: TxnRecord,
     txn: &'a Txn<'a>,
-    /// Of the transactions with records up to this one, that which stayed open longest.
+    /// The transaction that stayed open longest, among those with records up to this one.
     longest: &'a Txn<'a>,
 }
 

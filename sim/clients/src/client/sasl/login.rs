@@ -17,13 +17,13 @@ pub enum Mechanism {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Framing {
-    /// With their sizes alone, after SaslHandshake v0. A refusal only ends the connection.
+    /// Messages are framed by their sizes alone, after SaslHandshake v0. A refusal only ends the connection.
     Raw,
     /// In SaslAuthenticate requests of this version. From version 1 on the client learns when its session ends (KIP-368).
     Requests(i16),
 }
 
-/// It has no `Debug`, since it has a secret.
+/// The credentials and options of a login. The type has no `Debug`, since it holds a secret.
 #[derive(Clone)]
 pub struct Login {
     pub user: String,

@@ -19,7 +19,7 @@ pub enum Nonce {
     Servers,
     /// The client's part once more in front, as librdkafka before 2.6.1 sends it.
     Repeated,
-    /// That of another exchange.
+    /// The nonce of another exchange.
     Other,
     /// Other text in front.
     Prefixed,

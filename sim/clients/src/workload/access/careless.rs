@@ -166,7 +166,7 @@ impl Attempt {
         self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await.map(drop)
     }
 
-    /// A broker that says why it rejects the token has read all of it.
+    /// Sends a token above the frame limit. A broker that says why it rejects the token has read all of it.
     async fn send_large_token(&mut self) -> Option<()> {
         let limit = self.realm.plan.login_frame_bytes;
         let mechanism = Mechanism::Oauthbearer;
@@ -226,7 +226,7 @@ impl Attempt {
         self.outstay(Duration::from_millis(left_ms.max(0) as u64)).await
     }
 
-    /// Sends requests until one that follows the end of the session, which `lasts` so long at most.
+    /// Sends requests until one follows the end of the session. `lasts` is the longest that the session may still last.
     async fn outstay(&mut self, lasts: Duration) -> Option<()> {
         let end = self.realm.history.now() + lasts;
         while self.realm.history.now() <= end {

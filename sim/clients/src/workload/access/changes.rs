@@ -87,7 +87,7 @@ pub fn creation(acl: &Acl) -> CreateAclsRequest {
     CreateAclsRequest::default().with_creations(vec![creation])
 }
 
-/// Its filter matches this ACL alone.
+/// A request whose filter matches this ACL alone.
 pub fn deletion(acl: &Acl) -> DeleteAclsRequest {
     let filter = DeleteAclsFilter::default()
         .with_resource_type_filter(acl.resource as i8)

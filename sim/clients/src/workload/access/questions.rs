@@ -26,7 +26,7 @@ const REPLICA_STATE: i16 = 15;
 #[derive(Clone, Copy, Debug)]
 pub enum Ask {
     Produce,
-    /// With this `replica_id`.
+    /// A Fetch with this `replica_id`.
     Fetch(i32),
     Metadata,
     ListOffsets,

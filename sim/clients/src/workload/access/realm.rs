@@ -83,7 +83,7 @@ impl Token<'_> {
 }
 
 impl Realm {
-    /// That of the current world.
+    /// The realm of the current world.
     pub fn current() -> Option<Arc<Self>> {
         norn_env::testing::provided()
     }

@@ -31,7 +31,7 @@ const APPETITE: FetchLimits =
     FetchLimits { max_wait_ms: 300, min_bytes: 1, max_bytes: 1 << 20, partition_max_bytes: 1 << 20 };
 /// The first version of Fetch that tells a storage error from another leader.
 const STORAGE_ERRORS: i16 = 6;
-/// Only the first Fetch of a connection may get nothing because of a quota.
+/// The limit of empty responses in a row. Only the first Fetch of a connection may get nothing because of a quota.
 const EMPTY_FETCHES_MAX: u32 = 4;
 
 /// One connection of the throttled user, and how much of a quota it has used. Dropping it records that.

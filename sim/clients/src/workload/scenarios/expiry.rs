@@ -90,7 +90,7 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     Ok(())
 }
 
-/// `retention.bytes` leaves exactly the segments that have so many bytes. After a fault, nobody knows which those are.
+/// `retention.bytes` leaves exactly the segments that add up to its value. After a fault, nobody knows which those are.
 pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     let written = 9;

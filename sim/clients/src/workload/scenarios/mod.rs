@@ -23,7 +23,7 @@ use super::WorldShape;
 
 /// The probability that a world runs a certain scenario.
 const DRAWN: f64 = 0.15;
-/// The same for one that depends little on its world.
+/// The chance of drawing a scenario that depends little on its world.
 const SELDOM_DRAWN: f64 = 0.05;
 
 /// A script; the function that [`Scenario::run`] calls describes it.

@@ -68,7 +68,7 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     let next = || sequenced(1, 1, 1);
     session.set((TOPIC, &name), "cleanup.policy", Some("compact")).await?;
 
-    // Some of so many records have no key.
+    // Among 20 records, some have no key.
     produce(session, Some(InvalidRecord), BatchSpec { count: 20, compression: Compression::None, ..next() })
         .await?;
     session.set((TOPIC, &name), "cleanup.policy", None).await?;

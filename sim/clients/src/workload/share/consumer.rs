@@ -18,7 +18,7 @@ const CONTINUED: f64 = 0.5;
 pub struct Consumer {
     pub plan: SharePlan,
     pub group: Group,
-    /// By the indexes of their brokers.
+    /// The open sessions, by the indexes of their brokers.
     sessions: BTreeMap<usize, Session>,
     /// The brokers that have the group's settings.
     informed: BTreeSet<usize>,

@@ -78,7 +78,7 @@ impl Group {
         self.ids[&tp.topic]
     }
 
-    /// `None` for a topic that the group does not consume.
+    /// Looks up a partition by its topic's id. `None` for a topic that the group does not consume.
     pub fn partition(&self, topic_id: Uuid, index: i32) -> Option<TopicPartition> {
         self.ids.iter().find(|(_, id)| **id == topic_id).map(|(name, _)| TopicPartition::new(name, index))
     }

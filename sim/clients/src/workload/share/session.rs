@@ -49,7 +49,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Its first fetch opens it.
+    /// Creates a session, which its first fetch opens.
     pub fn new(actor: &Actor, connection: Arc<Connection>) -> Self {
         let number = actor.history().next_id();
         Self { connection, number, epoch: OPENS, partitions: BTreeSet::new(), acks: BTreeMap::new() }

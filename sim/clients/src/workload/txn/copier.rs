@@ -63,7 +63,7 @@ struct Copier {
     caller: Caller,
     reader: Reader,
     fence: Fence,
-    /// `None` until the member has joined the current generation.
+    /// The assigned partitions. `None` until the member has joined the current generation.
     assigned: Option<Vec<TopicPartition>>,
     /// The group's offsets, and the request that they go back to. `None` if they may have changed.
     committed: Option<(BTreeMap<TopicPartition, i64>, Lookup)>,

@@ -19,7 +19,7 @@ enum Ending {
     Commit,
     Abort,
     AbortDuringWrite,
-    /// It commits at about its timeout.
+    /// The writer commits at about the transaction's timeout.
     Stall,
     /// The producer asks for its next epoch.
     Renew,
