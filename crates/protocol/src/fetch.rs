@@ -30,11 +30,11 @@ pub enum Part<F> {
     Bytes(Bytes),
     /// A range of a file.
     File {
-        /// Which file.
+        /// The file that has the bytes.
         file: F,
         /// Where the range begins, in bytes.
         pos: u64,
-        /// Its length, in bytes.
+        /// The length of the range, in bytes.
         len: u64,
     },
 }
@@ -84,9 +84,9 @@ impl<F> Default for FetchResponse<F> {
 /// One topic of a Fetch response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FetchedTopic<F> {
-    /// Its name (up to version 12).
+    /// The topic's name (up to version 12).
     pub name: TopicName,
-    /// Its id (from version 13).
+    /// The topic's id (from version 13).
     pub id: TopicId,
     /// The fetched partitions.
     pub partitions: Vec<FetchedPartition<F>>,
@@ -95,7 +95,7 @@ pub struct FetchedTopic<F> {
 /// One partition of a Fetch response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FetchedPartition<F> {
-    /// Which partition.
+    /// The partition's index.
     pub index: PartitionIndex,
     /// Why the partition could not be read.
     pub error: Option<ErrorCode>,
@@ -143,13 +143,13 @@ impl<F> FetchedPartition<F> {
 /// The address of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeEndpoint {
-    /// Which node.
+    /// The node's id.
     pub node: NodeId,
-    /// Its advertised host.
+    /// The node's advertised host.
     pub host: String,
-    /// Its advertised port.
+    /// The node's advertised port.
     pub port: i32,
-    /// Its rack.
+    /// The node's rack.
     pub rack: Option<String>,
 }
 
@@ -304,7 +304,7 @@ impl<F> Writer<F> {
         Ok(())
     }
 
-    /// Only in flexible versions.
+    /// Writes a string that may be null. Only flexible versions may call this.
     fn nullable_string(&mut self, text: Option<&str>) -> Result<(), String> {
         match text {
             None => put_uvarint(&mut self.buf, 0),

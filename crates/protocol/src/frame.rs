@@ -24,7 +24,7 @@ pub enum FrameError {
     /// The size is above the limit.
     #[error("a request of {size} bytes is larger than socket.request.max.bytes ({max})")]
     TooLarge {
-        /// What the prefix says, in bytes.
+        /// The size in the frame's prefix, in bytes.
         size: usize,
         /// The limit, in bytes.
         max: usize,

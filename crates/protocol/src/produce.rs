@@ -32,7 +32,7 @@ pub struct ProduceRequest {
 /// A topic of a Produce request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProduceTopic {
-    /// Which topic.
+    /// The topic's name or id.
     pub topic: TopicRef,
     /// The partitions to append to.
     pub partitions: Vec<ProducePartition>,
@@ -41,16 +41,16 @@ pub struct ProduceTopic {
 /// A reference to a topic: its name, or its id from version 13 on (KIP-516).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TopicRef {
-    /// By its name.
+    /// The topic's name.
     Name(StrBytes),
-    /// By its id.
+    /// The topic's id.
     Id(TopicId),
 }
 
 /// A partition of a Produce request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProducePartition {
-    /// Which partition.
+    /// The partition's index.
     pub index: PartitionIndex,
     /// The undecoded record batch, for [`crate::batch::produced_batch`]. Before version 3 it may be a message set.
     pub records: Option<Bytes>,

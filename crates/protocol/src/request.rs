@@ -55,7 +55,7 @@ pub enum RequestError {
         key: ApiKey,
         /// The version.
         version: i16,
-        /// What is wrong with it.
+        /// The error in the request.
         reason: String,
     },
 }

@@ -58,7 +58,7 @@ impl NodeId {
 impl Offset {
     /// The first offset of a partition.
     pub const ZERO: Offset = Offset(0);
-    /// Not known.
+    /// An unknown offset.
     pub const NONE: Offset = Offset(-1);
 
     /// The offset `count` records later.

@@ -7,7 +7,7 @@ use kafka_protocol::protocol::Request;
 /// The versions of one API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ApiVersionRange {
-    /// Which API.
+    /// The API's key.
     pub key: ApiKey,
     /// The lowest supported version.
     pub min: i16,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kinds::{Operation, PatternType, Permission, ResourceType};
 
-/// As a literal name it stands for all resources of a type, and as a host for all addresses.
+/// The literal name that stands for all resources of a type, and the host that stands for all addresses.
 pub const WILDCARD: &str = "*";
 /// The name of the only resource of the type cluster.
 pub const CLUSTER_NAME: &str = "kafka-cluster";

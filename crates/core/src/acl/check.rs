@@ -34,7 +34,7 @@ pub enum Answer {
     Checked(Explanation),
 }
 
-/// What the asked broker decides, and why.
+/// The decision of the broker that got the request, and its reason.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Explanation {
     /// The decision of the ACLs, whatever the mode is.

@@ -14,7 +14,7 @@ use super::principal::Principal;
 /// The name of the setting whose values are the [`Mode`]s.
 pub const MODE_SETTING: &str = "authorizer.mode";
 
-/// In an ACL it stands for all principals.
+/// The principal of an ACL that applies to all principals.
 const ANY_USER: &str = "User:*";
 
 /// The topic about which Kafka's `Authorizer.authorizeByResourceType` asks first. It decides for `allow.everyone.if.no.acl.found`.
@@ -24,10 +24,10 @@ const ARBITRARY_NAME: &str = "hardcode";
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// It rejects the request.
+    /// The broker rejects the request.
     #[default]
     Enforce,
-    /// It only logs the denial, unless the request changes users, ACLs or the mode.
+    /// The broker only logs the denial, unless the request changes users, ACLs or the mode.
     Audit,
 }
 
@@ -48,7 +48,7 @@ impl Mode {
     }
 }
 
-/// Who sends a request, and from where.
+/// The sender of a request, and its address.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
     pub principal: &'a Principal,

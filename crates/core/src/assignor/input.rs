@@ -15,7 +15,7 @@ pub struct Member<'a> {
     pub instance_id: Option<&'a str>,
     /// The topics that it subscribes to, by name or by pattern.
     pub topics: &'a BTreeSet<TopicId>,
-    /// Its former target. It may name partitions that are gone, or that another member's names too.
+    /// The member's former target. It may name partitions that are gone, or that are in another member's target too.
     pub target: &'a Assignment,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Topic {
     pub subscribers: usize,
 }
 
-/// Who subscribes to what.
+/// The topics of a group, and the members that subscribe to each.
 pub(super) struct Subscriptions {
     /// Sorted by id.
     pub topics: Vec<Topic>,

@@ -109,7 +109,7 @@ struct Loads<'a> {
     of_member: Vec<usize>,
     /// The members of each class, as load and member.
     of_class: Vec<BTreeSet<(usize, usize)>>,
-    /// The first of each of these sets.
+    /// The first entry of each set in `of_class`.
     lightest: Vec<(usize, usize)>,
 }
 

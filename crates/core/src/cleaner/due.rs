@@ -32,7 +32,7 @@ pub struct SegmentFacts {
     pub max_timestamp: Millis,
 }
 
-/// What is known of a log.
+/// The facts about a log from which the cleaner plans a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct LogFacts<'a> {
     /// All segments but the active one, oldest first.
@@ -60,7 +60,7 @@ pub struct LogFacts<'a> {
 /// The state of a log's compaction.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Survey {
-    /// What is due.
+    /// The work that is due, if any.
     pub plan: Option<Plan>,
     /// The active segment has records that another replica needs cleaned.
     pub should_roll: bool,
@@ -78,7 +78,7 @@ pub struct Survey {
     pub waits_for_replicas: bool,
 }
 
-/// What is due for a log.
+/// The work that is due for a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The end of the segments that the pass may rewrite; 0 if it rewrites none.

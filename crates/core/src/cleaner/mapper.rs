@@ -17,7 +17,7 @@ pub struct UnreadableBatch {
     pub source: RecordError,
 }
 
-/// What a pass knows of a log's keys, producers and transactions.
+/// Collects a log's keys, producers and transactions for one pass.
 pub struct Mapper {
     pub(super) map: KeyMap,
     /// The offsets whose keys are mapped. A full map lowers their end.

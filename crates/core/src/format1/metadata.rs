@@ -29,7 +29,8 @@ pub struct Metadata {
 pub(super) struct Registration {
     pub epoch: i64,
     pub incarnation: Uuid,
-    /// See [`registered_id`]. Includes directories that were missing while some logs were missing too.
+    /// The ids of the data directories, as [`registered_id`] gives them. Includes directories that were missing
+    /// while some logs were missing too.
     pub directories: Vec<Uuid>,
     /// The counters of requests that were executed. A repeated one has no effect.
     pub requests: BTreeSet<u64>,

@@ -104,7 +104,7 @@ pub struct JoinResponse {
     /// Empty if the group has no leader.
     pub leader: Arc<str>,
     pub skip_assignment: bool,
-    /// With MEMBER_ID_REQUIRED, the id to join with.
+    /// The member's id. With MEMBER_ID_REQUIRED, the client has to join again with this id.
     pub member_id: Arc<str>,
     /// Only the leader gets the members.
     pub members: Vec<JoinedMember>,

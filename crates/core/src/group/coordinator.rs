@@ -338,7 +338,7 @@ fn staged_written(
         return;
     }
     for deferred in consumer::written(groups, id, token, result, ctx) {
-        // Its reply must not wait for the append of another request.
+        // This request's reply must not wait for the append of another request.
         ctx.appended = None;
         handle(groups, deferred, ctx);
     }

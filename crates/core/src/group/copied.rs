@@ -17,7 +17,7 @@ use super::records::Record;
 const RENEWALS_PER_RETENTION: u32 = 8;
 
 impl StepContext<'_> {
-    /// The response omits the offsets that need no write.
+    /// Stores copied offsets. The response omits the offsets that need no write.
     pub(super) fn copy_offsets(&mut self, groups: &Groups, slot: Slot, request: &CopyRequest) {
         let mut records = vec![];
         let mut topics = vec![];
@@ -72,7 +72,7 @@ impl StepContext<'_> {
             _ => {}
         }
 
-        // Either may become a commit of a consumer here.
+        // A pending append or an open transaction may become a commit of a consumer here.
         let is_pending =
             !self.offsets.in_flight(id, &key).is_empty() || !self.offsets.pending.of_key(id, &key).is_empty();
         if is_pending || group.is_some_and(Group::is_dead) {

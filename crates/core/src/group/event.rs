@@ -59,7 +59,7 @@ pub enum Event {
         slot: Slot,
         request: CommitRequest,
     },
-    /// Its response is that of a commit.
+    /// Stores the offsets that a mirror has copied. The response is the same as for a commit.
     CopyOffsets {
         slot: Slot,
         request: CopyRequest,
@@ -152,7 +152,7 @@ pub struct JoinRequest {
     /// Negative (JoinGroup 0) stands for the session timeout.
     pub rebalance_timeout_ms: i32,
     pub protocol_type: Arc<str>,
-    /// In the member's order of preference.
+    /// The supported protocols, in the member's order of preference.
     pub protocols: Vec<Protocol>,
     /// A new dynamic member first gets its id, and has to join again with it (JoinGroup 4 and later, KIP-394).
     pub requires_known_member_id: bool,
@@ -176,7 +176,7 @@ pub struct SyncRequest {
     pub member_id: Arc<str>,
     pub instance_id: Option<Arc<str>>,
     pub generation: i32,
-    /// From SyncGroup 5 on.
+    /// The protocol type, which SyncGroup has from version 5 on.
     pub protocol_type: Option<Arc<str>>,
     pub protocol_name: Option<Arc<str>>,
     /// Member ids with their assignments. Only the leader sends them.
@@ -210,7 +210,7 @@ pub struct LeavingMember {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommitRequest {
     pub group_id: Arc<str>,
-    /// In a consumer group, the member epoch. Negative if the client assigns its partitions itself.
+    /// The generation, or in a consumer group the member epoch. Negative if the client assigns its partitions itself.
     pub generation: i32,
     pub member_id: Arc<str>,
     pub instance_id: Option<Arc<str>>,

@@ -45,7 +45,8 @@ impl Job {
         self.run_until(topics, &|| false)
     }
 
-    /// As [`Job::run`]. The matching of patterns ends early once `is_over`, and the group orders another job for the rest.
+    /// Runs the job as [`Job::run`] does. The matching of patterns ends early once `is_over` returns true, and the
+    /// group orders another job for the rest.
     pub fn run_until(&self, topics: &dyn Topics, is_over: &dyn Fn() -> bool) -> Event {
         (self.work)(topics, is_over)
     }

@@ -38,7 +38,7 @@ pub(super) struct InFlight {
 }
 
 impl Offsets {
-    /// See [`crate::reload`].
+    /// Describes the first difference from the offsets that the log gives. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
         let Offsets { committed, marks, pending, in_flight: _ } = self;
         same_entries("the mark of a copied offset", marks, &loaded.marks)?;

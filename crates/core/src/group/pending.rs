@@ -30,7 +30,7 @@ pub(super) struct PendingOffset {
 }
 
 impl PendingOffsets {
-    /// See [`crate::reload`].
+    /// Describes the first difference from the pending offsets that the log gives. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &PendingOffsets) -> Result<(), String> {
         let PendingOffsets { by_group, by_producer } = self;
         same_entries("the pending offsets of a group", by_group, &loaded.by_group)?;
@@ -58,7 +58,7 @@ impl PendingOffsets {
         of_key.push(PendingOffset { producer, value, is_replaced: false });
     }
 
-    /// A record outside of transactions follows the pending ones of its key.
+    /// Marks the pending offsets of a key as replaced, since a record outside of transactions follows them.
     pub(super) fn replace(&mut self, group: &str, partition: &Partition) {
         if let Some(of_key) = self.of_key_mut(group, partition) {
             for pending in of_key.iter_mut() {

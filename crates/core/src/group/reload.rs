@@ -90,7 +90,7 @@ impl ClassicGroup {
                     session_timeout_ms,
                     rebalance_timeout_ms,
                     assignment,
-                    // Only that of the generation is stored.
+                    // Only the generation's protocol is stored.
                     protocols: _,
                     is_new: _,
                     awaiting_join: _,

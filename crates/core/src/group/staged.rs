@@ -27,7 +27,7 @@ const BATCH_CHANGES_MAX: usize = 128;
 /// of other groups queue behind those.
 const BATCH_REPLIES_MAX: usize = 32;
 
-/// With this many bytes in its queue, a group accepts no request.
+/// The size of a group's queue, in bytes, at which the group accepts no more requests.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// A state that records change. A clone must be cheap.

@@ -11,15 +11,15 @@ use crate::producer::{Ending, Verified};
 pub struct Transaction {
     pub producer_id: ProducerId,
     pub producer_epoch: ProducerEpoch,
-    /// With this the partition rejects the offsets if the transaction has ended since.
+    /// The verification, by which the partition rejects the offsets if the transaction has ended since.
     pub verified: Verified,
 }
 
 /// The part that an append has in a transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum TransactionWrite {
-    /// Its records are offsets that count once the transaction commits.
+    /// The append's records are offsets that count once the transaction commits.
     Offsets(Transaction),
-    /// It is a marker, and has no records of the coordinator.
+    /// The append is a marker, and has no records of the coordinator.
     Marker(Ending),
 }

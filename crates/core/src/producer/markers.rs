@@ -23,10 +23,11 @@ pub struct Ending {
     pub cause: Cause,
 }
 
-/// Who has decided to end a transaction.
+/// The origin of the decision to end a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// Its coordinator, by the record at `prepare_offset` of its log. `leader_epoch` is that of the marker's partition.
+    /// The transaction's coordinator has decided, by the record at `prepare_offset` of its log. `leader_epoch` is
+    /// the epoch of the marker's partition.
     Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
     /// An operator, with WriteTxnMarkers.
     Operator,
@@ -52,9 +53,9 @@ impl Ending {
 /// What a leader does with an [`Ending`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MarkerVerdict {
-    /// It appends this marker.
+    /// The leader appends this marker.
     New(EndMarker),
-    /// It has appended the marker, or a later one, at this offset. The answer waits until that is committed.
+    /// The leader has appended the marker, or a later one, at this offset. The answer waits until that is committed.
     Repeated(Offset),
     Rejected(ErrorCode),
 }

@@ -46,7 +46,8 @@ impl ProducerEntry {
 }
 
 impl Transactions {
-    /// A transaction that began below `from` begins later in the replay, or is missing there.
+    /// Describes the first difference from `replayed`. A transaction that began below `from` begins later in the
+    /// replay, or is missing there.
     fn compare_with_replay(&self, replayed: &Transactions, from: Offset) -> Result<(), String> {
         let open = |all: &Transactions| {
             let open = all.open.iter().filter(|(_, open)| open.last >= from);

@@ -16,9 +16,9 @@ use crate::txn::Testimony;
 /// Why an open transaction may have ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Suspicion {
-    /// It has been open for longer than any may.
+    /// The transaction has been open for longer than any may.
     Overdue,
-    /// Its latest batch precedes an unclean election, or a loss of power without syncs.
+    /// The transaction's latest batch precedes an unclean election, or a loss of power without syncs.
     Inherited,
     /// The producer has a later epoch, which it gets only after all markers are written.
     Superseded,
@@ -38,10 +38,11 @@ pub struct Suspect {
 pub enum Fate {
     /// The coordinator's next marker may end it.
     Open,
-    /// It is either the coordinator's open transaction or an aborted one. It must be aborted, if possible in all partitions.
+    /// The suspect is either the coordinator's open transaction or an aborted one. It must be aborted, if possible
+    /// in all partitions.
     Doubtful,
     Committed,
-    /// It was aborted, or nobody can exclude that.
+    /// The transaction was aborted, or nobody can exclude that.
     Aborted,
 }
 

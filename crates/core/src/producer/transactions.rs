@@ -37,7 +37,7 @@ pub struct Unread {
     pub at: Offset,
 }
 
-/// See the module. The producer table owns it, and passes the log's batches on.
+/// The open and the aborted transactions of one partition. The producer table owns this state, and passes the log's batches on.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transactions {
     pub(super) open: BTreeMap<ProducerId, OpenTransaction>,

@@ -69,7 +69,8 @@ pub(crate) fn replay<E: Display>(
     applied.map_err(|cause| format!("a record does not load: {cause}"))
 }
 
-/// The values have lines of their own, since only the first line of an error tells kinds of failures apart.
+/// Fails if the two values differ. The values have lines of their own in the error, since only its first line tells
+/// kinds of failures apart.
 pub(crate) fn same<T: PartialEq + Debug>(
     what: &str,
     key: impl Debug,

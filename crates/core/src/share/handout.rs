@@ -12,7 +12,8 @@ use super::{
 /// batch's records should get that far.
 const FEW: usize = 32;
 
-/// With how many records a record may be delivered, itself included, after `earlier` deliveries. `None` if with any number.
+/// The most records with which a record may be delivered, itself included, after `earlier` deliveries. `None` if
+/// there is no limit.
 ///
 /// The last but one delivery is single too. A client that fetches ahead and then closes wastes only one delivery of one record, so it
 /// never leaves a row of records of which it could waste the last.
@@ -31,7 +32,7 @@ pub struct Claim {
     pub holder: Holder,
     /// Whether the response has no records of other partitions.
     pub is_first: bool,
-    /// A range that has so many offsets ends with its batch. Clients acknowledge by ranges.
+    /// The number of offsets after which a range ends with its batch. Clients acknowledge by ranges.
     pub batch_size: usize,
 }
 
@@ -39,7 +40,7 @@ pub struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restriction {
     None,
-    /// They need a response without other records. They are acquired if the claim is the first.
+    /// The records need a response without other records. They are acquired if the claim is the first.
     Apart,
     /// The next record has one delivery left, and the member holds others on which it may yet fail. Nothing is acquired.
     Withheld,
@@ -52,7 +53,7 @@ pub(super) struct Handout {
     taken: usize,
     /// The member's own limit on the offsets.
     record_limit: usize,
-    /// That of the first record. All others must have the same.
+    /// The first record's limit on the records that are delivered together. All other records must have the same limit.
     together_max: Option<usize>,
     pub restriction: Restriction,
 }

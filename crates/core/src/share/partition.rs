@@ -21,14 +21,14 @@ use crate::{
 /// batches: its own, and one for the finished offsets behind it.
 pub const IN_FLIGHT_MAX: usize = BATCHES_MAX / 2;
 
-/// Who holds locks: one share session on one partition.
+/// The owner of locks: one share session on one partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Holder(pub u64);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Lock {
     holder: Holder,
-    /// With the present one.
+    /// The number of deliveries, including the present one.
     deliveries: i16,
     /// Whether they have reached the delivery limit.
     is_last: bool,
@@ -39,11 +39,11 @@ struct Lock {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Accepted,
-    /// By a rejection, or as an offset without a record.
+    /// A member has rejected the records, or the offsets have no records.
     Rejected,
     /// The records are available again.
     Released,
-    /// They were released after their last delivery, and are archived.
+    /// The records were released after their last delivery, and are archived.
     Exhausted,
 }
 
@@ -57,12 +57,12 @@ pub enum Change {
     Start(Offset),
 }
 
-/// What to read from the log for a member.
+/// The offsets to read from the log for a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     /// Ascending, and never empty.
     pub ranges: Vec<Offsets>,
-    /// The read may end once it has so many records within the ranges.
+    /// The number of records within the ranges after which the read may end.
     pub records_max: usize,
 }
 
@@ -74,7 +74,7 @@ pub struct Span {
     pub has_records: bool,
 }
 
-/// What a member gets.
+/// The records that a member has acquired.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Acquisition {
     /// Ascending, each with its delivery count.
@@ -100,22 +100,22 @@ impl Acquisition {
     }
 }
 
-/// See the module.
+/// The delivery state of one partition's records for one share group.
 #[derive(Clone, Debug)]
 pub struct SharePartition {
     /// The first offset in flight, or else `end`.
     start: Offset,
     end: Offset,
     log_start: Offset,
-    /// With the number of deliveries so far.
+    /// The offsets that may be delivered again, with the number of their deliveries so far.
     available: Runs<i16>,
     locked: Runs<Lock>,
     changes: Vec<Change>,
 }
 
 impl SharePartition {
-    /// From a stored state. Offsets from `unchanged_below` on may name other records than when it was written, after an unclean
-    /// election, so what it says about them is dropped.
+    /// Restores a stored state. After an unclean election, offsets from `unchanged_below` on may name other records
+    /// than when the state was written, so their states are dropped.
     pub fn restore(start: Offset, batches: &[StateBatch], unchanged_below: Offset) -> Self {
         let mut end = start.min(unchanged_below);
         let mut available = Runs::new();
@@ -298,7 +298,8 @@ impl SharePartition {
         Some(fresh)
     }
 
-    /// As [`acknowledge`](Self::acknowledge). The renewed locks then last `until` that time. Returns the number of their offsets.
+    /// Acknowledges as [`acknowledge`](Self::acknowledge) does. Renewed locks then expire at `until`. Returns the
+    /// number of their offsets.
     pub fn acknowledge_and_renew(
         &mut self,
         holder: Holder,

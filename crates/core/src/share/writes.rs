@@ -27,7 +27,7 @@ impl Write {
     }
 }
 
-/// See the module.
+/// Tracks the writes of one share-partition's state, and the lease that they give its leader.
 #[derive(Debug, Default)]
 pub struct Writes {
     /// The number of the last write that has begun.

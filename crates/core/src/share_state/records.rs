@@ -40,7 +40,7 @@ impl Fence {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub snapshot: Snapshot,
-    /// Of the last request of a group coordinator.
+    /// The fence of the last request of a group coordinator.
     pub fence: Fence,
     pub written_at: Millis,
 }

@@ -45,13 +45,14 @@ pub(super) fn decide(
         }
         (Request::Ensure { .. }, Some(_)) => Ok(Decision::Answer(None)),
         (Request::Ensure { fence, start_offset }, None) => initialize(None, fence, start_offset, wall),
-        // Also without a state: a deposed coordinator may not know it, and only a commit shows that this one is not deposed.
+        // A missing state is deleted too: a deposed coordinator may not know it, and only a commit shows that this
+        // one is not deposed.
         (Request::Delete { .. }, _) => Ok(Decision::Store(None)),
     }
 }
 
-/// What a leader finds instead of a missing state, once the coordinator has lost records. The group checks its states only at rare
-/// events, and its members would get nothing until then.
+/// The state that a leader gets instead of a missing one, once the coordinator has lost records. The group checks
+/// its states only at rare events, and its members would get nothing until then.
 pub(super) fn substitute(wall: Millis) -> Stored {
     // `initialize` gives no negative state epoch.
     let version = Version { state_epoch: -1, snapshot_epoch: 0 };

@@ -39,7 +39,7 @@ impl Table {
         }
     }
 
-    /// See [`crate::reload`].
+    /// Describes the first difference from the table that the log gives. See [`crate::reload`].
     pub fn compare(&self, loaded: &Table) -> Result<(), String> {
         let Table { by_topic, len } = self;
         same_entries("the share-partitions of a topic", by_topic, &loaded.by_topic)?;

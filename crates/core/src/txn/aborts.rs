@@ -17,10 +17,10 @@ pub struct Aborts {
 }
 
 impl Aborts {
-    /// Of a producer that has aborted nothing.
+    /// The value for a producer that has aborted nothing.
     pub const NONE: Aborts = Aborts::unknown_until(ProducerEpoch::NONE);
 
-    /// Of a producer that may have aborted a transaction in any partition, up to and including `epoch`.
+    /// The value for a producer that may have aborted a transaction in any partition, up to and including `epoch`.
     pub const fn unknown_until(epoch: ProducerEpoch) -> Aborts {
         Aborts { epoch, partitions: u64::MAX }
     }

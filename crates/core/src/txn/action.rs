@@ -32,7 +32,7 @@ pub enum Action {
         marker: Marker,
         partitions: Arc<BTreeSet<TopicPartition>>,
     },
-    /// For logs, metrics and probes.
+    /// Reports a fact to logs, metrics and probes.
     Note {
         id: Arc<str>,
         note: Note,
@@ -43,9 +43,9 @@ pub type Response = Result<Answer, ErrorCode>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To `Event::Request`.
+    /// The answer to `Event::Request`.
     Owner(Producer),
-    /// To `Event::FindOpen`.
+    /// The answer to `Event::FindOpen`.
     IsOpen(bool),
 }
 

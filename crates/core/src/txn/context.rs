@@ -12,7 +12,7 @@ use super::records::Record;
 use crate::group::{AppendToken, Slot};
 use crate::Millis;
 
-/// Who waits for the outcome of an append.
+/// The id or the search that waits for the outcome of an append.
 #[derive(Debug)]
 pub(super) enum Appender {
     Id(Arc<str>),

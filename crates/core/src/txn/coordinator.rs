@@ -33,7 +33,7 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// `epoch` is the leader epoch of the partition, and so the coordinator's epoch.
+    /// Creates an empty loader. `epoch` is the leader epoch of the partition, and so the coordinator's epoch.
     pub fn new(config: TxnConfig, epoch: LeaderEpoch) -> Loader {
         Loader { config, epoch, newest: BTreeMap::new() }
     }
@@ -222,8 +222,9 @@ impl Ids {
         due.map(|(_, id)| id.clone()).collect()
     }
 
-    /// A coordinator that another has replaced might not know the transaction. So before it denies one, it commits a record: a
-    /// tombstone of the empty id, which no producer has.
+    /// Answers whether the producer has an open transaction in the partition. A deposed coordinator might not know
+    /// the transaction. So before it denies one, it commits a record: a tombstone of the empty id, which no
+    /// producer has.
     fn find_open(
         &self,
         slot: Slot,

@@ -10,7 +10,7 @@ use super::event::Request;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
 use crate::Millis;
 
-/// What the rules need besides the state.
+/// The inputs of the rules, besides the state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
     pub wall: Millis,

@@ -86,8 +86,8 @@ impl State {
 pub struct Transaction {
     /// While the transaction is prepared, its markers have this id and epoch.
     pub producer: Producer,
-    /// What the same client had before its epoch rose. It may have missed the response, and repeat its request. `None` once it has
-    /// used the new epoch, or if another client has taken over.
+    /// The id and epoch that the same client had before its epoch rose. The client may have missed the response,
+    /// and repeat its request. `None` once it has used the new epoch, or if another client has taken over.
     pub previous: Option<Producer>,
     /// The id that replaces an exhausted one when the prepared transaction is complete.
     pub next_id: Option<ProducerId>,
@@ -100,7 +100,7 @@ pub struct Transaction {
     pub started_at: Millis,
     /// Whether a request of the second protocol version (KIP-890) has made the last change.
     pub is_version_2: bool,
-    /// Those of `producer`'s id.
+    /// The aborts of `producer`'s id.
     pub aborts: Aborts,
 }
 
@@ -135,7 +135,7 @@ impl Transaction {
         Duration::from_millis(self.timeout_ms.max(0) as u64)
     }
 
-    /// What holds for a state before it is written. `former` is the committed one.
+    /// Asserts the invariants of a state before it is written. `former` is the committed state.
     pub(super) fn assert_follows(&self, former: Option<&Transaction>) {
         assert!(self.next_id.is_none() || self.state.is_prepared(), "only markers delay a new id: {self:?}");
         assert!(

@@ -24,9 +24,9 @@ pub enum BatchError {
     /// The CRC does not match the content.
     #[error("the CRC is {actual:#010x}, the header says {expected:#010x}")]
     CrcMismatch {
-        /// What the header says.
+        /// The CRC in the header.
         expected: u32,
-        /// What the bytes give.
+        /// The CRC of the bytes.
         actual: u32,
     },
     /// The record count is negative, or zero where it may not be.

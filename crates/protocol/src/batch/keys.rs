@@ -35,7 +35,7 @@ pub(super) struct FoundRecord {
     pub record: KeyedRecord,
     /// Creation time (Unix ms).
     pub timestamp: i64,
-    /// Its decompressed bytes, with the length field.
+    /// The record's range in the decompressed bytes, with its length field.
     pub bytes: Range<u64>,
 }
 

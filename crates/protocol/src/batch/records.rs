@@ -39,7 +39,7 @@ pub struct Record {
 pub struct Header {
     /// The header's name.
     pub key: StrBytes,
-    /// Its value.
+    /// The header's value.
     pub value: Option<Bytes>,
 }
 
@@ -92,9 +92,9 @@ pub enum RecordError {
     /// A record is malformed.
     #[error("record {index} of the batch is malformed: {source}")]
     Malformed {
-        /// Which record, from 0.
+        /// The position of the record, from 0.
         index: i32,
-        /// What is wrong with it.
+        /// The error in the record.
         source: WireError,
     },
     /// A record's length field disagrees with its content.

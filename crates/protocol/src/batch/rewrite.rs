@@ -11,7 +11,8 @@ use crate::compression::Encoder;
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::wire::{put_varint, put_varlong, WireError};
 
-/// By how many bytes a rewrite may lengthen a batch. Its producer may have compressed it at a higher level, and memory holds the result.
+/// The most bytes by which a rewrite may lengthen a batch. The producer may have compressed it at a higher level,
+/// and memory holds the result.
 const GROWTH_MAX: usize = 32 << 20;
 
 /// A batch without records and without a producer, which fills the offsets from `first` up to `next`.

@@ -24,7 +24,7 @@ pub struct ShareFetchResponse<F> {
 /// One partition of a ShareFetch response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SharedPartition<F> {
-    /// Which partition.
+    /// The partition's index.
     pub index: PartitionIndex,
     /// Why the partition could not be read.
     pub error: Option<ErrorCode>,

@@ -23,7 +23,7 @@ pub struct Size {
     pub bytes: usize,
     /// The elements of all its arrays, and its tagged fields.
     pub elements: usize,
-    /// Those of them that are neither a number nor a partition without records.
+    /// The elements that are neither a number nor a partition without records.
     pub entries: usize,
     /// The bytes that the names would take if each element had a copy of all names above it.
     pub name_bytes: usize,
@@ -32,21 +32,21 @@ pub struct Size {
 /// Why a request would cost too much for its length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Excess {
-    /// See [`Size::entries`].
+    /// The request has too many entries. See [`Size::entries`].
     #[error("it has {count} entries, and the most for its length is {most}: split it into several requests")]
     Entries {
-        /// Those of the request.
+        /// The number of entries in the request.
         count: usize,
         /// The limit.
         most: usize,
     },
-    /// See [`Size::name_bytes`].
+    /// The request's names take too many bytes. See [`Size::name_bytes`].
     #[error(
         "its names take {bytes} bytes when each counts for all elements below it, and the most for its length is {most}: use \
          shorter names, or split it into several requests"
     )]
     Names {
-        /// Those of the request.
+        /// The bytes that the request's names take.
         bytes: usize,
         /// The limit.
         most: usize,

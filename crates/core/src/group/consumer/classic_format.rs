@@ -17,11 +17,11 @@ const NULL_LEN: i32 = -1;
 /// This assignor reads no user data from assignments, but librdkafka copies those of the subscriptions there.
 const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 
-/// What a consumer sends with JoinGroup.
+/// The subscription that a consumer sends with JoinGroup.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Subscription {
     pub(super) topic_names: BTreeSet<Arc<str>>,
-    /// What a cooperative consumer keeps during the rebalance, of the topics that exist.
+    /// The partitions of existing topics that a cooperative consumer keeps during the rebalance.
     pub(super) owned: Assignment,
     pub(super) rack_id: Option<Arc<str>>,
 }

@@ -33,7 +33,7 @@ pub(in crate::group) struct ConsumerGroup {
     pub(super) state: Staged<State>,
     pub(super) planner: Planner,
     pub(super) held: HeldRequests,
-    /// Since when members have lacked their target.
+    /// The time since which each member has lacked its target.
     pub(super) waiting_since: BTreeMap<Arc<str>, Instant>,
     /// The members whose assignment has changed within their epoch, and that have not claimed it since. Only that claim shows
     /// that the response has arrived: librdkafka sends no full heartbeat after one that has timed out.
@@ -143,7 +143,7 @@ impl ConsumerGroup {
         self.closing = Some(Closing { successor, deferred: Vec::new() });
     }
 
-    /// In the order that Kafka's loader expects: members first, and the group epoch last.
+    /// The tombstones of the group's records, in the order that Kafka's loader expects: members first, and the group epoch last.
     pub(in crate::group) fn tombstones(&self) -> Vec<Record> {
         let records = self.state.head().records().into_iter().rev().map(ConsumerRecord::into_tombstone);
         Record::of_consumer_group(&self.id, records)

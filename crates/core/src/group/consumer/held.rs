@@ -49,7 +49,7 @@ struct HeldRequest {
     until: Instant,
 }
 
-/// At most one request of each member.
+/// The requests that wait for their responses, at most one of each member.
 #[derive(Debug, Default)]
 pub(super) struct HeldRequests(BTreeMap<Arc<str>, HeldRequest>);
 

@@ -25,7 +25,7 @@ pub(super) struct Planner {
     job: Option<JobId>,
     /// The two kinds of job alternate while both are needed.
     last_matched_patterns: bool,
-    /// After a load or a rollback: the planner stages nothing until it is resumed.
+    /// Whether the planner stages nothing until it is resumed, as after a load or a rollback.
     is_paused: bool,
     /// Only some batches of a target may have been committed.
     is_target_incomplete: bool,

@@ -115,7 +115,7 @@ impl ConsumerGroup {
         GroupSnapshot(Box::new(self.state.committed().clone()))
     }
 
-    /// See [`crate::reload`].
+    /// Describes the first difference from the group that the log gives. See [`crate::reload`].
     pub(in crate::group) fn compare(&self, loaded: &ConsumerGroup) -> Result<(), String> {
         let ConsumerGroup {
             id,

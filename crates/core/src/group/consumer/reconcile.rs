@@ -41,7 +41,7 @@ pub(super) fn next(
     Some(in_target_epoch(state, current, member_state, assigned)).filter(|next| next != current)
 }
 
-/// The same while the target may be incomplete: a member may join, and release partitions, but gets none.
+/// The member's next assignment while the target may be incomplete: a member may join, and release partitions, but gets none.
 pub(super) fn provisional(
     state: &State,
     member: &Member,

@@ -99,7 +99,7 @@ pub struct Slice {
     pub(super) pattern: Arc<str>,
     /// All topics, when the first slice began.
     pub(super) names: Arc<[Arc<str>]>,
-    /// Those of `names` that this slice has examined, and those of them that match.
+    /// The positions in `names` that this slice has examined. `topics` has the names among them that match.
     pub(super) examined: Range<usize>,
     pub(super) topics: BTreeSet<Arc<str>>,
 }

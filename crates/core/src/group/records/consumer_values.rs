@@ -10,7 +10,7 @@ use crate::Millis;
 
 const CLASSIC_TAG: u32 = 0;
 
-/// Who a member is, and what it subscribes to.
+/// A member's identity and subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberMetadata {
     pub instance_id: Option<Arc<str>>,
@@ -26,7 +26,7 @@ pub struct MemberMetadata {
     pub classic: Option<ClassicMetadata>,
 }
 
-/// What a member of the classic protocol has joined with.
+/// The JoinGroup fields of a member of the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicMetadata {
     pub session_timeout_ms: i32,
@@ -142,7 +142,7 @@ impl ClassicMetadata {
 }
 
 impl CurrentAssignment {
-    /// At least the encoded size of the partitions.
+    /// An upper bound of the encoded size of the partitions.
     pub(super) fn bytes(&self) -> usize {
         let mut last = None;
         let keys = self.assigned.keys().chain(self.revoking.keys());

@@ -158,7 +158,8 @@ impl ShareEvent {
 #[derive(Clone, Debug, PartialEq)]
 pub enum ShareResponse {
     Heartbeat(Result<HeartbeatAnswer, Refusal>),
-    /// Of a deletion too. A topic without state has UNKNOWN_TOPIC_OR_PARTITION as the failure of its first partition.
+    /// The outcome of a change or a deletion of offsets. A topic without state has UNKNOWN_TOPIC_OR_PARTITION as
+    /// the failure of its first partition.
     Offsets(Result<Failures, Refusal>),
 }
 

@@ -27,7 +27,7 @@ pub(in crate::group) struct ShareGroup {
     id: Arc<str>,
     staged: Staged<ShareState>,
     storage: Storage,
-    /// Not stored: a new coordinator raises the group epoch, and assigns again.
+    /// The target assignment. It is not stored: a new coordinator raises the group epoch, and assigns again.
     target: Arc<Target>,
     assigning: Option<JobId>,
     /// When the members began to wait for partitions.
@@ -53,7 +53,7 @@ impl ShareGroup {
         ShareGroup::new(id, ShareState::of(&records))
     }
 
-    /// See [`crate::reload`].
+    /// Describes the first difference from the group that the log gives. See [`crate::reload`].
     pub(in crate::group) fn compare(&self, loaded: &ShareGroup) -> Result<(), String> {
         let ShareGroup { id, staged, storage: _, target: _, assigning: _, changed_at: _, is_dead: _ } = self;
         crate::reload::same("a share group", id, staged.head(), loaded.committed())

@@ -24,7 +24,7 @@ const ORIGINAL_COUNT_TAG: u32 = 10_000;
 /// Kafka's `MemberState.STABLE`: a member of a share group never waits for a revocation.
 const STABLE: i8 = 0;
 
-/// What a member has said about itself.
+/// A member's identity and subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberMetadata {
     pub rack_id: Option<Arc<str>>,

@@ -30,7 +30,7 @@ pub(super) enum Command {
     DeleteGroup,
 }
 
-/// Who waits for an operation.
+/// The client that waits for an operation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Client {
     pub slot: Slot,
@@ -49,7 +49,7 @@ impl Client {
     }
 }
 
-/// What an operation does.
+/// The changes that an operation makes.
 #[derive(Debug, Default)]
 struct Plan {
     intent: StoredPartitions,

@@ -19,9 +19,9 @@ fn topic_bytes(name: &str) -> usize {
 /// Kafka's `ShareGroupStatePartitionMetadataValue`. A partition is listed before its state is created, and until that is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredPartitions {
-    /// Of all topics below.
+    /// The name of each topic in the lists below.
     pub names: BTreeMap<TopicId, Arc<str>>,
-    /// Their state may be missing, so they are not assigned.
+    /// Partitions whose state may be missing. They are not assigned.
     pub initializing: Assignment,
     pub initialized: Assignment,
     /// Topics that may have a state left. They are in neither of the other lists.

@@ -47,7 +47,7 @@ enum Step {
     Compact {
         batch: usize,
     },
-    /// The next leader lacks so many batches.
+    /// The next leader lacks the last `lost` batches.
     Failover {
         lost: usize,
     },

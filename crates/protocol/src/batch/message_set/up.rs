@@ -112,7 +112,7 @@ impl Iterator for Outer {
 
 /// The first fields of a message.
 struct Prefix {
-    /// Of the whole message, in bytes.
+    /// The length of the whole message, in bytes.
     len: usize,
     crc: u32,
     format: Format,
@@ -183,7 +183,7 @@ fn open_wrapper(message: &[u8], codec: Compression, compressed: Bytes) -> Result
 /// Writes the records of a batch.
 struct BatchWriter {
     codec: Compression,
-    /// Its buffer begins with space for the header.
+    /// The encoder's buffer begins with space for the header.
     encoder: Encoder,
     /// Bytes that the encoder has not received yet.
     chunk: BytesMut,

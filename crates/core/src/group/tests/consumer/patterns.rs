@@ -37,7 +37,7 @@ fn join(world: &mut World, member: &str, pattern: &str) {
     send(world, ConsumerHeartbeat { pattern: Some(pattern.into()), ..heartbeat(member, 0) });
 }
 
-/// Runs so many jobs, and commits all changes. Returns the answers.
+/// Runs up to `jobs` jobs, and commits all changes. Returns the answers.
 fn run(world: &mut World, jobs: usize) -> Vec<HeartbeatAnswer> {
     let mut actions = Vec::new();
     for _ in 0..jobs {
