@@ -48,7 +48,7 @@ struct Grant {
 /// The permissions on which a pending reply rests.
 pub(super) struct Grants {
     access: Access,
-    /// Those at the request's arrival.
+    /// The rules that applied when the request arrived.
     rules: Option<Rules>,
     all: Vec<Grant>,
 }
@@ -56,9 +56,11 @@ pub(super) struct Grants {
 impl Grants {
     /// Whether the ACLs still permit all that they have permitted for the request.
     pub async fn hold(&self) -> bool {
-        let Some(restricted) = self.access.0.as_ref().filter(|_| self.access.rules() != self.rules) else {
+        let Some(restricted) = &self.access.0 else { return true };
+        if self.access.rules() == self.rules {
             return true;
-        };
+        }
+
         let image = restricted.authorizer.controller.image();
         let mut yielder = Yielder::default();
         for Grant { need, name } in &self.all {
@@ -106,7 +108,7 @@ impl<'a> Need<'a> {
         Need { alternative, ..self }
     }
 
-    /// For changes with which a client could keep its access after audit mode.
+    /// Enforces this need in audit mode too. This is for changes with which a client could keep its access after that mode.
     pub fn strict(self) -> Need<'a> {
         Need { is_strict: true, ..self }
     }
@@ -190,7 +192,7 @@ impl Access {
         self.require(Need::new(operation, resource)).await
     }
 
-    /// As [`check`](Self::check).
+    /// Authorizes a [`Need`], in the same way as [`check`](Self::check).
     pub(super) async fn require(&self, need: Need<'_>) -> Result<(), ErrorCode> {
         let Some(restricted) = &self.0 else { return Ok(()) };
         if !restricted.is_granted(need) {
@@ -272,7 +274,8 @@ impl Access {
 }
 
 impl Restricted {
-    fn note_grant(&self, Need { operation, resource, alternative, is_strict }: Need<'_>) {
+    fn note_grant(&self, need: Need<'_>) {
+        let Need { operation, resource, alternative, is_strict } = need;
         if let Some(grants) = &self.grants {
             let need = Need {
                 operation,

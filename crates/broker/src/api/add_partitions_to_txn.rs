@@ -71,7 +71,7 @@ pub(super) async fn handle(
     }
 
     let denied =
-        call.access.denied(&topics, |it| Need::new(Operation::Write, Resource::topic(&it.name))).await;
+        call.access.denied(&topics, |topic| Need::new(Operation::Write, Resource::topic(&topic.name))).await;
     // As in Kafka, no client may add an internal topic. AddOffsetsToTxn adds a group's partition.
     let is_denied = |name: &str| denied.contains(name) || is_internal(name);
     let partitions = match existing(&transactions.controller.image(), &topics, is_denied) {
@@ -135,11 +135,17 @@ fn existing(
         let name = shared_str(&topic.name);
         for index in topic.partitions.iter().copied().map(PartitionIndex) {
             if is_denied(&name) || !exists(&name, index) || is_mirrored(&name) {
-                return Err(results(topics, |name, index| match exists(name, index) {
-                    _ if is_denied(name) => ErrorCode::TopicAuthorizationFailed.code(),
-                    true if is_mirrored(name) => ErrorCode::PolicyViolation.code(),
-                    true => ErrorCode::OperationNotAttempted.code(),
-                    false => ErrorCode::UnknownTopicOrPartition.code(),
+                return Err(results(topics, |name, index| {
+                    let error = if is_denied(name) {
+                        ErrorCode::TopicAuthorizationFailed
+                    } else if !exists(name, index) {
+                        ErrorCode::UnknownTopicOrPartition
+                    } else if is_mirrored(name) {
+                        ErrorCode::PolicyViolation
+                    } else {
+                        ErrorCode::OperationNotAttempted
+                    };
+                    error.code()
                 }));
             }
             partitions.insert((name.clone(), index));

@@ -83,7 +83,7 @@ async fn alter(
     Ok(ItemResults::from(controller.request(Request::AlterQuotas { changes, validate_only }, deadline).await))
 }
 
-/// For the audit log.
+/// Describes a change for the audit log.
 fn described(change: &QuotaChange) -> String {
     let edits = change.edits.iter().map(|(kind, rate)| match rate {
         Some(rate) => format!("{}={rate:?}", kind.key()),

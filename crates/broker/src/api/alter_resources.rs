@@ -102,15 +102,18 @@ pub(super) async fn alter_resources(
             return Ok(());
         }
         let result: Result<(), Failure> = end_next(&mut changes, results.next());
-        if let Some(what) = mode_change.filter(|_| !validate_only) {
-            call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
+        if !validate_only {
+            if let Some(what) = mode_change {
+                call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
+            }
         }
-        result.map_err(|failure| of_resource(kind, failure))
+        result.map_err(|failure| failure_for_resource(kind, failure))
     };
     checked.into_iter().map(|checked| checked.and_then(&mut result)).collect()
 }
 
-fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Change {
+fn change(call: &Call, resource: &ResourceEdits) -> Change {
+    let ResourceEdits { target, wanted } = resource;
     let target = match target {
         ConfigTarget::Topic(name) => format!("topic {}", word(name)),
         ConfigTarget::Group(name) => format!("group {}", word(name)),
@@ -132,11 +135,8 @@ fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Chan
                     ConfigOp::Append => "append",
                     ConfigOp::Subtract => "subtract",
                 };
-                change.add_setting(
-                    verb,
-                    &edit.name,
-                    edit.value.as_deref().filter(|_| edit.op != ConfigOp::Delete),
-                );
+                let value = if edit.op == ConfigOp::Delete { None } else { edit.value.as_deref() };
+                change.add_setting(verb, &edit.name, value);
             }
         }
     }
@@ -144,7 +144,7 @@ fn change(call: &Call, ResourceEdits { target, wanted }: &ResourceEdits) -> Chan
 }
 
 /// Kafka answers an invalid setting of a broker with another code than one of a topic (KAFKA-13609).
-fn of_resource(kind: i8, failure: Failure) -> Failure {
+fn failure_for_resource(kind: i8, failure: Failure) -> Failure {
     match (kind, failure.code) {
         (BROKER, ErrorCode::InvalidConfig) => Failure { code: ErrorCode::InvalidRequest, ..failure },
         _ => failure,
@@ -186,7 +186,7 @@ impl Resource {
         };
         if self.kind != TOPIC
             || !enables
-            || controller.image().topic_by_name(&self.name).is_some_and(|it| it.is_tiered())
+            || controller.image().topic_by_name(&self.name).is_some_and(|topic| topic.is_tiered())
         {
             return Ok(());
         }
@@ -200,10 +200,17 @@ impl Resource {
 
     /// What the changes do to the mode of the authorizers, in words for the audit log.
     fn mode_change(&self) -> Option<String> {
-        let value = match self.changes.as_ref().ok().filter(|_| self.kind == BROKER)? {
+        if self.kind != BROKER {
+            return None;
+        }
+        let value = match self.changes.as_ref().ok()? {
             Wanted::Edited(edits) => {
                 let edit = edits.iter().find(|edit| edit.name == MODE_SETTING)?;
-                edit.value.as_ref().filter(|_| edit.op != ConfigOp::Delete)
+                if edit.op == ConfigOp::Delete {
+                    None
+                } else {
+                    edit.value.as_ref()
+                }
             }
             Wanted::Exactly(all) => all.iter().find(|(name, _)| name == MODE_SETTING)?.1.as_ref(),
         };

@@ -120,7 +120,8 @@ fn derive(upsertion: &ScramCredentialUpsertion) -> Result<Edit, CredentialError>
     Ok((mechanism, Some(credential)))
 }
 
-fn describe(user: &str, (mechanism, credential): &Edit) -> String {
+fn describe(user: &str, edit: &Edit) -> String {
+    let (mechanism, credential) = edit;
     let verb = if credential.is_some() { "set" } else { "deleted" };
     format!("{verb} the {} credential of user {user}", mechanism.name())
 }

@@ -22,7 +22,7 @@ const TEXT_BYTES_MAX: usize = 4096;
 /// The characters of one name or value, so that a long one does not displace the others.
 const WORD_CHARS_MAX: usize = 255;
 
-/// See the module.
+/// An administrative change in progress. It writes one line to the audit log when it ends or is dropped.
 #[must_use = "a change that is dropped is logged with an unknown outcome"]
 pub(super) struct Change {
     client: Arc<Client>,
@@ -134,7 +134,7 @@ pub(super) fn end_next<T>(
     }
 }
 
-/// As much of a client's name or value as a line shows.
+/// Truncates a client's name or value to the length that a log line shows.
 pub(super) fn word(text: &str) -> &str {
     text.char_indices().nth(WORD_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
 }
@@ -155,7 +155,10 @@ impl Write for Text {
     fn write_str(&mut self, part: &str) -> fmt::Result {
         let end = part.floor_char_boundary(TEXT_BYTES_MAX - self.0.len());
         self.0.push_str(&part[..end]);
-        (end == part.len()).then_some(()).ok_or(fmt::Error)
+        if end < part.len() {
+            return Err(fmt::Error);
+        }
+        Ok(())
     }
 }
 

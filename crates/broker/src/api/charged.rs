@@ -31,7 +31,8 @@ pub(super) async fn handle(
     }
 }
 
-fn finish(account: &Account, Responder { key, version, .. }: Responder, response: Response) -> Response {
+fn finish(account: &Account, responder: Responder, response: Response) -> Response {
+    let Responder { key, version, .. } = responder;
     if matches!(key, ApiKey::Fetch | ApiKey::ShareFetch) {
         account.charge_bytes(QuotaKind::Fetch, response.size());
     }

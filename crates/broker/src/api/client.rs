@@ -31,7 +31,7 @@ pub(crate) struct Client {
     pub fetch_sessions: Mutex<VecDeque<i32>>,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
-    /// Of its session of SASL.
+    /// When the client's SASL session ends.
     session_end: Mutex<Option<Instant>>,
     pub audit: Arc<Audit>,
     /// The group and the time of its last commit without a membership.

@@ -66,7 +66,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// As in Kafka, the client must be allowed to describe each assigned topic.
+/// Describes one group. As in Kafka, the client must be allowed to describe each assigned topic.
 async fn describe(
     group: &DescribedConsumerGroup,
     image: &Image,
@@ -80,7 +80,11 @@ async fn describe(
         yielder.tick().await;
         for id in member.assigned.keys().chain(member.target.keys()) {
             yielder.tick().await;
-            let Some(topic) = image.topic(*id).filter(|_| checked.insert(*id)) else { continue };
+            let Some(topic) = image.topic(*id) else { continue };
+            let is_new = checked.insert(*id);
+            if !is_new {
+                continue;
+            }
             if access.check(Operation::Describe, Resource::topic(&topic.name)).await.is_err() {
                 let message =
                     "The group has described topic(s) that the client is not authorized to describe.";

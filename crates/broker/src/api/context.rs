@@ -28,7 +28,7 @@ pub(crate) struct Context {
     pub cluster_id: String,
     /// The settings that this broker was started with.
     pub config: Config,
-    /// Those settings with the dynamic changes of the metadata image on top.
+    /// The startup settings with the dynamic changes of the metadata image on top.
     pub effective_config: Arc<EffectiveConfig>,
 
     /// Publishes the metadata image, and takes requests to change it.

@@ -31,7 +31,7 @@ pub(super) async fn handle(
     let duplicates = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let denied = call
         .access
-        .denied(&request.topics, |it| Need::new(Operation::Alter, Resource::topic(&it.name)))
+        .denied(&request.topics, |topic| Need::new(Operation::Alter, Resource::topic(&topic.name)))
         .await;
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut yielder = Yielder::default();
@@ -42,11 +42,12 @@ pub(super) async fn handle(
         }
     }
 
-    let change = |PartitionsToCreate { name, total, .. }: &PartitionsToCreate| {
+    let change = |topic: &PartitionsToCreate| {
+        let PartitionsToCreate { name, total, .. } = topic;
         Change::new(&call.client, format_args!("grow topic {} to {total} partitions", word(name)))
     };
-    let mut changes =
-        topics.iter().filter(|_| !request.validate_only).map(change).collect::<Vec<_>>().into_iter();
+    let changes: Vec<_> = if request.validate_only { vec![] } else { topics.iter().map(change).collect() };
+    let mut changes = changes.into_iter();
     let mut item_results = if topics.is_empty() {
         ItemResults::Each(vec![].into_iter())
     } else {
@@ -56,13 +57,15 @@ pub(super) async fn handle(
     let results: Vec<Result<(), Failure>> = request
         .topics
         .iter()
-        .map(|topic| match duplicates.contains(topic.name.as_str()) {
-            true => {
+        .map(|topic| {
+            if duplicates.contains(topic.name.as_str()) {
                 let message = "Duplicate topic in request.".to_owned();
                 Err(Failure { code: ErrorCode::InvalidRequest, message })
+            } else if denied.contains(&topic.name) {
+                Err(failure(ErrorCode::TopicAuthorizationFailed))
+            } else {
+                end_next(&mut changes, item_results.next())
             }
-            false if denied.contains(&topic.name) => Err(failure(ErrorCode::TopicAuthorizationFailed)),
-            false => end_next(&mut changes, item_results.next()),
         })
         .collect();
     warn_if_limited(&results);

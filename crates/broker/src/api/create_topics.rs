@@ -50,7 +50,10 @@ pub(super) async fn handle(
         store_failure = tier::probe_store(controller, deadline).await.err();
     }
 
-    let lacks_store = |topic: &CreatableTopic| store_failure.clone().filter(|_| needs_store(topic));
+    let lacks_store = |topic: &CreatableTopic| match &store_failure {
+        Some(failure) if needs_store(topic) => Some(failure.clone()),
+        _ => None,
+    };
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut changes = vec![];
     let mut yielder = Yielder::default();
@@ -73,18 +76,20 @@ pub(super) async fn handle(
     let mut results: Vec<Result<CreatedTopic, Failure>> = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let name = topic.name.as_str();
-        results.push(match duplicates.contains(name) {
-            true => {
-                let message =
-                    format!("Create topics request from client contains multiple entries for {name}");
-                Err(Failure { code: ErrorCode::InvalidRequest, message })
-            }
-            false if denied.contains(name) => Err(Failure {
+        let result = if duplicates.contains(name) {
+            let message = format!("Create topics request from client contains multiple entries for {name}");
+            Err(Failure { code: ErrorCode::InvalidRequest, message })
+        } else if denied.contains(name) {
+            Err(Failure {
                 code: ErrorCode::TopicAuthorizationFailed,
                 message: "Authorization failed.".to_owned(),
-            }),
-            false => end_next(&mut changes, lacks_store(topic).map_or_else(|| item_results.next(), Err)),
-        });
+            })
+        } else if let Some(failure) = lacks_store(topic) {
+            end_next(&mut changes, Err(failure))
+        } else {
+            end_next(&mut changes, item_results.next())
+        };
+        results.push(result);
     }
     if !request.validate_only {
         let partitions = results.iter().flatten().map(|topic| topic.partitions).sum();

@@ -66,7 +66,9 @@ async fn delete(
             call.audit_change(&authorizer.audit, failure.as_ref(), &format!("deleted the ACL {acl}"));
             deleted.insert(acl);
         }
-        failure.map_or(Ok(()), Err)?;
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
     }
     let only_deleted = |acls: Vec<Arc<Acl>>| acls.into_iter().filter(|acl| deleted.contains(acl)).collect();
     Ok(selected.into_iter().map(|selected| result(selected.map(only_deleted))).collect())

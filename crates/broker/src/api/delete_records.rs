@@ -21,7 +21,7 @@ pub(super) async fn handle(call: Call, request: DeleteRecordsRequest, replicas: 
     let deadline = call.deadline_of_replicas(request.timeout_ms);
     let denied = call
         .access
-        .denied(&request.topics, |it| Need::new(Operation::Delete, Resource::topic(&it.name)))
+        .denied(&request.topics, |topic| Need::new(Operation::Delete, Resource::topic(&topic.name)))
         .await;
     let new_leaders_until = deadline.min(clock::now() + NEW_LEADERS_TIMEOUT);
     let lookup = PartitionLookup::new(replicas);

@@ -65,7 +65,7 @@ pub(super) async fn handle(
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
         responses.push(match topic {
-            None => unknown((name, id)),
+            None => unknown(name, id),
             Some(topic) => {
                 let is_named = name.is_some();
                 let name = TopicName(str_bytes(&topic.name));
@@ -128,7 +128,7 @@ fn need(operation: Operation, topic: &str) -> Need<'_> {
     Need::new(operation, Resource::topic(topic)).or(Alternative::OnCluster(Operation::Delete))
 }
 
-fn unknown((name, id): TopicKey) -> DeletableTopicResult {
+fn unknown(name: Option<TopicName>, id: TopicId) -> DeletableTopicResult {
     let (error, message) = match &name {
         Some(_) => (ErrorCode::UnknownTopicOrPartition, "This server does not host this topic-partition."),
         None => (ErrorCode::UnknownTopicId, "This server does not host this topic ID."),

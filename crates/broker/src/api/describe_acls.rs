@@ -13,7 +13,7 @@ use norn_protocol::ErrorCode;
 use super::{acl_fields::FilterFields, strings::str_bytes, Call};
 use crate::{security::authorizer::Authorizer, server::Reply};
 
-/// So many ACLs take well below a millisecond.
+/// The number of ACLs that are handled in one step, which takes well below a millisecond.
 const ACLS_AT_ONCE: usize = 1000;
 
 pub(super) async fn handle(call: Call, request: DescribeAclsRequest, authorizer: &Authorizer) -> Reply {

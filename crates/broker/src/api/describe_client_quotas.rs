@@ -13,7 +13,7 @@ use norn_env::task;
 use super::{strings::str_bytes, Call};
 use crate::{controller::Controller, server::Reply};
 
-/// So many entities take well below a millisecond.
+/// The number of entities that are handled in one step, which takes well below a millisecond.
 const ENTITIES_AT_ONCE: usize = 256;
 
 pub(super) async fn handle(

@@ -74,12 +74,16 @@ pub(super) async fn handle(
                         }
                     };
                     let requested = settings.into_iter().filter(is_requested);
-                    let configs = requested.map(|setting| config_result(setting, &request, call.version));
-                    let loggers = loggers.iter().filter(|_| resource.resource_type == BROKER_LOGGER);
-                    let levels = loggers
-                        .flat_map(Loggers::describe)
-                        .filter(|(name, _)| keys.is_empty() || keys.contains(name.as_str()));
-                    result().with_configs(configs.chain(levels.map(logger_result)).collect())
+                    let mut configs: Vec<_> =
+                        requested.map(|setting| config_result(setting, &request, call.version)).collect();
+                    if resource.resource_type == BROKER_LOGGER {
+                        let levels = loggers
+                            .iter()
+                            .flat_map(Loggers::describe)
+                            .filter(|(name, _)| keys.is_empty() || keys.contains(name.as_str()));
+                        configs.extend(levels.map(|(name, level)| logger_result(&name, level)));
+                    }
+                    result().with_configs(configs)
                 }
                 Err((error, message)) => {
                     result().with_error_code(error.code()).with_error_message(Some(str_bytes(&message)))
@@ -123,7 +127,7 @@ fn settings_of(
         BROKER if name.is_empty() || name.parse() == Ok(node.0) => {
             let cluster = image.cluster_configs().clone();
             // An empty name requests the settings for all brokers, even if this broker overrides them.
-            let own = image.broker_configs(node).filter(|_| !name.is_empty());
+            let own = if name.is_empty() { None } else { image.broker_configs(node) };
             let broker = own.cloned().unwrap_or_default();
             let mut settings = describe(config, &Overrides { cluster, broker }, config.threads().workers);
             if name.is_empty() {
@@ -140,7 +144,9 @@ fn settings_of(
             Err((ErrorCode::InvalidRequest, message))
         }
         // The caller adds the loggers, which have no definitions.
-        BROKER_LOGGER => check_broker(name, node).map(|()| vec![]).map_err(|it| (it.code, it.message)),
+        BROKER_LOGGER => {
+            check_broker(name, node).map(|()| vec![]).map_err(|failure| (failure.code, failure.message))
+        }
         // Norn has no settings of these, so that there are none to list.
         CLIENT_METRICS => Ok(vec![]),
         other => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {other}"))),
@@ -167,9 +173,9 @@ fn inheriting(table: &ConfigTable, layers: &ConfigLayers<'_>, own: ConfigSource)
     described.collect()
 }
 
-fn logger_result((name, level): (String, &str)) -> DescribeConfigsResourceResult {
+fn logger_result(name: &str, level: &str) -> DescribeConfigsResourceResult {
     DescribeConfigsResourceResult::default()
-        .with_name(str_bytes(&name))
+        .with_name(str_bytes(name))
         .with_value(Some(str_bytes(level)))
         .with_config_source(LOGGER_SOURCE)
         .with_documentation(None)
@@ -180,14 +186,17 @@ fn config_result(
     request: &DescribeConfigsRequest,
     version: i16,
 ) -> DescribeConfigsResourceResult {
-    let value = setting.value.filter(|_| !setting.sensitive);
-    let synonyms = setting.synonyms.iter().filter(|_| request.include_synonyms).map(|set| {
+    let value = if setting.sensitive { None } else { setting.value };
+    let synonyms = if request.include_synonyms { &setting.synonyms[..] } else { &[] };
+    let synonyms = synonyms.iter().map(|set| {
+        let value = if setting.sensitive { None } else { Some(str_bytes(&set.value)) };
         DescribeConfigsSynonym::default()
             .with_name(str_bytes(set.name))
-            .with_value(Some(str_bytes(&set.value)).filter(|_| !setting.sensitive))
+            .with_value(value)
             .with_source(set.source.code())
     });
-    let documentation = (version >= 3 && request.include_documentation).then(|| str_bytes(setting.doc));
+    let has_documentation = version >= 3 && request.include_documentation;
+    let documentation = has_documentation.then(|| str_bytes(setting.doc));
     DescribeConfigsResourceResult::default()
         .with_name(str_bytes(setting.name))
         .with_value(value.as_deref().map(str_bytes))

@@ -54,9 +54,8 @@ pub(super) async fn handle(
                 }
             };
             let refusal = || {
-                response()
-                    .with_error_code(RESPONSE_FULL.code())
-                    .with_error_message(response_full_message().filter(|_| has_messages))
+                let message = if has_messages { response_full_message() } else { None };
+                response().with_error_code(RESPONSE_FULL.code()).with_error_message(message)
             };
             groups.add(described, refusal).await;
         }

@@ -24,8 +24,10 @@ use crate::{partition::Partition, server::Reply};
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;
 
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
-    let denied =
-        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
+    let denied = call
+        .access
+        .denied(&request.topics, |topic| Need::new(Operation::Read, Resource::topic(&topic.name)))
+        .await;
     let responder = call.responder();
     let replicas = replicas.clone();
     Reply::Pending(Box::pin(async move {

@@ -111,8 +111,10 @@ async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image) -> Vec<To
     for AskedTopic { topic_name, partitions: indexes, .. } in asked {
         yielder.tick().await;
         let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
-        let topic_id =
-            allowed.ok().and_then(|()| image.topic_by_name(&topic_name)).map_or(TopicId::NONE, |it| it.id);
+        let topic_id = allowed
+            .ok()
+            .and_then(|()| image.topic_by_name(&topic_name))
+            .map_or(TopicId::NONE, |topic| topic.id);
         let (code, message) = allowed.err().map_or((0, None), |code| error_fields(denial(code)));
         let mut partitions = Vec::with_capacity(indexes.len());
         for index in indexes {

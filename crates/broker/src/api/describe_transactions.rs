@@ -70,7 +70,8 @@ async fn find(
     let coordinator = transactions.coordinators.of(&id)?;
     let response =
         coordinator.query(deadline, move |state: &TxnMachine| state.core.describe(&id).cloned()).await?;
-    await_response(response, deadline).await??.ok_or(ErrorCode::TransactionalIdNotFound)
+    let found = await_response(response, deadline).await?;
+    found?.ok_or(ErrorCode::TransactionalIdNotFound)
 }
 
 fn described(access: &Access, txn: &Transaction) -> TransactionState {

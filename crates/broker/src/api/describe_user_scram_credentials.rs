@@ -22,9 +22,9 @@ pub(super) async fn handle(
         yielder.tick().await;
         let result = DescribeUserScramCredentialsResult::default().with_user(str_bytes(user));
         results.push(match described {
-            Ok(credentials) => result
-                .with_error_message(None)
-                .with_credential_infos(credentials.into_iter().map(info).collect()),
+            Ok(credentials) => result.with_error_message(None).with_credential_infos(
+                credentials.into_iter().map(|(mechanism, iterations)| info(mechanism, iterations)).collect(),
+            ),
             Err(error) => result
                 .with_error_code(error.code().code())
                 .with_error_message(Some(str_bytes(&error.to_string()))),
@@ -34,6 +34,6 @@ pub(super) async fn handle(
     call.ready(&response.with_results(results))
 }
 
-fn info((mechanism, iterations): (ScramMechanism, u32)) -> CredentialInfo {
+fn info(mechanism: ScramMechanism, iterations: u32) -> CredentialInfo {
     CredentialInfo::default().with_mechanism(mechanism.code()).with_iterations(iterations as i32)
 }

@@ -19,7 +19,10 @@ pub(super) async fn handle(call: Call, request: EndTxnRequest, transactions: &Tx
     let producer = producer(request.producer_id, request.producer_epoch);
     let end = Request::End { producer, is_commit: request.committed, is_version_2 };
     ask_coordinator(&call, transactions, &request.transactional_id, end, move |outcome| {
-        let Producer { id, epoch } = outcome.ok().filter(|_| is_version_2).unwrap_or(NO_PRODUCER);
+        let Producer { id, epoch } = match outcome {
+            Ok(next) if is_version_2 => next,
+            _ => NO_PRODUCER,
+        };
         let response =
             EndTxnResponse::default().with_error_code(code_of(&outcome, responder.version >= FENCED_SINCE));
         responder.respond(&response.with_producer_id(ProducerId(id.0)).with_producer_epoch(epoch.0))

@@ -15,17 +15,17 @@ use norn_protocol::{
 
 use crate::server::Reply;
 
-/// So many elements take a handler about a millisecond.
+/// The number of elements that take a handler about a millisecond.
 const ELEMENTS_AT_ONCE: usize = 4096;
 
-/// The same for Produce and Fetch. They are frequent also with thousands of partitions, and their handlers yield often.
+/// The higher threshold for Produce and Fetch. They are frequent also with thousands of partitions, and their handlers yield often.
 const PARTITIONS_AT_ONCE: usize = 32_768;
 
 /// Measuring a body of this length may take a millisecond.
 const BYTES_AT_ONCE: usize = 128 << 10;
 
-/// So many steps of a handler share one change of threads. Most steps end in a yield, which no task needs while another thread serves
-/// them. On a busy machine, each change may start a thread.
+/// The number of a handler's steps that share one change of threads. Most steps end in a yield, which no task needs while another
+/// thread serves them. On a busy machine, each change may start a thread.
 const STEPS_AT_ONCE: usize = 32;
 
 /// Checks that a request's cost is in proportion to its length. Returns whether it is large, or the reason to close its connection.

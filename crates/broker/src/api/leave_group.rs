@@ -46,9 +46,9 @@ pub(super) async fn handle(call: Call, request: LeaveGroupRequest, coordinators:
                 Err(error) => Err(error),
             };
             match (change, &result) {
-                (Some(change), Ok(left)) => change.end_parts(
-                    left.iter().map(|it| (word(it.instance_id.as_ref().unwrap_or(&it.member_id)), it.error)),
-                ),
+                (Some(change), Ok(left)) => change.end_parts(left.iter().map(|member| {
+                    (word(member.instance_id.as_ref().unwrap_or(&member.member_id)), member.error)
+                })),
                 (Some(change), Err(error)) => change.end(Some(*error)),
                 (None, _) => {}
             }

@@ -97,7 +97,9 @@ async fn list(
     loop {
         let states = states.clone();
         let read = move |state: &Coordinator| state.list_groups(&states, after.as_ref(), PAGE_GROUPS_MAX);
-        let (listed, last) = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        let response = coordinator.query(deadline, read).await?;
+        let page = await_response(response, deadline).await?;
+        let (listed, last) = page?;
         groups.extend(listed);
         match last {
             Some(last) => after = Some(last),

@@ -63,7 +63,7 @@ pub(super) async fn handle(
 ) -> Reply {
     let denied = call
         .access
-        .denied(&request.topics, |it| Need::new(Operation::Describe, Resource::topic(&it.name)))
+        .denied(&request.topics, |topic| Need::new(Operation::Describe, Resource::topic(&topic.name)))
         .await;
     let responder = call.responder();
     let replicas = replicas.clone();
@@ -127,14 +127,16 @@ impl Lookup {
                 // A search reads records. Kafka refuses every partition that a request repeats.
                 let is_search = requested.timestamp >= 0 || requested.timestamp == MAX_TIMESTAMP;
                 let index = requested.partition_index;
-                partitions.push(match is_search && !searched.insert((topic.name.clone(), index)) {
-                    true => response(index, Err(ErrorCode::InvalidRequest), version),
-                    false if is_search && self.has_remote(topic.name.as_str(), index) => {
-                        in_store.push((topics.len(), partitions.len(), topic.name.clone(), requested));
-                        ListOffsetsPartitionResponse::default()
-                    }
-                    false => self.partition_response(topic.name.as_str(), &requested, version).await,
-                });
+                let is_repeated_search = is_search && !searched.insert((topic.name.clone(), index));
+                let partition = if is_repeated_search {
+                    response(index, Err(ErrorCode::InvalidRequest), version)
+                } else if is_search && self.has_remote(topic.name.as_str(), index) {
+                    in_store.push((topics.len(), partitions.len(), topic.name.clone(), requested));
+                    ListOffsetsPartitionResponse::default()
+                } else {
+                    self.partition_response(topic.name.as_str(), &requested, version).await
+                };
+                partitions.push(partition);
             }
             topics
                 .push(ListOffsetsTopicResponse::default().with_name(topic.name).with_partitions(partitions));
@@ -198,9 +200,10 @@ impl Lookup {
                 Some(tier) => bound(tier.end.0 - 1, tier.end_epoch.0),
                 None => Ok(Found::NONE),
             },
-            EARLIEST_PENDING_UPLOAD => {
-                view.tier.map_or(Ok(Found::NONE), |tier| local(tier.end.max(view.log_start)))
-            }
+            EARLIEST_PENDING_UPLOAD => match view.tier {
+                Some(tier) => local(tier.end.max(view.log_start)),
+                None => Ok(Found::NONE),
+            },
             MAX_TIMESTAMP => {
                 let mut found =
                     self.search(partition, view.visible_log().max_timestamp(&self.decoding)).await?;
@@ -246,7 +249,7 @@ impl Lookup {
         }
     }
 
-    /// The same, once it cannot lie before an earlier answer of any leader.
+    /// The latest offset for this client, once it cannot lie before an earlier answer of any leader.
     fn latest(&self, view: &View) -> Result<Offset, ErrorCode> {
         self.check_stable(view)?;
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };

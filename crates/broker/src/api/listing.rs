@@ -15,7 +15,7 @@ use crate::{
 /// The error of an entry that the response has no space for.
 pub(super) const RESPONSE_FULL: ErrorCode = ErrorCode::PolicyViolation;
 
-/// Its message, for responses that have one.
+/// The message of [`RESPONSE_FULL`], for responses that have one.
 pub(super) fn response_full_message() -> Option<StrBytes> {
     Some(StrBytes::from_static_str("The response is full: request fewer at once."))
 }

@@ -140,7 +140,8 @@ fn inherited(levels: &Levels, target: &str) -> Level {
 }
 
 /// The level that an edit sets; `None` for a deletion.
-fn level_of(ConfigEdit { name, op, value }: &ConfigEdit) -> Result<Option<Level>, Failure> {
+fn level_of(edit: &ConfigEdit) -> Result<Option<Level>, Failure> {
+    let ConfigEdit { name, op, value } = edit;
     let invalid =
         |message: &str| Err(Failure { code: ErrorCode::InvalidRequest, message: message.to_owned() });
     match op {

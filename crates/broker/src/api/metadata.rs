@@ -69,10 +69,10 @@ pub(super) async fn handle(
     let image = board.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let with_operations = |topic: MetadataResponseTopic| {
-        let Some(name) = topic.name.as_ref().filter(|_| topic.error_code != ErrorCode::UnknownTopicId.code())
-        else {
+        if topic.error_code == ErrorCode::UnknownTopicId.code() {
             return topic;
-        };
+        }
+        let Some(name) = &topic.name else { return topic };
         let operations =
             call.access.operations(request.include_topic_authorized_operations, Resource::topic(name));
         topic.with_topic_authorized_operations(operations)

@@ -162,7 +162,7 @@ macro_rules! handlers {
         /// The APIs that have a handler, sorted by key.
         pub(crate) const HANDLED: &[ApiKey] = &[$(ApiKey::$key),*];
 
-        /// The same, each with its name for metrics.
+        /// The APIs that have a handler, each with its name for metrics.
         pub(crate) const API_NAMES: &[(ApiKey, &str)] = &[$((ApiKey::$key, stringify!($key))),*];
 
         async fn handle(call: Call, ctx: &Context) -> Reply {

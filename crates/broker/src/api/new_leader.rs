@@ -14,7 +14,8 @@ use crate::controller::Controller;
 pub(super) fn new_leader(
     replicas: &Replicas,
     error: ErrorCode,
-    (name, id): (Option<&str>, TopicId),
+    name: Option<&str>,
+    id: TopicId,
     index: PartitionIndex,
 ) -> Option<(NodeId, LeaderEpoch)> {
     if !matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch) {

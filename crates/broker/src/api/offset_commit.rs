@@ -75,8 +75,10 @@ pub(super) async fn handle(
         if let Some(change) = change {
             results.audit(change);
         }
-        if let Some(client) = outsider.filter(|_| results.has_success()) {
-            client.note_commit(group_id);
+        if let Some(client) = outsider {
+            if results.has_success() {
+                client.note_commit(group_id);
+            }
         }
         encode(responder, &request, &image, results).await
     }))
@@ -104,7 +106,8 @@ async fn resolve_names(
 /// The topic must still have the requested id, since it may have been replaced while the ACLs were checked.
 fn find<'a>(requested: &OffsetCommitRequestTopic, image: &'a Image) -> Option<&'a Topic> {
     let topic: &Topic = image.topic_by_name(requested.name.as_str())?;
-    (requested.topic_id.is_nil() || requested.topic_id == topic.id.0).then_some(topic)
+    let id_matches = requested.topic_id.is_nil() || requested.topic_id == topic.id.0;
+    id_matches.then_some(topic)
 }
 
 /// Waits for the coordinator's responses to all chunks.

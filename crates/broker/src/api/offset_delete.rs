@@ -37,8 +37,10 @@ pub(super) async fn handle(
 
     let responder = call.responder();
     let deadline = call.received + group::COORDINATOR_TIMEOUT;
-    let denied =
-        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
+    let denied = call
+        .access
+        .denied(&request.topics, |topic| Need::new(Operation::Read, Resource::topic(&topic.name)))
+        .await;
     let image = controller.image();
     let group_id = strings::shared_str(&request.group_id.0);
     let event = |topics| {

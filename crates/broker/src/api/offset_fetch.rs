@@ -292,8 +292,8 @@ impl GroupQuery {
                         continue;
                     }
                 } else if let Err(error) = access.check(Operation::Describe, resource).await {
-                    for it in &mut topic.partitions {
-                        *it = no_offset(it.partition, Some(error));
+                    for fetched in &mut topic.partitions {
+                        *fetched = no_offset(fetched.partition, Some(error));
                     }
                 }
                 match topics.last_mut() {
@@ -374,7 +374,8 @@ async fn group_topics(fetched: Vec<FetchedTopic>, image: Option<&Image>) -> Vec<
         }
 
         let name = TopicName(str_bytes(&topic.topic));
-        let id = image.and_then(|image| image.topic_by_name(&topic.topic)).map_or(TopicId::NONE, |it| it.id);
+        let id =
+            image.and_then(|image| image.topic_by_name(&topic.topic)).map_or(TopicId::NONE, |known| known.id);
         topics.push(
             OffsetFetchResponseTopics::default()
                 .with_name(name)

@@ -26,8 +26,8 @@ use crate::server::Reply;
 const MANIFESTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn handle(call: Call, request: OffsetForLeaderEpochRequest, replicas: &Replicas) -> Reply {
-    let denied = call.access.denied(&request.topics, |it| {
-        Need::new(Operation::Describe, Resource::topic(&it.topic))
+    let denied = call.access.denied(&request.topics, |requested| {
+        Need::new(Operation::Describe, Resource::topic(&requested.topic))
             .or(Alternative::OnCluster(Operation::ClusterAction))
     });
     let denied = denied.await;

@@ -32,7 +32,10 @@ impl PartitionLookup {
 
     /// The records of a partition that only the object store has, if there are any.
     pub fn remote<'a>(&'a self, partition: &'a Partition, view: &'a View) -> Option<RemoteLog<'a>> {
-        let cache = self.cache.as_deref().filter(|_| is_remote(view, view.log_start))?;
+        let cache = self.cache.as_deref()?;
+        if !is_remote(view, view.log_start) {
+            return None;
+        }
         Some(RemoteLog { cache, partition, view })
     }
 
@@ -41,7 +44,7 @@ impl PartitionLookup {
     /// A partition that is still being opened is not "unknown": librdkafka would give up its ListOffsets, and skip to the log's end.
     pub fn resolve(&self, name: Option<&str>, id: TopicId, index: i32) -> Result<Arc<Partition>, ErrorCode> {
         let found = self.table.resolve(name, id, index);
-        found.map_err(|error| match in_image(&self.image, error, (name, id), index) {
+        found.map_err(|error| match in_image(&self.image, error, name, id, index) {
             Some(_) => ErrorCode::NotLeaderOrFollower,
             None => error,
         })
@@ -54,11 +57,12 @@ pub(super) fn missing_here(
     image: &Image,
     node: NodeId,
     error: ErrorCode,
-    (name, id): (Option<&str>, TopicId),
+    name: Option<&str>,
+    id: TopicId,
     index: i32,
 ) -> ErrorCode {
     // One that is assigned to this broker is about to be opened.
-    match in_image(image, error, (name, id), index) {
+    match in_image(image, error, name, id, index) {
         Some(partition) if !partition.replicas.contains(&node) => ErrorCode::NotLeaderOrFollower,
         _ => error,
     }
@@ -68,7 +72,8 @@ pub(super) fn missing_here(
 fn in_image<'a>(
     image: &'a Image,
     error: ErrorCode,
-    (name, id): (Option<&str>, TopicId),
+    name: Option<&str>,
+    id: TopicId,
     index: i32,
 ) -> Option<&'a Arc<metadata::Partition>> {
     if !matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId) {

@@ -29,7 +29,7 @@ use crate::{
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Far more than any command needs. Bounds the memory for parsing, and the error that quotes the request.
 const COMMAND_BYTES_MAX: usize = 1024;
-/// The same for a check of ACLs, which contains a principal and the name of a resource, and for a restore with its settings.
+/// The size limit of a check of ACLs, which contains a principal and a resource's name, and of a restore with its settings.
 const CHECK_BYTES_MAX: usize = 16 << 10;
 
 enum AnyCommand {

@@ -43,10 +43,15 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<
     let what = described(&command);
     // The requests that only keep a planned promotion going would fill the log.
     let is_repeated = matches!(command, Command::Promote { force: false, .. });
-    let change = what.as_ref().filter(|_| !is_repeated).map(|what| Change::new(&client, what));
+    let change = match &what {
+        Some(what) if !is_repeated => Some(Change::new(&client, what)),
+        _ => None,
+    };
     let outcome = mirrors.execute(command, clock::now() + COMMAND_TIMEOUT).await;
-    if let (Some(what), true) = (what, outcome.as_ref().is_ok_and(|done| done.begins_promotion)) {
-        Change::new(&client, what).end(None);
+    if outcome.as_ref().is_ok_and(|done| done.begins_promotion) {
+        if let Some(what) = what {
+            Change::new(&client, what).end(None);
+        }
     }
     end_next(&mut change.into_iter(), outcome).map_or_else(Answer::from, |done| done.answer)
 }

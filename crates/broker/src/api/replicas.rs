@@ -19,7 +19,7 @@ use crate::{
 pub(crate) struct Replicas {
     /// Publishes the partitions that are open on this broker.
     pub tables: watch::Receiver<Arc<PartitionTable>>,
-    /// Its image says where the other partitions are, and which broker leads them.
+    /// The controller's image says where the other partitions are, and which broker leads them.
     pub controller: Controller,
     pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,

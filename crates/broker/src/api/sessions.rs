@@ -62,7 +62,7 @@ struct Entry<S> {
     state: State<S>,
     /// Each with the signal of its end.
     connections: Vec<(Weak<Client>, Shutdown)>,
-    /// That of the last request.
+    /// The client that sent the last request.
     latest: Weak<Client>,
     used_at: Instant,
     orphan: Option<Orphan>,
@@ -347,7 +347,7 @@ mod tests {
         table.open(client, id, Moves::default()).is_ok()
     }
 
-    /// What the session's task would do after so many seconds. Returns whether the session lasts.
+    /// What the session's task would do once `seconds` have passed. Returns whether the session lasts.
     fn lasts(table: &Sessions<Moves>, user: &str, id: u8, seconds: u64) -> bool {
         let mut entries = table.lock();
         let then = clock::now() + Duration::from_secs(seconds);

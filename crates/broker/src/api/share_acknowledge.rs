@@ -38,11 +38,11 @@ pub(super) async fn handle(
     shares: &Arc<Shares>,
     sessions: &Arc<ShareSessions>,
 ) -> Reply {
-    let request =
-        match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares, sessions) {
-            Ok(request) => request,
-            Err(failure) => return call.ready(&failed(failure)),
-        };
+    let request = match ShareRequest::new(&call, &body.group_id, &body.member_id, replicas, shares, sessions)
+    {
+        Ok(request) => request,
+        Err(failure) => return call.ready(&failed(failure)),
+    };
     let mut acks = vec![];
     let mut yielder = Yielder::default();
     for topic in &body.topics {
@@ -84,7 +84,8 @@ async fn acknowledge(
 
     let (topics, endpoints) = answers.finish(request);
     let topics = topics.into_iter().map(|(id, partitions)| {
-        let partitions = partitions.into_iter().map(partition_data).collect();
+        let partitions =
+            partitions.into_iter().map(|(index, answer)| partition_data(index, answer)).collect();
         ShareAcknowledgeTopicResponse::default().with_topic_id(id.0).with_partitions(partitions)
     });
     let endpoints = endpoints.into_iter().map(|endpoint| {
@@ -100,9 +101,8 @@ async fn acknowledge(
         .with_node_endpoints(endpoints.collect()))
 }
 
-fn partition_data(
-    (index, Answer { unconfirmed, leader: (node, epoch), .. }): (i32, Answer),
-) -> PartitionData {
+fn partition_data(index: i32, answer: Answer) -> PartitionData {
+    let Answer { unconfirmed, leader: (node, epoch), .. } = answer;
     PartitionData::default()
         .with_partition_index(index)
         .with_error_code(error_code(unconfirmed.map(Unconfirmed::code)))
@@ -110,7 +110,8 @@ fn partition_data(
         .with_current_leader(LeaderIdAndEpoch::default().with_leader_id(node.0).with_leader_epoch(epoch.0))
 }
 
-fn failed(Failure { code, message }: Failure) -> ShareAcknowledgeResponse {
+fn failed(failure: Failure) -> ShareAcknowledgeResponse {
+    let Failure { code, message } = failure;
     ShareAcknowledgeResponse::default()
         .with_error_code(code.code())
         .with_error_message(Some(StrBytes::from_string(message)))

@@ -65,11 +65,11 @@ pub(super) async fn handle(
     config: &Config,
 ) -> Reply {
     let responder = call.responder();
-    let request =
-        match ShareRequest::new(&call, (&body.group_id, &body.member_id), replicas, shares, sessions) {
-            Ok(request) => request,
-            Err(failure) => return Reply::Ready(encode(responder, failed(failure))),
-        };
+    let request = match ShareRequest::new(&call, &body.group_id, &body.member_id, replicas, shares, sessions)
+    {
+        Ok(request) => request,
+        Err(failure) => return Reply::Ready(encode(responder, failed(failure))),
+    };
     let mut added = vec![];
     let mut acks = vec![];
     let mut yielder = Yielder::default();
@@ -254,7 +254,8 @@ fn shared_partition(
     }
 }
 
-fn failed(Failure { code, message }: Failure) -> ShareFetchResponse<File> {
+fn failed(failure: Failure) -> ShareFetchResponse<File> {
+    let Failure { code, message } = failure;
     ShareFetchResponse { error: Some((code, message)), lock_timeout_ms: 0, topics: vec![], endpoints: vec![] }
 }
 

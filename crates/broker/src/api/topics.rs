@@ -176,7 +176,7 @@ impl TopicCreator {
         self.add_settings(topic, &TRANSACTION_STATE_SETTINGS, deadline).await
     }
 
-    /// The same for the state of share groups.
+    /// Prepares the internal topic for the state of share groups.
     pub(super) async fn prepare_share_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let image = self.controller.image();
         if let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) {
@@ -364,7 +364,7 @@ pub(super) struct CreateOptions {
 }
 
 impl CreateOptions {
-    /// For topics that the broker creates without a CreateTopics request.
+    /// The options for topics that the broker creates without a CreateTopics request.
     fn for_broker(deadline: Instant) -> CreateOptions {
         CreateOptions { validate_only: false, is_on_demand: true, deadline }
     }

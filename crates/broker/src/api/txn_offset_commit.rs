@@ -49,8 +49,10 @@ pub(super) async fn handle(
 ) -> Reply {
     let responder = call.responder();
     let deadline = call.received + group::COORDINATOR_TIMEOUT;
-    let denied =
-        call.access.denied(&request.topics, |it| Need::new(Operation::Read, Resource::topic(&it.name))).await;
+    let denied = call
+        .access
+        .denied(&request.topics, |topic| Need::new(Operation::Read, Resource::topic(&topic.name)))
+        .await;
     coordinators.await_loaded(request.group_id.0.as_str()).await;
     let image = controller.image();
     let chunks = offset_commit::chunks(&plain_offsets(&request).await, &image, &denied).await;

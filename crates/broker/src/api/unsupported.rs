@@ -33,14 +33,14 @@ impl Refusable for m::StreamsGroupDescribeRequest {
     }
 }
 
-/// Their responses have an error only for each partition.
+/// Declares the refusals of the share coordinator's APIs, whose responses have an error only for each partition.
 macro_rules! of_share_state {
     ($($request:ident => $module:ident::$topic:ident,)*) => {$(
         impl Refusable for m::$request {
             fn refusal(&self, _version: i16, error: ErrorCode) -> Self::Response {
                 let failed = m::$module::PartitionResult::default().with_error_code(error.code());
                 let topics = self.topics.iter().map(|topic| {
-                    let partitions = topic.partitions.iter().map(|it| failed.clone().with_partition(it.partition));
+                    let partitions = topic.partitions.iter().map(|requested| failed.clone().with_partition(requested.partition));
                     m::$module::$topic::default().with_topic_id(topic.topic_id).with_partitions(partitions.collect())
                 });
                 Self::Response::default().with_results(topics.collect())

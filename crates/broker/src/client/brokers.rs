@@ -31,7 +31,7 @@ pub struct Client<S = Connector> {
     settings: Arc<S>,
     connector: Connector,
     bootstrap: Vec<String>,
-    /// For requests to any broker.
+    /// The connection for requests that any broker can answer.
     first: Connection<S>,
     /// `host:port` by node id, from the cluster's metadata.
     brokers: BTreeMap<i32, String>,
@@ -189,7 +189,7 @@ impl<S: Borrow<Connector>> Client<S> {
         self.find_coordinator(KEY_TYPE_GROUP, "group", group, Grant::group(operation, group)).await
     }
 
-    /// The same for a transactional id.
+    /// Finds the coordinator of a transactional id.
     pub async fn transaction_coordinator(
         &mut self,
         id: &str,

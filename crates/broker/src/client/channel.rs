@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 /// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// The same within a node, for all but a Fetch. This holds the metadata of some hundred thousand partitions.
+/// The size limit of responses within a node, except to a Fetch. It holds the metadata of some hundred thousand partitions.
 const CHECKED_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// Other tasks do not wait while a longer response is decoded.
 const LONG_BYTES: usize = 256 << 10;
@@ -203,7 +203,7 @@ impl Channel {
         }
     }
 
-    /// With a budget, a long response is only read under a permit for it.
+    /// Sends a request and reads its response. With a budget, a long response is only read under a permit for it.
     async fn round_trip(
         &mut self,
         request: Bytes,

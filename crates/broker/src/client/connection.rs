@@ -44,7 +44,7 @@ impl<S: Borrow<Connector>> Connection<S> {
         Ok(Self::new(Session::open(address, connector).await?, None))
     }
 
-    /// The same for the first of the addresses that responds.
+    /// Connects to the first of the addresses that responds.
     pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Result<Self, ClientError> {
         Ok(Self::new(detour::open_any(addresses, settings).await?, None))
     }

@@ -40,7 +40,7 @@ impl Default for Connector {
 }
 
 impl Connector {
-    /// For a client within a node, which no response may end.
+    /// A connector for a client within a node. It checks responses, so that none can end the process.
     pub(crate) fn checking(client_id: &str) -> Connector {
         Connector { client_id: client_id.into(), checks_responses: true, ..Connector::default() }
     }

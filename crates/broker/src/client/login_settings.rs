@@ -101,7 +101,7 @@ fn oauth(
     // As in Java, the provider's authority is among the module's options, and the client's trust store is for the brokers.
     let trust_store = TrustStore::from_settings(|name| {
         let of_librdkafka =
-            || properties.get("https.ca.location").filter(|_| name == "ssl.truststore.location");
+            || if name == "ssl.truststore.location" { properties.get("https.ca.location") } else { None };
         options.get(name).map(|value| value.expose().to_owned()).or_else(of_librdkafka)
     })?;
     let own_lists = options.get("ssl.crl.location").map(|path| path.expose().to_owned());

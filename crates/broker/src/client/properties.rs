@@ -86,7 +86,8 @@ impl Properties {
                 names.iter().find(|(name, _)| *name == layer.key).map(|(_, java)| (*java).to_owned())
             };
             let value = layer.value.trim();
-            match java(&FILES).filter(|_| !value.is_empty()) {
+            let file_setting = if value.is_empty() { None } else { java(&FILES) };
+            match file_setting {
                 Some(name) => {
                     let content = read_file(&format!("{} {value}", layer.key), Path::new(value)).await?;
                     values.insert(name, text::decode_lossy(&content))
@@ -130,7 +131,8 @@ impl Properties {
 }
 
 /// Refuses the mistakes by which a line about security would be lost without a word.
-fn check_line(Layer { source, key, value }: &Layer) -> Result<(), ClientSettingsError> {
+fn check_line(layer: &Layer) -> Result<(), ClientSettingsError> {
+    let Layer { source, key, value } = layer;
     let refuse = |reason: String| {
         let (path, line) = match source {
             Source::File { path, line } => (path.clone(), *line),

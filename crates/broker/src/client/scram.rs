@@ -63,7 +63,7 @@ impl Scram {
         let (nonce, salt, iterations) = parse_challenge(challenge)
             .filter(|(nonce, ..)| nonce.starts_with(&self.nonce))
             .ok_or(ScramError::Malformed)?;
-        let accepted = NonZeroU32::new(iterations).filter(|_| ITERATIONS.contains(&iterations));
+        let accepted = NonZeroU32::new(iterations).filter(|count| ITERATIONS.contains(&count.get()));
         let salted = salted_password(
             self.mechanism,
             password,

@@ -79,8 +79,11 @@ fn check_none_for_clients(
     listeners: &[NamedEndpoint],
     controller_names: &[String],
 ) -> Result<(), Vec<ConfigError>> {
+    if !values.is_stated("listeners") {
+        return Ok(());
+    }
     let for_clients = listeners.iter().find(|listener| !controller_names.contains(&listener.name));
-    let Some(NamedEndpoint { name, .. }) = for_clients.filter(|_| values.is_stated("listeners")) else {
+    let Some(NamedEndpoint { name, .. }) = for_clients else {
         return Ok(());
     };
     let allowed =
@@ -136,7 +139,9 @@ pub(super) fn check(
         let reason = "no broker could reach this controller: set controller.quorum.bootstrap.servers to its own listener, or to \
                       that of a node of its cluster";
         errors.push(unsupported(values, "process.roles", reason));
-    } else if !is_controller && quorum.map_or(!names_others, |it| it.voters.contains_key(&node_id(values))) {
+    } else if !is_controller
+        && quorum.map_or(!names_others, |quorum| quorum.voters.contains_key(&node_id(values)))
+    {
         warnings.push(note(values, "process.roles", "this node is also the controller"));
     }
     if quorum.is_none() && errors.is_empty() && names_others {

@@ -16,9 +16,9 @@ use super::values::{synonyms, Values};
 /// Dynamic values by name, from the metadata image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
-    /// For all brokers.
+    /// The overrides for all brokers.
     pub cluster: ConfigMap,
-    /// For this broker. They take precedence.
+    /// The overrides for this broker, which take precedence.
     pub broker: ConfigMap,
 }
 

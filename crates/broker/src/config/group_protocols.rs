@@ -55,8 +55,8 @@ impl GroupProtocols {
         let size = |name: &str| int(name).unsigned_abs() as usize;
         let millis = |name: &str| Duration::from_millis(size(name) as u64);
         let [session, heartbeat, share_session, share_heartbeat, lock, deliveries, locks] =
-            BOUNDED.map(|setting| {
-                let [min, default, max] = names(setting).map(|name| int(&name));
+            BOUNDED.map(|(kind, setting)| {
+                let [min, default, max] = names(kind, setting).map(|name| int(&name));
                 Bounded { min: min.min(default), default, max: max.max(default) }
             });
         let mut assignors: Vec<_> = values.list(ASSIGNORS).iter().filter_map(|name| assignor(name)).collect();
@@ -76,7 +76,7 @@ impl GroupProtocols {
             consumer_enabled: values
                 .list("group.coordinator.rebalance.protocols")
                 .iter()
-                .any(|it| it == "consumer"),
+                .any(|protocol| protocol == "consumer"),
             consumer_max_size: size("group.consumer.max.size"),
             consumer_assignors: assignors,
             migration: values.value(MIGRATION).and_then(MigrationPolicy::named).unwrap_or_default(),
@@ -99,7 +99,7 @@ fn int(values: &Values, name: &str) -> i32 {
 }
 
 /// The names of a setting's minimum, of itself, and of its maximum.
-fn names((kind, name): (&str, &str)) -> [String; 3] {
+fn names(kind: &str, name: &str) -> [String; 3] {
     ["min.", "", "max."].map(|bound| format!("group.{kind}.{bound}{name}"))
 }
 
@@ -112,7 +112,7 @@ fn assignor(name: &str) -> Option<Assignor> {
 }
 
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>) {
-    for names in BOUNDED.map(names) {
+    for names in BOUNDED.map(|(kind, setting)| names(kind, setting)) {
         let [min, value, max] = names.each_ref().map(|name| int(values, name));
         if !(min..=max).contains(&value) {
             let text = format!("is outside {} and {}, which are widened to include it", names[0], names[2]);
@@ -121,7 +121,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>) {
     }
     for kind in ["consumer", "share"] {
         let [heartbeat, session] =
-            ["heartbeat.interval", "session.timeout"].map(|it| format!("group.{kind}.{it}.ms"));
+            ["heartbeat.interval", "session.timeout"].map(|setting| format!("group.{kind}.{setting}.ms"));
         if int(values, &heartbeat) >= int(values, &session) {
             warnings.push(note(
                 values,

@@ -11,7 +11,10 @@ impl Config {
     /// A factor that the operator has set holds, even if it is 1.
     pub(crate) fn internal_factors(&self) -> InternalFactors {
         let set = |name| {
-            self.values.number(name).filter(|_| self.values.is_stated(name)).map(|factor| factor as usize)
+            if !self.values.is_stated(name) {
+                return None;
+            }
+            self.values.number(name).map(|factor| factor as usize)
         };
         let offsets = set("offsets.topic.replication.factor").unwrap_or(UNLESS_SET);
         InternalFactors(vec![

@@ -109,7 +109,11 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, sign: char, expected: &'static str) -> Result<(), JaasError> {
-        self.take(sign)?.then_some(()).ok_or(self.lacks(expected))
+        if self.take(sign)? {
+            Ok(())
+        } else {
+            Err(self.lacks(expected))
+        }
     }
 
     /// A word, or a text in quotes.

@@ -101,8 +101,9 @@ fn check_without_tls(
     protocol: SecurityProtocol,
 ) -> Result<(), Box<ConfigError>> {
     let of_listener = values.value(BROKER_LISTENER).and_then(|name| values.protocol_of(name));
-    let is_secured =
-        |protocol: Option<SecurityProtocol>| protocol.is_some_and(|it| it != SecurityProtocol::Plaintext);
+    let is_secured = |protocol: Option<SecurityProtocol>| {
+        protocol.is_some_and(|protocol| protocol != SecurityProtocol::Plaintext)
+    };
     let (setting, why) = if protocol.has_sasl() {
         (PROTOCOL_MAP, "nodes do not log in with SASL")
     } else if is_secured(of_listener) {

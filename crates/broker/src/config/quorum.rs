@@ -74,8 +74,8 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     }
 
     let node = node_id(values);
-    let listener =
-        controller_listener(values, &voters, node).or_else(|| Some(of_voter(values, voters.get(&node)?)));
+    let listener = controller_listener(values, &voters, node)
+        .or_else(|| Some(voter_listener(values, voters.get(&node)?)));
     let is_combined = has_role(values, "controller") && has_role(values, "broker");
     // Kafka's file for one node, with other listeners on top.
     let is_kafkas =
@@ -126,7 +126,7 @@ pub(super) fn set_defaults(values: &mut Values) {
     set_replica_defaults(values, founders);
 }
 
-/// Sets the defaults for topics of a cluster with so many founders.
+/// Sets the defaults for topics by the number of the cluster's founders.
 pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
     let replicas = founders.min(REPLICAS_MAX);
     if replicas > 1 {
@@ -154,13 +154,17 @@ fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: 
         .into_iter()
         .filter(|listener| names.iter().any(|name| name.eq_ignore_ascii_case(&listener.name)))
         .min_by_key(|listener| own.is_some_and(|own| own.port != listener.endpoint.port))?;
-    if let Some(own) = own.filter(|_| bind.port == 0 && voters.len() > 1) {
-        // The other voters would find no other port.
-        bind.port = own.port;
+    if let Some(own) = own {
+        if bind.port == 0 && voters.len() > 1 {
+            // The other voters would find no other port.
+            bind.port = own.port;
+        }
     }
 
-    let stated =
-        parse("advertised.listeners").into_iter().find(|other| other.name == name).map(|it| it.endpoint);
+    let stated = parse("advertised.listeners")
+        .into_iter()
+        .find(|other| other.name == name)
+        .map(|other| other.endpoint);
     let advertised = match (stated, own.filter(|own| is_for_others(own, &bind, voters))) {
         (Some(stated), _) if !stated.is_all_interfaces() => stated,
         (_, Some(own)) => own.clone(),
@@ -186,7 +190,7 @@ fn named_or_this_machine(mut endpoint: Endpoint) -> Endpoint {
 }
 
 /// A voter without a listener for controllers listens where the others connect.
-fn of_voter(values: &Values, endpoint: &Endpoint) -> Listener {
+fn voter_listener(values: &Values, endpoint: &Endpoint) -> Listener {
     let mut bind = endpoint.clone();
     if bind.socket_addr().is_none() {
         // A name, which other nodes resolve.
@@ -202,16 +206,17 @@ fn on_any_port(values: &Values) -> Listener {
     let named = values.value("inter.broker.listener.name").filter(|name| !name.is_empty());
     let for_brokers = named.or(values.value("security.inter.broker.protocol")).unwrap_or_default();
     let wanted = values.protocol_of(for_brokers).or(SecurityProtocol::parse(for_brokers));
-    let chosen = parse("listeners").into_iter().min_by_key(|it| {
-        (!it.name.eq_ignore_ascii_case(for_brokers), values.protocol_of(&it.name) != wanted)
+    let chosen = parse("listeners").into_iter().min_by_key(|candidate| {
+        (!candidate.name.eq_ignore_ascii_case(for_brokers), values.protocol_of(&candidate.name) != wanted)
     });
-    let advertised =
-        chosen.as_ref().and_then(|it| listener::advertised_endpoint(it, &parse("advertised.listeners")));
+    let advertised = chosen
+        .as_ref()
+        .and_then(|chosen| listener::advertised_endpoint(chosen, &parse("advertised.listeners")));
     let any_port =
         |at: Option<Endpoint>| Endpoint { host: at.map(|at| at.host).unwrap_or_default(), port: 0 };
     Listener {
         name: listener_name(values),
-        bind: any_port(chosen.map(|it| it.endpoint)),
+        bind: any_port(chosen.map(|chosen| chosen.endpoint)),
         advertised: any_port(advertised),
     }
 }
@@ -226,7 +231,8 @@ fn unsupported_protocol(values: &Values, name: &str) -> Option<String> {
     let own = values.of_listener(name);
     let is_set = |name: &str| own.value(name).is_some_and(|value| !value.is_empty());
     let has_key = is_set("ssl.keystore.location") || is_set("ssl.keystore.key");
-    (!protocol.has_tls() || !has_key).then(|| protocol.to_string())
+    let is_unsupported = !protocol.has_tls() || !has_key;
+    is_unsupported.then(|| protocol.to_string())
 }
 
 fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {
@@ -238,7 +244,10 @@ fn parse_address(address: &str) -> Option<Endpoint> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let port = port.parse().ok().filter(|port| *port > 0)?;
-    (!host.is_empty() && !host.contains('@')).then(|| Endpoint { host: host.to_owned(), port })
+    if host.is_empty() || host.contains('@') {
+        return None;
+    }
+    Some(Endpoint { host: host.to_owned(), port })
 }
 
 #[cfg(test)]

@@ -98,9 +98,9 @@ pub(crate) struct SaslNode {
     pub jaas_file: Option<PathBuf>,
     /// Name and password.
     pub first_user: Option<(String, Secret)>,
-    /// For the TLS handshake and the login together.
+    /// The timeout of the TLS handshake and the login together.
     pub login_timeout: Duration,
-    /// For each listener.
+    /// The limit on pending logins of each listener.
     pub pending_logins_max: usize,
 }
 
@@ -166,7 +166,8 @@ pub(super) fn check(
         errors.extend(listener(values, name).err().map(|error| *error));
     }
 
-    let has_sasl = |listener: &Listener| values.protocol_of(&listener.name).is_some_and(|it| it.has_sasl());
+    let has_sasl =
+        |listener: &Listener| values.protocol_of(&listener.name).is_some_and(|protocol| protocol.has_sasl());
     if !listeners.is_empty() && !listeners.iter().any(has_sasl) {
         let is_meant = |name: &&str| text(values, name).is_some_and(|value| value != "GSSAPI");
         let meant = [MECHANISMS, JAAS_CONFIG].into_iter().filter(is_meant);
@@ -233,7 +234,7 @@ fn enabled(values: &Values, listener: &str) -> Result<Vec<Mechanism>, Box<Config
 }
 
 fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<ConfigError>> {
-    let is_built_in = |class: &str| class.strip_prefix(PACKAGE).is_some_and(|it| HANDLERS.contains(&it));
+    let is_built_in = |class: &str| class.strip_prefix(PACKAGE).is_some_and(|name| HANDLERS.contains(&name));
     if text(values, HANDLER).is_none_or(is_built_in) {
         return Ok(());
     }
@@ -247,7 +248,10 @@ fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<Config
 /// The users in a mechanism's `sasl.jaas.config`. As in Kafka, a value without the listener's prefix does not replace the JAAS file.
 fn inline_users(values: &Values) -> Result<Option<PlainUsers>, Box<ConfigError>> {
     let file_applies = text(values, JAAS_FILE).is_some() && values.stated_name(JAAS_CONFIG) == JAAS_CONFIG;
-    let Some(config) = text(values, JAAS_CONFIG).filter(|_| !file_applies) else { return Ok(None) };
+    if file_applies {
+        return Ok(None);
+    }
+    let Some(config) = text(values, JAAS_CONFIG) else { return Ok(None) };
     let modules = jaas::parse_modules(config).map_err(|error| {
         let allowed = format!(
             "a login module such as {PACKAGE}{PLAIN_MODULE} required user_NAME=\"PASSWORD\"; but {error}"

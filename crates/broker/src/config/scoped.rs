@@ -80,7 +80,7 @@ impl Scope {
         }
     }
 
-    /// As Kafka spells it after `listener.name.`.
+    /// The scope as Kafka spells it after `listener.name.`.
     fn prefix(&self) -> String {
         let listener = self.listener.to_ascii_lowercase();
         self.mechanism
@@ -102,6 +102,9 @@ pub(super) fn parse(name: &str) -> Option<(&str, &'static ConfigDef)> {
         let inner = &rest[at + 1..];
         let may_have_scope =
             inner.starts_with("ssl.") || inner.starts_with("sasl.") || OTHERS.contains(&inner);
-        Some((&rest[..at], setting(inner).filter(|_| may_have_scope)?))
+        if !may_have_scope {
+            return None;
+        }
+        Some((&rest[..at], setting(inner)?))
     })
 }

@@ -67,7 +67,8 @@ pub(super) fn may_show(name: &str, value: &str) -> bool {
 /// The part of an unknown name that may appear in a message. If the separator is wrong or missing, the name goes on with the value.
 pub fn shown_name(name: &str) -> String {
     let secrets = settings().filter(|setting| setting.is_sensitive()).map(|setting| setting.name);
-    let secrets = secrets.chain(STORE_SECRETS.into_iter().filter(|_| is_secret(name)));
+    let store_secrets: &[&str] = if is_secret(name) { &STORE_SECRETS } else { &[] };
+    let secrets = secrets.chain(store_secrets.iter().copied());
     let ends = secrets.filter_map(|secret| Some(name.find(secret)? + secret.len()));
     let end = ends.max().into_iter().chain(name.find([':', ' ', '"'])).min();
     match end.filter(|end| *end < name.len()) {

@@ -69,7 +69,7 @@ pub struct Layer {
     pub value: String,
 }
 
-/// Without the value, which may be a secret.
+/// Omits the value, which may be a secret.
 impl fmt::Debug for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Layer").field("source", &self.source).field("key", &self.key).finish_non_exhaustive()

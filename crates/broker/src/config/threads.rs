@@ -17,7 +17,7 @@ const BACKGROUND: &str = "background.threads";
 const KAFKA_DEFAULTS: [(&str, &str); 5] =
     [(NETWORK, "3"), (IO, "8"), (FETCHERS, "1"), (RECOVERY, "2"), (BACKGROUND, "10")];
 
-/// The memory for records in flight grows by its default for so many workers, up to [`SCALE_MAX`] times.
+/// The number of workers for which the memory for records in flight grows by its default, up to [`SCALE_MAX`] times.
 const WORKERS_PER_SCALE: usize = 4;
 const SCALE_MAX: usize = 8;
 

@@ -51,7 +51,15 @@ impl TierSettings {
                 dir.trim_end_matches('/')
             )
         };
-        let options = values.store_options.iter().filter(|_| has_bucket(values));
+        let options = if has_bucket(values) {
+            values
+                .store_options
+                .iter()
+                .map(|(name, stated)| (name.clone(), Secret::new(&stated.value)))
+                .collect()
+        } else {
+            vec![]
+        };
         let copy_buffer_bytes = number("remote.log.copy.buffer.bytes");
         TierSettings {
             is_enabled: values.flag("remote.log.storage.system.enable"),
@@ -66,7 +74,7 @@ impl TierSettings {
             chunk_bytes: number("internal.remote.log.chunk.bytes"),
             sweep_interval: millis("internal.remote.log.sweep.interval.ms"),
             deletion_grace: millis("internal.remote.log.deletion.grace.ms"),
-            options: options.map(|(name, stated)| (name.clone(), Secret::new(&stated.value))).collect(),
+            options,
         }
     }
 
@@ -74,7 +82,7 @@ impl TierSettings {
     pub fn store(&self) -> ObjectStore {
         ObjectStore::new(
             &self.url,
-            self.options.iter().map(|(name, it)| (name.clone(), it.expose().to_owned())),
+            self.options.iter().map(|(name, secret)| (name.clone(), secret.expose().to_owned())),
         )
     }
 }

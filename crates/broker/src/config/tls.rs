@@ -171,7 +171,7 @@ pub(super) fn check(
     }
     if let Some(key) = [KEY_STORE, "ssl.keystore.key"]
         .into_iter()
-        .find(|name| values.value(name).is_some_and(|it| !it.is_empty()))
+        .find(|name| values.value(name).is_some_and(|value| !value.is_empty()))
     {
         let protocols = protocols_in_use(values, of_peers);
         let unused = "no listener has the protocol SSL or SASL_SSL, so nothing is encrypted";

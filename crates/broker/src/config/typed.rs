@@ -98,12 +98,12 @@ pub struct Network {
     pub connections_max_idle: Option<Duration>,
     pub max_connections: usize,
     pub max_connections_per_ip: usize,
-    /// For each connection.
+    /// The limit on queued requests of each connection.
     pub queued_max_requests: usize,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_session_slots: usize,
     pub socket_request_max_bytes: usize,
-    /// For all connections together. `None` means the default of `Budgets`.
+    /// The memory for requests of all connections together. `None` means the default of `Budgets`.
     pub queued_max_request_bytes: Option<u64>,
     pub fetch_max_bytes: usize,
 }
@@ -113,7 +113,7 @@ pub struct Network {
 pub struct Topics {
     pub num_partitions: i32,
     pub default_replication_factor: i16,
-    /// For topics without a value, unless it is set for the whole cluster.
+    /// The default for topics without a value, unless one is set for the whole cluster.
     pub min_insync_replicas: u32,
     pub auto_create: bool,
     pub delete_enable: bool,
@@ -126,7 +126,7 @@ pub struct Topics {
 pub struct Storage {
     /// One for each disk, at least one.
     pub log_dirs: Vec<PathBuf>,
-    /// For topics without `flush.mode`.
+    /// The default for topics without `flush.mode`.
     pub flush_mode: FlushMode,
     pub retention_check_interval: Duration,
     /// Free space below which producers are rejected.
@@ -223,7 +223,9 @@ impl Config {
         super::tier::check(&values, &mut warnings, &mut errors);
 
         let is_secured = |listener: &Listener| {
-            values.protocol_of(&listener.name).is_some_and(|it| it.has_tls() || it.has_sasl())
+            values
+                .protocol_of(&listener.name)
+                .is_some_and(|protocol| protocol.has_tls() || protocol.has_sasl())
         };
         super::values::reject_unknown_for_listeners(listeners.iter().any(is_secured), &warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
@@ -286,7 +288,7 @@ impl Config {
             && self.quorum.as_ref().is_none_or(names_only_itself)
     }
 
-    /// Gives topics the defaults of a cluster with so many founders, unless the settings state more voters. The metadata log names
+    /// Gives topics the defaults for the given number of founders, unless the settings state more voters. The metadata log names
     /// the founders, so that nodes which join later have the same defaults.
     pub(crate) fn set_founders(&mut self, founders: usize) {
         if founders > self.values.list(quorum::VOTERS).len().max(1) {

@@ -25,7 +25,7 @@ pub struct Stated {
     pub source: Source,
 }
 
-/// Without the value, which may be a secret.
+/// Omits the value, which may be a secret.
 impl std::fmt::Debug for Stated {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Stated").field("source", &self.source).finish_non_exhaustive()
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Stated {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Values {
     stated: BTreeMap<&'static str, Stated>,
-    /// Those of `stated` that the program has chosen.
+    /// The names in `stated` whose values Norn has derived itself.
     derived: BTreeSet<&'static str>,
     /// The values for one listener or mechanism, each with the name under which it was stated.
     scoped: BTreeMap<(Scope, &'static str), (String, Stated)>,
@@ -138,7 +138,7 @@ impl Values {
         self.within(&Scope::of_listener(listener))
     }
 
-    /// The same for one of its SASL mechanisms, with `listener.name.LISTENER.MECHANISM.X` on top.
+    /// The values for one SASL mechanism of a listener, with `listener.name.LISTENER.MECHANISM.X` on top.
     pub fn of_mechanism(&self, listener: &str, mechanism: &str) -> Values {
         self.of_listener(listener).within(&Scope::of_mechanism(listener, mechanism))
     }

@@ -265,7 +265,12 @@ mod tests {
     #[test]
     fn one_principal_does_not_hide_the_changes_of_another() {
         let mut window = Window::default();
-        let written = (0..ADMIN_CHANGES_MAX).filter(|_| window.add_change(1) == Line::Written).count();
+        let mut written = 0;
+        for _ in 0..ADMIN_CHANGES_MAX {
+            if window.add_change(1) == Line::Written {
+                written += 1;
+            }
+        }
         assert_eq!((written, window.add_change(2)), (CHANGES_MAX, Line::Written));
     }
 

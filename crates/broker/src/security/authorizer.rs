@@ -55,8 +55,10 @@ impl Authorizer {
         let AclSettings { enabled, super_users, allow_if_no_acl, mode } = settings.clone();
         let switch = Switch { enabled, mode };
         let image = controller.image();
-        match switch.mode(&image).filter(|_| is_broker) {
-            Some(Mode::Audit) => warn!("authorizer.mode=audit: denials are only logged, so each client may read and write all topics"),
+        match switch.mode(&image) {
+            Some(Mode::Audit) if is_broker => {
+                warn!("authorizer.mode=audit: denials are only logged, so each client may read and write all topics");
+            }
             None if is_broker && !image.acls().is_empty() => {
                 warn!("the cluster has ACLs, and this broker ignores them: authorizer.class.name is not set");
             }

@@ -158,7 +158,8 @@ impl PendingLogins {
     /// Waits for a slot for a connection that was just accepted, at most for the timeout of the others. Only one task may call it.
     /// During a `scarcity` the port has few slots, and further connections wait in the backlog, where they take no descriptor.
     pub async fn enter(&self, scarcity: Option<Scarcity>) -> LoginSlot {
-        let connections_max = self.0.connections_max.min(scarcity.map_or(usize::MAX, |it| it.spare()));
+        let connections_max =
+            self.0.connections_max.min(scarcity.map_or(usize::MAX, |scarcity| scarcity.spare()));
         loop {
             let now = clock::now();
             let entered = self.change(|table| {

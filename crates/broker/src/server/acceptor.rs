@@ -164,7 +164,9 @@ impl Acceptor {
         let pending = &ctx.logins.of(&self.name).pending;
         if (scarcity.is_some() || pending.is_full()) && warnings.admit(clock::now()) {
             let cause = scarcity
-                .map_or("too many have not logged in or sent a request".to_owned(), |it| it.to_string());
+                .map_or("too many have not logged in or sent a request".to_owned(), |scarcity| {
+                    scarcity.to_string()
+                });
             warn!(
                 listener = &*self.name,
                 "could not accept connections freely, so new ones wait, and displace those that make no progress: {cause}"

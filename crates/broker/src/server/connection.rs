@@ -97,7 +97,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
         end
     };
     let mut revoked = pin!(revoked.fuse());
-    let reading = read_requests(incoming, (tx, last_sent), &credential, &client, ctx, shutdown);
+    let reading = read_requests(incoming, tx, last_sent, &credential, &client, ctx, shutdown);
     let mut sending = pin!(send_replies(wr, rx, idle_timeout, ctx.budgets.responses(), sent));
     let read_end = select! {
         end = &mut revoked => end,
@@ -206,7 +206,8 @@ impl ReadEnd {
 /// sending side as well.
 async fn read_requests(
     Incoming { rd, frames, mut sasl, slot }: Incoming,
-    (queue, last_sent): (mpsc::Sender<QueuedReply>, watch::Receiver<Instant>),
+    queue: mpsc::Sender<QueuedReply>,
+    last_sent: watch::Receiver<Instant>,
     credential: &Credential,
     client: &Arc<Client>,
     ctx: &Context,

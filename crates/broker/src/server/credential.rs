@@ -34,7 +34,7 @@ pub(super) struct Credential {
 pub(super) enum Awaits {
     Records,
     Members,
-    /// Only the responses before it.
+    /// The reply waits only for the responses before it.
     Turn,
 }
 
@@ -59,7 +59,7 @@ impl Awaits {
 }
 
 impl Credential {
-    /// Only a connection with a login or a certificate `is_revocable`.
+    /// `is_revocable` is true only for a connection with a login or a certificate.
     pub fn new(is_revocable: bool) -> Credential {
         Credential { revoked: task::shutdown().0, outlived: Arc::default(), is_revocable }
     }
@@ -75,7 +75,10 @@ impl Credential {
 
     /// Gives a reply up if the credential is revoked or expires while the reply waits.
     pub fn bind(&self, reply: Reply, awaits: Option<Awaits>, sasl: Option<&Authenticator>) -> Reply {
-        match (reply, awaits.filter(|_| self.is_revocable)) {
+        if !self.is_revocable {
+            return reply;
+        }
+        match (reply, awaits) {
             (Reply::Pending(pending), Some(awaits)) => {
                 let ends = sasl.and_then(|sasl| awaits.ends(sasl));
                 Reply::Pending(match awaits {
@@ -101,9 +104,11 @@ impl Credential {
                 Some(_) = OptionFuture::from(expired) => None,
                 made = pending => Some(made),
             };
-            // A timer may fire late.
-            if let Some(made) = made.filter(|_| ends.is_none_or(|at| clock::now() < at)) {
-                return made;
+            if let Some(made) = made {
+                // A timer may fire late.
+                if ends.is_none_or(|at| clock::now() < at) {
+                    return made;
+                }
             }
             outlived.notify_one();
             std::future::pending().await

@@ -32,11 +32,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The side of a connection from which requests come.
 pub(super) struct Incoming {
     pub rd: ReadHalf,
-    /// It may contain requests that have arrived together with the login.
+    /// The frame reader may contain requests that arrived together with the login.
     pub frames: FrameReader,
     /// `None` on a listener without SASL.
     pub sasl: Option<Box<Authenticator>>,
-    /// Of an anonymous client.
+    /// The login slot of an anonymous client.
     pub slot: Option<LoginSlot>,
 }
 
@@ -175,8 +175,10 @@ impl Exchange<'_> {
                     return Err(LoginEnd::Failed);
                 }
             }
-            if let Some(len) = self.frames.large_len().filter(|_| memory.is_none()) {
-                memory = Some(self.slot.reserve(len).await);
+            if memory.is_none() {
+                if let Some(len) = self.frames.large_len() {
+                    memory = Some(self.slot.reserve(len).await);
+                }
             }
             if self.rd.read_buf(self.frames.buf()).await? == 0 {
                 return Err(LoginEnd::Closed);

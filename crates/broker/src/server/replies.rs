@@ -46,7 +46,7 @@ pub(super) struct QueuedReply {
 
 /// The permits for the memory of a response until it is sent.
 struct ResponseMemory {
-    /// Of a response that was ready when it was queued.
+    /// The permits of a response that was ready when it was queued.
     _queued: Option<ResponsePermits>,
     /// Of a response that was made later. It may exceed the budget, since each connection makes one such response at a time
     /// while the budget is exhausted.
@@ -102,7 +102,7 @@ impl From<Unsent> for SendEnd {
 
 /// Bytes of a file range that are sent at once. The idle timeout applies to each such step, not to the whole response.
 const SEND_STEP: u64 = 1 << 20;
-/// The same for responses with tiered records, whose peer has only seconds for each step.
+/// The step size for responses with tiered records, whose peer has only seconds for each step.
 const TIERED_STEP: u64 = 256 << 10;
 
 /// The limits of one write. When its responses reach this number of bytes, no more are added.
@@ -347,7 +347,11 @@ async fn send_part(
 /// leaves half of the budget to responses that need memory.
 fn read_if_cached(file: &File, pos: u64, len: u64, budget: &Budget) -> Option<Bytes> {
     let is_affordable = len <= COPIED_RANGE_MAX && budget.in_flight() + len <= budget.limit() / 2;
-    let len = usize::try_from(len).ok().filter(|_| is_affordable)?;
+    if !is_affordable {
+        return None;
+    }
+
+    let len = usize::try_from(len).ok()?;
     let bytes = file.read_cached(pos, len)?.ok().filter(|bytes| bytes.len() == len)?;
     Some(charged(bytes, budget.try_acquire(len)?))
 }

@@ -38,7 +38,7 @@ const ABANDONMENT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Requests<'a> {
     pub rd: ReadHalf,
     pub frames: FrameReader,
-    /// Of an anonymous client, until its first request has arrived.
+    /// The login slot of an anonymous client, until its first request has arrived.
     pub slot: Option<LoginSlot>,
     /// The connection has been idle since then.
     pub used_at: Instant,

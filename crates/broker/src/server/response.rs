@@ -12,7 +12,7 @@ use crate::{budgets::Reservation, remote::Shortage};
 pub(crate) struct Response {
     pub(super) parts: Result<Vec<Part<File>>, Unsent>,
     pub(super) reservation: Option<Box<Reservation>>,
-    /// That of the cache in which its tiered records are.
+    /// The shortage of the cache that holds the response's tiered records.
     pub(super) shortage: Option<Shortage>,
 }
 
@@ -46,7 +46,7 @@ impl Response {
         Response { shortage, ..self }
     }
 
-    /// Its size in memory, without file ranges.
+    /// The response's size in memory, without file ranges.
     pub fn memory(&self) -> usize {
         let bytes = |part: &Part<File>| match part {
             Part::Bytes(bytes) => bytes.len(),
@@ -55,7 +55,7 @@ impl Response {
         self.parts.as_ref().map_or(0, |parts| parts.iter().map(bytes).sum())
     }
 
-    /// Its size on the wire.
+    /// The response's size on the wire.
     pub fn size(&self) -> u64 {
         self.parts.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
     }

@@ -177,7 +177,7 @@ async fn wait_for_metadata(node: &Node, topic: &str, is_expected: impl Fn(&Metad
     eventually(async || node.connect().await.metadata(topic).await, is_expected).await;
 }
 
-/// Waits until so many replicas of the topic's first partition are in sync.
+/// Waits until the given number of replicas of the topic's first partition are in sync.
 async fn wait_for_isr(node: &Node, topic: &str, replicas: usize) {
     wait_for_metadata(node, topic, |metadata| {
         metadata.topics[0].partitions.first().is_some_and(|first| first.isr_nodes.len() == replicas)

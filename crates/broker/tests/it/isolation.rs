@@ -52,7 +52,7 @@ async fn start(dir: &Path) -> (Node, Producer) {
     let init = InitProducerIdRequest::default().with_transactional_id(Some(transactional_id()));
     let (error, response) = producer
         .client
-        .ask_patiently(4, &init.with_transaction_timeout_ms(600_000), |it| it.error_code)
+        .ask_patiently(4, &init.with_transaction_timeout_ms(600_000), |response| response.error_code)
         .await;
     assert_eq!(error, None);
     producer.id = response.producer_id;
@@ -80,7 +80,9 @@ impl Producer {
     async fn send(&mut self, version: i16, request: ProduceRequest) -> Option<ErrorCode> {
         let (error, _) = self
             .client
-            .ask_patiently(version, &request, |it| it.responses[0].partition_responses[0].error_code)
+            .ask_patiently(version, &request, |response| {
+                response.responses[0].partition_responses[0].error_code
+            })
             .await;
         self.sequence += i32::from(error.is_none());
         error
@@ -98,8 +100,8 @@ impl Producer {
                 .with_v3_and_below_topics(vec![topic]);
             let (error, _) = self
                 .client
-                .ask_patiently(3, &add, |it| {
-                    it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+                .ask_patiently(3, &add, |response| {
+                    response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
                 })
                 .await;
             assert_eq!(error, None);
@@ -116,8 +118,10 @@ impl Producer {
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
             .with_committed(is_commit);
-        let (error, response) =
-            self.client.ask_patiently(if version < ADDS { 4 } else { 5 }, &request, |it| it.error_code).await;
+        let (error, response) = self
+            .client
+            .ask_patiently(if version < ADDS { 4 } else { 5 }, &request, |response| response.error_code)
+            .await;
         assert_eq!(error, None);
         if version >= ADDS {
             self.id = response.producer_id;
@@ -170,7 +174,7 @@ fn change_segment(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     change(&mut bytes);
     std::fs::write(&segment, bytes).unwrap();
     let files = std::fs::read_dir(dir.join("t-0")).unwrap().map(|entry| entry.unwrap().path());
-    for snapshot in files.filter(|path| path.extension().is_some_and(|it| it == "snapshot")) {
+    for snapshot in files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot")) {
         std::fs::remove_file(snapshot).unwrap();
     }
 }

@@ -82,9 +82,12 @@ fn each_partition_gets_its_turn_in_full_responses() {
         while served.len() < 3 {
             assert!(clock::now() < deadline, "only {served:?} are served");
             let fetched = client.old_fetch(OldFetch::of(2, "t", &[0, 0, 0])).await;
-            assert_eq!(fetched.iter().map(|it| it.messages.len()).sum::<usize>(), 1);
-            assert!(fetched.iter().all(|it| !it.is_truncated), "the client's limit is not exceeded");
-            served.extend(fetched.iter().position(|it| !it.messages.is_empty()));
+            assert_eq!(fetched.iter().map(|partition| partition.messages.len()).sum::<usize>(), 1);
+            assert!(
+                fetched.iter().all(|partition| !partition.is_truncated),
+                "the client's limit is not exceeded"
+            );
+            served.extend(fetched.iter().position(|partition| !partition.messages.is_empty()));
         }
         node.stop().await;
     });

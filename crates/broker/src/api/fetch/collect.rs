@@ -38,7 +38,7 @@ use crate::{
 /// How long each partition's read may take, even if those before it took all the time.
 pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// A response is complete once it has so many bytes of records in memory, as those of compacted segments and tiered ones are.
+/// A response is complete once its records in memory reach this size. Records of compacted and tiered segments are in memory.
 const COPIED_BYTES_MAX: u64 = 4 << 20;
 
 /// The partitions of a response, by slot.
@@ -50,7 +50,7 @@ pub(super) struct Collector {
     pub partitions: Partitions,
     /// Bytes of records in `partitions`.
     pub bytes: u64,
-    /// Those of them that are in memory.
+    /// The part of `bytes` that is in memory.
     copied: u64,
     /// Number of `partitions` with an error.
     failed: usize,
@@ -127,7 +127,7 @@ impl Collector {
             if self.copied < COPIED_BYTES_MAX { limits.max_bytes.saturating_sub(self.bytes) } else { 0 };
         let request = subscription.request;
         let (read, available, is_redirect) =
-            self.answer(replicas, active, limits, (slot, &subscription), bytes_left).await;
+            self.answer(replicas, active, limits, slot, &subscription, bytes_left).await;
         round.must_respond |= is_redirect;
 
         let read_bytes = record_bytes(&read);
@@ -172,7 +172,8 @@ impl Collector {
         replicas: &Replicas,
         active: &ActiveSession,
         limits: Limits,
-        (slot, subscription): (u32, &Subscription),
+        slot: u32,
+        subscription: &Subscription,
         bytes_left: u64,
     ) -> (FetchedPartition<File>, u64, bool) {
         match access::check(&active.access, replicas, subscription).await {
@@ -272,11 +273,11 @@ async fn read_partition(
             read(replicas, partition, &view, key, request, space, loads).await
         }
         Err(error) => {
-            let topic = (key.name.as_deref(), key.id);
+            let name = key.name.as_deref();
             let index = PartitionIndex(key.index);
             let controller = &replicas.controller;
-            let error = missing_here(&controller.image(), controller.node(), *error, topic, key.index);
-            let current_leader = new_leader(replicas, error, topic, index);
+            let error = missing_here(&controller.image(), controller.node(), *error, name, key.id, key.index);
+            let current_leader = new_leader(replicas, error, name, key.id, index);
             (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0)
         }
     }

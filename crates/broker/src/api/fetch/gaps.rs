@@ -99,8 +99,11 @@ impl GapReader<'_> {
         let may_be_spent = !header.is_empty()
             && header.base_offset.plus(i64::from(header.record_count)) <= offset
             && offset < header.next_offset();
-        let budget = self.budgets.fetch_conversion(self.dir).filter(|_| may_be_spent);
-        let Some(budget) = budget else { return Ok(None) };
+        if !may_be_spent {
+            return Ok(None);
+        }
+
+        let Some(budget) = self.budgets.fetch_conversion(self.dir) else { return Ok(None) };
         let _memory = budget.acquire(range.len as usize).await;
         let batch = Batch { header, bytes: read_start(&range, range.len).await? };
 
@@ -153,7 +156,8 @@ impl GapReader<'_> {
     }
 
     /// Adds the [marker](end_marker) to batches that end the log, if the last of them has lost its last record.
-    async fn with_end_marker(&self, (mut parts, from): Batches) -> Batches {
+    async fn with_end_marker(&self, batches: Batches) -> Batches {
+        let (mut parts, from) = batches;
         let ends_log = self.hides_markers && parts.last().is_some_and(|last| self.ends_log(last, from));
         if ends_log && matches!(self.spent_batch(self.log.end.plus(-1)).await, Ok(Some(_))) {
             parts.push(Part::Bytes(end_marker(self.log)));

@@ -38,7 +38,7 @@ use crate::{
 
 /// From this version on, a request limits the whole response, and gets a first message of any length (KIP-74).
 const TOTAL_LIMIT_SINCE: i16 = 3;
-/// So many responses of the greatest length fill the memory for responses.
+/// The number of responses of the greatest length that fill the memory for responses.
 const RESPONSES_PER_BUDGET: u64 = 4;
 /// The length of a response while that memory is exhausted, in bytes. It does not wait for the clients of other responses.
 const SHORT_RESPONSE: usize = 64 << 10;
@@ -80,7 +80,7 @@ struct Stored<'a> {
 enum Outcome {
     /// Empty if the response is full.
     Messages(Bytes),
-    /// They contain no record for it. The next one is at this offset or later.
+    /// The batches contain no record for the client. The next record is at this offset or later.
     Skipped(Offset),
 }
 
@@ -157,12 +157,13 @@ impl Converter {
             }
 
             let current = active.session.lock().subscriptions.current(slot);
-            let subscribed = current.and_then(|it| Some((it.partition.ok()?, it.request)));
+            let subscribed =
+                current.and_then(|subscription| Some((subscription.partition.ok()?, subscription.request)));
             if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
                 // Short conversions run on the executor.
                 tokio::task::yield_now().await;
                 if let Some(next) =
-                    self.convert_partition(replicas, (partition, request), part, &mut read, limits).await
+                    self.convert_partition(replicas, partition, request, part, &mut read, limits).await
                 {
                     let request = PartitionRequest { offset: next, ..request };
                     active.session.lock().subscriptions.set(key.clone(), request);
@@ -178,7 +179,8 @@ impl Converter {
     async fn convert_partition(
         &mut self,
         replicas: &Replicas,
-        (partition, request): (Arc<Partition>, PartitionRequest),
+        partition: Arc<Partition>,
+        request: PartitionRequest,
         part: Part<File>,
         read: &mut FetchedPartition<File>,
         limits: Limits,
@@ -327,10 +329,12 @@ async fn permit_for_message(responses: &Budget, len: usize) -> Option<Permit> {
     if len <= MESSAGE_WITHOUT_WAIT {
         return Some(responses.acquire_beyond(len));
     }
-    clock::timeout_at(clock::now() + MEMORY_TIMEOUT, responses.acquire(len))
-        .await
-        .ok()
-        .filter(|_| may_exceed())
+    let deadline = clock::now() + MEMORY_TIMEOUT;
+    let permit = clock::timeout_at(deadline, responses.acquire(len)).await.ok()?;
+    if !may_exceed() {
+        return None;
+    }
+    Some(permit)
 }
 
 /// Reports the batch with `offset`, whose bytes were not valid, for a repair. Returns the error for the client.

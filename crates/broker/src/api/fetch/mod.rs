@@ -138,7 +138,7 @@ struct Limits {
 }
 
 impl Limits {
-    /// For a Fetch that may have waited for its quota, and should read at most `bytes`. It still gets a first batch of any size.
+    /// The limits of a Fetch that may have waited for its quota, and should read at most `bytes`. Its first batch may have any size.
     fn within_quota(self, bytes: u64) -> Limits {
         let deadline = self.deadline.max(clock::now());
         Limits {
@@ -159,7 +159,7 @@ struct ActiveSession {
     id: i32,
     /// Whether the response contains only changes.
     incremental: bool,
-    /// That of the consumer, if it may be sent to another replica.
+    /// The consumer's rack, if the consumer may be sent to another replica.
     rack: Option<Rack>,
     access: Access,
 }

@@ -60,7 +60,7 @@ impl Rack {
 
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         let mut having = view.reads.replicas.iter().filter(|replica| replica.has(request.offset, bounds));
-        // The followers of an older build serve nobody.
+        // Followers that run version 0.2 serve nobody.
         let serves = |node| {
             image.broker(node).is_some_and(|broker| broker.features.max >= FeatureLevel::NODE_CHANGES.0)
         };

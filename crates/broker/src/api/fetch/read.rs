@@ -62,12 +62,19 @@ pub(super) async fn read(
 ) -> (FetchedPartition<File>, u64) {
     let index = PartitionIndex(key.index);
     let is_follower = request.reads_followers
-        && view.reads.following.is_some_and(|it| check_epoch(it.epoch, request.leader_epoch).is_ok());
+        && view
+            .reads
+            .following
+            .is_some_and(|following| check_epoch(following.epoch, request.leader_epoch).is_ok());
     // A client may reset its position upon OFFSET_OUT_OF_RANGE, which the leader alone may cause.
     let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
-    let refusal = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err());
-    if let Some(error) = refusal.filter(|_| !is_follower) {
-        let current_leader = new_leader(replicas, error, (key.name.as_deref(), key.id), index);
+    let refusal = if is_follower {
+        None
+    } else {
+        view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err())
+    };
+    if let Some(error) = refusal {
+        let current_leader = new_leader(replicas, error, key.name.as_deref(), key.id, index);
         return (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0);
     }
 

@@ -321,9 +321,10 @@ impl Subscriptions {
 
     /// Adds the records in a response to the traffic of their partition.
     pub fn count_fetched(&self, slot: u32, bytes: u64) {
-        if let Some(Subscription { partition: Ok(partition), .. }) =
-            self.slots.get(&slot).filter(|_| bytes > 0)
-        {
+        if bytes == 0 {
+            return;
+        }
+        if let Some(Subscription { partition: Ok(partition), .. }) = self.slots.get(&slot) {
             partition.traffic().fetched(bytes);
         }
     }

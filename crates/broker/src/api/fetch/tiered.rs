@@ -28,7 +28,7 @@ const BYTES_MAX: u64 = 4 << 20;
 #[derive(Default)]
 pub(super) struct Loads {
     pub ready: Option<Arc<ReadySet>>,
-    /// That of the partition which is being read.
+    /// The slot of the partition that is being read.
     pub slot: u32,
     /// The partitions that have missed the cache in this round, or for whose chunks the response has no space.
     pub waiting: usize,
@@ -38,8 +38,10 @@ pub(super) struct Loads {
 
 impl Loads {
     fn on_miss(&self) -> OnMiss<'_> {
-        let ready = self.ready.as_ref().filter(|_| self.waiting < WAITING_MAX);
-        ready.map_or(OnMiss::Nothing, |ready| OnMiss::Wake(ready, self.slot))
+        match &self.ready {
+            Some(ready) if self.waiting < WAITING_MAX => OnMiss::Wake(ready, self.slot),
+            _ => OnMiss::Nothing,
+        }
     }
 }
 
@@ -63,7 +65,7 @@ pub(super) struct TierReader<'a> {
     next: Offset,
     parts: Vec<Part<File>>,
     bytes: u64,
-    /// By their first offsets, since not all clients sort them.
+    /// The aborted transactions, sorted by their first offsets, since not all clients sort them.
     aborted: BTreeSet<(Offset, ProducerId)>,
     /// The last batch that had no record for the consumer.
     skipped: Option<BatchHeader>,
@@ -118,13 +120,15 @@ impl<'a> TierReader<'a> {
             if self.next >= self.end || !(self.parts.is_empty() || self.admits_chunk_after(&records)) {
                 break;
             }
-            match is_remote(self.log.view, self.next) {
-                true => {}
-                false if self.parts.is_empty() => return Ok(Tiered::GapUpTo(self.next)),
-                false => break,
+            if !is_remote(self.log.view, self.next) {
+                if self.parts.is_empty() {
+                    return Ok(Tiered::GapUpTo(self.next));
+                }
+                break;
             }
         }
-        if let Some(last) = self.skipped.filter(|_| self.parts.is_empty()) {
+        let only_skipped = if self.parts.is_empty() { self.skipped } else { None };
+        if let Some(last) = only_skipped {
             let empty = if self.hides_markers && self.next == self.log.view.log.end {
                 end_marker(&self.log.view.log)
             } else {
@@ -182,7 +186,7 @@ impl<'a> TierReader<'a> {
         self.parts.extend(runs.into_iter().map(|run| Part::Bytes(records.part(run))));
         if let Some(first) = first {
             let aborted = records.aborted.overlapping(first, self.next);
-            self.aborted.extend(aborted.map(|it| (it.first.max(lowest), it.producer_id)));
+            self.aborted.extend(aborted.map(|txn| (txn.first.max(lowest), txn.producer_id)));
         }
     }
 

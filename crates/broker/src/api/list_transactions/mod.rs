@@ -102,7 +102,8 @@ async fn list(
         let read = move |state: &TxnMachine| -> Vec<(Arc<str>, Transaction)> {
             state.core.list(after).take(PAGE_IDS_MAX).map(|(id, txn)| (id.clone(), txn.clone())).collect()
         };
-        let page = await_response(coordinator.query(deadline, read).await?, deadline).await??;
+        let response = coordinator.query(deadline, read).await?;
+        let page = await_response(response, deadline).await.flatten()?;
         for (id, txn) in &page {
             yielder.tick().await;
             if filter.admits(id, txn) {
@@ -132,7 +133,7 @@ impl Filter {
         let names = &request.state_filters;
         let is_wanted =
             |state: &State| names.is_empty() || names.iter().any(|name| name.as_str() == state.name());
-        let duration_ms = Some(request.duration_filter).filter(|duration_ms| *duration_ms >= 0);
+        let duration_ms = (request.duration_filter >= 0).then_some(request.duration_filter);
         Filter {
             states: State::ALL.into_iter().filter(is_wanted).collect(),
             producer_ids: request.producer_id_filters.iter().map(|id| id.0).collect(),

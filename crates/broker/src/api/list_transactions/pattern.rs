@@ -64,9 +64,13 @@ impl Pattern {
                 return Err(ErrorCode::InvalidRegularExpression);
             }
 
-            let permit = clock::timeout_at(deadline, threads.acquire(1)).await.ok();
-            let permit =
-                permit.filter(|_| clock::now() < deadline).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+            let Ok(permit) = clock::timeout_at(deadline, threads.acquire(1)).await else {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            };
+            if clock::now() >= deadline {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+
             // A clone has its own memory for matches, which may be megabytes. So only the running slice holds any.
             let regex = self.whole_id.clone();
             let before = rest.len();

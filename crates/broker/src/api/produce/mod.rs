@@ -132,7 +132,10 @@ fn reply(
     if is_unanswered {
         return Reply::NoResponse(Box::pin(async move {
             let response = await_appends(topics, deadline, &replicas.metrics).await;
-            first_error(&response).map_or(Ok(()), Err)
+            match first_error(&response) {
+                Some(error) => Err(error),
+                None => Ok(()),
+            }
         }));
     }
     let client = call.client.clone();
@@ -177,7 +180,7 @@ enum Append {
 /// Why a batch has no partition.
 enum Unresolved {
     Error(ErrorCode),
-    /// Its log was not opened within the timeout of the request.
+    /// The partition's log was not opened within the timeout of the request.
     StillOpening,
 }
 
@@ -202,7 +205,7 @@ async fn resolve(
     found.map_err(|error| {
         let image = replicas.controller.image();
         let node = replicas.controller.node();
-        Unresolved::Error(missing_here(&image, node, error, (name, id), index))
+        Unresolved::Error(missing_here(&image, node, error, name, id, index))
     })
 }
 
@@ -232,7 +235,8 @@ impl Appender<'_> {
                 // Boxed, so that the futures of all other requests stay small.
                 let converting = Box::pin(legacy::convert(set, partition, budgets));
                 let converted = clock::timeout_at(deadline + GRACE, converting).await;
-                let (batch, now) = converted.map_err(|_| ErrorCode::RequestTimedOut)??;
+                let converted = converted.map_err(|_| ErrorCode::RequestTimedOut)?;
+                let (batch, now) = converted?;
                 self.replicas.metrics.conversions.produced.inc_by(batch.header.record_count as u64);
                 (batch, Some(now))
             }
@@ -332,7 +336,8 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
                         TopicRef::Name(name) => format!("the acknowledgement of {name}-{index}"),
                         TopicRef::Id(id) => format!("the acknowledgement of partition {index} of topic {id}"),
                     };
-                    let is_abandoned = || partition.as_ref().is_some_and(|it| it.view().is_abandoned);
+                    let is_abandoned =
+                        || partition.as_ref().is_some_and(|partition| partition.view().is_abandoned);
                     match task::wait(name, clock::timeout_at(deadline, outcome)).await {
                         Ok(Ok(result)) => result.map_err(Rejection::from),
                         // The partition's task has ended, so this broker no longer leads the partition.

@@ -26,8 +26,8 @@ pub(super) fn add(mut response: ProduceResponse, replicas: &Replicas, listener: 
         let name = Some(topic.name.as_str()).filter(|name| !name.is_empty());
         for partition in &mut topic.partition_responses {
             let Some(error) = ErrorCode::try_from_code(partition.error_code) else { continue };
-            let topic = (name, TopicId(topic.topic_id));
-            let Some((node, epoch)) = new_leader(replicas, error, topic, PartitionIndex(partition.index))
+            let id = TopicId(topic.topic_id);
+            let Some((node, epoch)) = new_leader(replicas, error, name, id, PartitionIndex(partition.index))
             else {
                 continue;
             };

@@ -77,8 +77,10 @@ impl Rejection {
             }
         };
         let has_log_start = !self.found_in_request && includes_log_start(self.code);
-        let log_start =
-            partition.filter(|_| has_log_start).map_or(-1, |partition| partition.view().log_start.0);
+        let log_start = match partition {
+            Some(partition) if has_log_start => partition.view().log_start.0,
+            _ => -1,
+        };
         response
             .with_error_code(self.code.code())
             .with_error_message(self.message.as_deref().map(str_bytes))

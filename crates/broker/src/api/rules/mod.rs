@@ -40,7 +40,7 @@ named_by!(OfGroup, group_id: OffsetDeleteRequest, AddOffsetsToTxnRequest, TxnOff
 named_by!(OfGroup, group_id: ShareGroupHeartbeatRequest, AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest);
 named_by!(OfTransaction, transactional_id: AddOffsetsToTxnRequest, EndTxnRequest, TxnOffsetCommitRequest);
 
-/// Their group id may be null, which their handlers reject.
+/// Names the group of a share group's request. The group id may be null, which the handlers reject.
 macro_rules! of_share_group {
     ($($request:ident),*) => {$(
         impl OfGroup for m::$request {
@@ -86,6 +86,6 @@ pub(super) async fn transaction<R: OfTransaction>(
 }
 
 pub(super) async fn refuse_without<R: Refusable>(call: &Call, request: &R, need: Need<'_>) -> Option<Reply> {
-    let error = call.access.require(need).await.err()?;
+    let Err(error) = call.access.require(need).await else { return None };
     Some(call.ready(&request.refusal(call.version, error)))
 }

@@ -26,7 +26,7 @@ use norn_protocol::ErrorCode;
 use super::Refusable;
 use crate::api::access::failure;
 
-/// Its clones share the bytes.
+/// The message for an error. Its clones share the bytes.
 fn message(error: ErrorCode) -> Option<StrBytes> {
     Some(StrBytes::from_string(failure(error).message))
 }

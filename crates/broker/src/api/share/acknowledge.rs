@@ -27,7 +27,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
 /// The acknowledgements of one partition in a request.
 pub(in crate::api) type PartitionAcks = (PartitionId, Result<Acks, AckError>);
 
-/// Only a request with the flag `is_renew_ack` may renew locks.
+/// Parses the acknowledgements of a partition. Only a request with the flag `is_renew_ack` may renew locks.
 pub(in crate::api) fn parse<'a>(
     batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
     is_renew_ack: bool,
@@ -50,7 +50,7 @@ pub(in crate::api) async fn acknowledge_all(
     let mut sent = Vec::with_capacity(all.len());
     for (id, acks) in all {
         yielder.tick().await;
-        sent.push((id, send(request, session, (id, acks), deadline).await));
+        sent.push((id, send(request, session, id, acks, deadline).await));
     }
     for (id, sent) in sent {
         let confirmed = match sent {
@@ -63,11 +63,12 @@ pub(in crate::api) async fn acknowledge_all(
     }
 }
 
-/// `None` if there is nothing to acknowledge.
+/// Sends the acknowledgements of one partition. Returns `None` if there is nothing to acknowledge.
 async fn send(
     request: &ShareRequest,
     session: &mut Session,
-    (id, acks): PartitionAcks,
+    id: PartitionId,
+    acks: Result<Acks, AckError>,
     deadline: Instant,
 ) -> Result<Option<Acknowledged>, Unconfirmed> {
     request.authorize(id).await.map_err(Unconfirmed::Failed)?;

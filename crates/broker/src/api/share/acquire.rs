@@ -91,8 +91,10 @@ impl<'a> LongPoll<'a> {
     }
 
     pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
-        if let Some(account) = quota.filter(|_| self.has_space()) {
-            if !self.wait_for_quota(session, account).await {
+        if let Some(account) = quota {
+            let may_acquire =
+                if self.has_space() { self.wait_for_quota(session, account).await } else { true };
+            if !may_acquire {
                 return;
             }
         }

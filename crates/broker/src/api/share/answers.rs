@@ -47,7 +47,7 @@ impl Unconfirmed {
 #[derive(Default)]
 pub(in crate::api) struct Answer {
     pub unconfirmed: Option<Unconfirmed>,
-    /// Of the fetch.
+    /// The error of the fetch.
     pub error: Option<ErrorCode>,
     pub delivery: Delivery,
     /// [`NodeId::NONE`] unless an error names another leader (KIP-951).
@@ -79,8 +79,7 @@ impl Answers {
         let mut leaders = BTreeSet::new();
         for ((topic_id, index), mut answer) in self.0 {
             let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
-            let leader =
-                errors.find_map(|error| new_leader(&request.replicas, error, (None, topic_id), index));
+            let leader = errors.find_map(|error| new_leader(&request.replicas, error, None, topic_id, index));
             leaders.extend(leader.map(|(node, _)| node));
             answer.leader = leader.unwrap_or((NodeId::NONE, LeaderEpoch::NONE));
             match topics.last_mut().filter(|(id, _)| *id == topic_id) {

@@ -26,7 +26,7 @@ const MEMBER_ID_LEN_MAX: usize = 255;
 /// What the pending response needs.
 pub(in crate::api) struct ShareRequest {
     pub id: SessionId,
-    /// Those of the group when the request has arrived.
+    /// The group's settings at the time when the request arrived.
     pub settings: GroupSettings,
     pub client: Arc<Client>,
     pub access: Access,
@@ -38,7 +38,8 @@ pub(in crate::api) struct ShareRequest {
 impl ShareRequest {
     pub fn new(
         call: &Call,
-        (group, member): (&Option<GroupId>, &Option<StrBytes>),
+        group: &Option<GroupId>,
+        member: &Option<StrBytes>,
         replicas: &Arc<Replicas>,
         shares: &Arc<Shares>,
         sessions: &Arc<ShareSessions>,
@@ -70,20 +71,19 @@ impl ShareRequest {
     }
 
     /// To fetch and to acknowledge, a member needs READ on the topic.
-    pub(super) async fn authorize(&self, (topic_id, _): PartitionId) -> Result<(), ErrorCode> {
+    pub(super) async fn authorize(&self, id: PartitionId) -> Result<(), ErrorCode> {
         if !self.access.is_restricted() {
             return Ok(());
         }
+        let (topic_id, _) = id;
         let name = self.replicas.controller.image().topic(topic_id).map(|topic| topic.name.clone());
         let name = name.ok_or(ErrorCode::UnknownTopicId)?;
         self.access.check(Operation::Read, Resource::topic(&name)).await
     }
 
     /// The partition with its leader epoch, if this broker leads it.
-    pub(super) fn led(
-        &self,
-        (topic_id, index): PartitionId,
-    ) -> Result<(Arc<Partition>, LeaderEpoch), ErrorCode> {
+    pub(super) fn led(&self, id: PartitionId) -> Result<(Arc<Partition>, LeaderEpoch), ErrorCode> {
+        let (topic_id, index) = id;
         let partition = PartitionLookup::new(&self.replicas).resolve(None, topic_id, index.0)?;
         let view = partition.view();
         match view.unavailable {

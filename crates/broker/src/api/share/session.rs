@@ -50,7 +50,7 @@ pub(crate) struct Session {
     /// The slot that is asked first, so that all get their turn.
     cursor: u32,
     ready: Arc<ReadySet>,
-    /// Those of the last long poll that has run to its end.
+    /// The group's settings during the last long poll that ran to its end.
     settings: Option<GroupSettings>,
 }
 

@@ -124,6 +124,8 @@ fn unicode(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
 fn code_unit(chars: &mut std::str::Chars<'_>) -> Result<u16, String> {
     let digits: String = chars.by_ref().take(4).collect();
     let well_formed = digits.len() == 4 && digits.chars().all(|c| c.is_ascii_hexdigit());
-    let unit = u16::from_str_radix(&digits, 16).ok().filter(|_| well_formed);
-    unit.ok_or_else(|| format!("\\u must be followed by four hexadecimal digits, not by {digits:?}"))
+    match u16::from_str_radix(&digits, 16) {
+        Ok(unit) if well_formed => Ok(unit),
+        _ => Err(format!("\\u must be followed by four hexadecimal digits, not by {digits:?}")),
+    }
 }

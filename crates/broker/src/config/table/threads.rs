@@ -43,7 +43,7 @@ pub(super) const THREADS: [ConfigDef; 5] = [
     ),
 ];
 
-/// Whether this is a setting of threads. An invalid value of one is ignored: a file that starts an older build must start this one.
+/// Whether this is a setting of threads. An invalid value of one is ignored: a file that starts version 0.2 must start this one.
 pub(in crate::config) fn is_count(name: &str) -> bool {
     THREADS.iter().any(|setting| setting.name == name)
 }

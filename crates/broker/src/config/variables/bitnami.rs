@@ -37,7 +37,7 @@ pub(super) fn add_all(translation: &mut Translation<'_>) -> Result<(), String> {
     let values = translation.values();
     // The image's defaults for security would surprise where another source has chosen the listeners.
     let has_defaults =
-        is_used(translation) && values.stated("listeners").is_some_and(|it| it.source.is_of_image());
+        is_used(translation) && values.stated("listeners").is_some_and(|stated| stated.source.is_of_image());
     let listeners = values.value("listeners").and_then(parse_list).unwrap_or_default();
     let with = |has: fn(SecurityProtocol) -> bool| {
         let names =

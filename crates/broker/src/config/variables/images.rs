@@ -69,7 +69,10 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
     // Bitnami's spelling comes last, and so takes precedence.
     for (_, var) in stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).collect::<BTreeSet<_>>() {
         // In Bitnami's image this is the directory of the server's own log.
-        let Some(name) = name_of(var).filter(|_| !is_bitnami || var != "KAFKA_LOG_DIR") else { continue };
+        if is_bitnami && var == "KAFKA_LOG_DIR" {
+            continue;
+        }
+        let Some(name) = name_of(var) else { continue };
         if !IDS.contains(&name.as_str()) && yields_to_file(&translation.layers, &name) {
             continue;
         }
@@ -97,19 +100,22 @@ fn yields_to_file(layers: &[Layer], name: &str) -> bool {
     let is_in_file = |key: &str| {
         layers.iter().any(|layer| layer.key == key && matches!(layer.source, Source::File { .. }))
     };
-    settings()
-        .filter(|def| def.synonyms.iter().any(|synonym| synonym.name == name))
-        .any(|def| synonyms(def).take_while(|it| it.name != name).any(|it| is_in_file(it.name)))
+    settings().filter(|def| def.synonyms.iter().any(|synonym| synonym.name == name)).any(|def| {
+        synonyms(def).take_while(|synonym| synonym.name != name).any(|synonym| is_in_file(synonym.name))
+    })
 }
 
 fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     let path = |file: &str| Path::new(SECRETS).join(file).display().to_string();
     for (var, name, inline) in STORES {
-        let file = translation.get(var)?.filter(|_| !translation.is_set(inline));
-        translation.fill(name, file.map(|file| file.with(path(&file.value))));
+        let file = translation.get(var)?;
+        if !translation.is_set(inline) {
+            translation.fill(name, file.map(|file| file.with(path(&file.value))));
+        }
     }
     for (var, name) in CREDENTIALS {
-        if let Some(file) = translation.get(var)?.filter(|_| !translation.is_set(name)) {
+        let Some(file) = translation.get(var)? else { continue };
+        if !translation.is_set(name) {
             let password = translation.content(&file.with(path(&file.value)));
             translation.fill(
                 name,
@@ -124,25 +130,30 @@ fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {
 
 /// Without listeners, the images open the advertised ones on all interfaces.
 fn add_listeners(translation: &mut Translation<'_>) {
+    if translation.is_set("listeners") {
+        return;
+    }
+
     let is_advertised = |layer: &&Layer| layer.key == "advertised.listeners" && layer.source.is_of_image();
-    let advertised =
-        translation.layers.iter().rfind(is_advertised).filter(|_| !translation.is_set("listeners"));
+    let advertised = translation.layers.iter().rfind(is_advertised);
     let listeners = advertised.and_then(|Layer { source, value, .. }| {
-        let open = parse_list(value)?.into_iter().map(|it| format!("{}://:{}", it.name, it.endpoint.port));
-        Some(Layer::new(source.clone(), "listeners", open.into_iter().collect::<Vec<_>>().join(",")))
+        let open = parse_list(value)?
+            .into_iter()
+            .map(|listener| format!("{}://:{}", listener.name, listener.endpoint.port));
+        Some(Layer::new(source.clone(), "listeners", open.collect::<Vec<_>>().join(",")))
     });
     translation.layers.extend(listeners);
 }
 
 /// A single broker can do without ZooKeeper. Several would each become a cluster of its own, and clients would spread over those.
 fn check_zookeeper(translation: &Translation<'_>) -> Result<(), String> {
-    let connect =
-        translation.get("KAFKA_ZOOKEEPER_CONNECT")?.or(translation.get("KAFKA_CFG_ZOOKEEPER_CONNECT")?);
-    let Some(connect) =
-        connect.filter(|_| !translation.is_set(VOTERS) && !translation.is_set(BOOTSTRAP_SERVERS))
-    else {
+    let plain = translation.get("KAFKA_ZOOKEEPER_CONNECT")?;
+    let of_bitnami = translation.get("KAFKA_CFG_ZOOKEEPER_CONNECT")?;
+    let Some(connect) = plain.or(of_bitnami) else { return Ok(()) };
+    if translation.is_set(VOTERS) || translation.is_set(BOOTSTRAP_SERVERS) {
         return Ok(());
-    };
+    }
+
     let values = translation.values();
     let factors = ["default.replication.factor", "offsets.topic.replication.factor"];
     if node_id(&values) <= 1 && factors.iter().all(|name| values.number(name) <= Some(1)) {

@@ -28,5 +28,6 @@ fn missing_setting(target: &Target, property: &str, value: &str) -> Option<&'sta
         "jdk.tls.server.protocols" => "ssl.enabled.protocols",
         _ => return None,
     };
-    (target.has_tls && !target.gives(name, value)).then_some(name)
+    let is_missing = target.has_tls && !target.gives(name, value);
+    is_missing.then_some(name)
 }

@@ -37,7 +37,7 @@ const OF_IMAGES: [(&str, &str); 6] = [
     ("tls.truststore.file", "ssl.truststore.location"),
 ];
 
-/// A name counts as that of a setting for security if it differs by at most so many characters.
+/// The largest number of characters by which a name may differ from a security setting and still count as that setting.
 const TYPOS_MAX: usize = 2;
 
 /// Reviews the names and values of a process's `variables`. Returns a warning about those without effect, or else the errors.
@@ -133,15 +133,16 @@ fn has_effect(config: &Config, var: &str, name: &str) -> bool {
 
 /// The setting that a variable stands for, unless it is a correctly spelt `NORN_*` variable or belongs to another program.
 fn setting_of(var: &str) -> Option<String> {
+    if var.starts_with("NORN_") {
+        return None;
+    }
+
     // A file of variables may begin with a byte order mark.
     let plain = var.trim_start_matches(|c: char| c == '\u{feff}' || c.is_whitespace()).to_ascii_uppercase();
-    let rest = PREFIXES
-        .iter()
-        .find_map(|prefix| plain.strip_prefix(prefix))
-        .filter(|_| !var.starts_with("NORN_"))?;
+    let rest = PREFIXES.iter().find_map(|prefix| plain.strip_prefix(prefix))?;
     // Kafka's images write an underscore as two, and a dash as three.
     let words = rest.trim().split(['_', '.', '-']).filter(|word| !word.is_empty());
-    let name = words.into_iter().collect::<Vec<_>>().join(".").to_ascii_lowercase();
+    let name = words.collect::<Vec<_>>().join(".").to_ascii_lowercase();
     if let Some((_, known)) = OF_IMAGES.iter().find(|(own, _)| *own == name) {
         return Some((*known).to_owned());
     }
@@ -157,10 +158,10 @@ fn setting_of(var: &str) -> Option<String> {
 }
 
 fn advice(config: &Config, name: &str) -> String {
-    if let Some(unsupported) =
-        scoped::endings(name).chain([name]).find_map(unsupported).filter(|_| setting(name).is_none())
-    {
-        return format!("{}; unset the variable to start without it", unsupported.reason);
+    if setting(name).is_none() {
+        if let Some(unsupported) = scoped::endings(name).chain([name]).find_map(unsupported) {
+            return format!("{}; unset the variable to start without it", unsupported.reason);
+        }
     }
     if name == super::sasl::FIRST_USER {
         return "give a listener the protocol SASL_SSL or SASL_PLAINTEXT, or unset the variable to start without logins".to_owned();

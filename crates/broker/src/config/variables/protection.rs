@@ -162,7 +162,9 @@ impl Target {
         let is = |word: &str| asked.eq_ignore_ascii_case(word);
         let is_within = || {
             !given.is_empty()
-                && list(given).iter().all(|entry| list(asked).iter().any(|it| it.eq_ignore_ascii_case(entry)))
+                && list(given)
+                    .iter()
+                    .all(|entry| list(asked).iter().any(|wanted| wanted.eq_ignore_ascii_case(entry)))
         };
         match name {
             _ if same_value(asked, given) => true,

@@ -45,7 +45,12 @@ impl Translation<'_> {
     /// The value of a variable, unless it is empty. With `_FILE` at its end, a variable names a file with the value.
     pub fn get(&self, var: &str) -> Result<Option<Given>, String> {
         let plain = |var: &str| {
-            Some(Given::by(var, self.variables.get(var)?.trim_ascii())).filter(|it| !it.value.is_empty())
+            let given = Given::by(var, self.variables.get(var)?.trim_ascii());
+            if given.value.is_empty() {
+                None
+            } else {
+                Some(given)
+            }
         };
         match (plain(&format!("{var}_FILE")), plain(var)) {
             (Some(path), _) => self.content(&path).map(Some),
@@ -70,7 +75,10 @@ impl Translation<'_> {
 
     /// Sets a setting that no source has set under its own name.
     pub fn fill(&mut self, name: &str, given: impl Into<Option<Given>>) {
-        if let Some(Given { source, value }) = given.into().filter(|_| !self.is_set(name)) {
+        if self.is_set(name) {
+            return;
+        }
+        if let Some(Given { source, value }) = given.into() {
             self.layers.push(Layer::new(source, name, value));
         }
     }

@@ -13,7 +13,7 @@ use super::subject::java_name;
 /// An X.509 certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// As Java's `X500Principal.getName()` prints it.
+    /// The subject, as Java's `X500Principal.getName()` prints it.
     pub subject: String,
     pub issuer: String,
     /// 1 to 3.

@@ -44,8 +44,10 @@ enum Location {
 impl Location {
     /// The file in the setting `name`, or else the `text` of the setting `inline`.
     fn choose(
-        (name, path): (&'static str, Option<String>),
-        (inline, text): (&'static str, Option<String>),
+        name: &'static str,
+        path: Option<String>,
+        inline: &'static str,
+        text: Option<String>,
     ) -> Result<Option<Location>, SettingError> {
         let invalid = |allowed| Err(SettingError { name, allowed });
         match (path, text) {
@@ -113,7 +115,8 @@ impl KeyStore {
             (None, Some(_)) => return Err(missing(KEY, CHAIN)),
             (None, None) => None,
         };
-        Ok(Location::choose((KEY_LOCATION, get(KEY_LOCATION)), (KEY, text))?.map(|location| KeyStore {
+        let location = Location::choose(KEY_LOCATION, get(KEY_LOCATION), KEY, text)?;
+        Ok(location.map(|location| KeyStore {
             location,
             password: get("ssl.keystore.password").map(Secret::new),
             key_password: get("ssl.key.password").map(Secret::new),
@@ -159,7 +162,7 @@ impl TrustStore {
         let get = |name: &str| get(name).filter(|value| !value.is_empty());
         check_type("ssl.truststore.type", get("ssl.truststore.type"))?;
         let location =
-            Location::choose((TRUST_LOCATION, get(TRUST_LOCATION)), (CERTIFICATES, get(CERTIFICATES)))?;
+            Location::choose(TRUST_LOCATION, get(TRUST_LOCATION), CERTIFICATES, get(CERTIFICATES))?;
         Ok(location.map(|location| TrustStore {
             location,
             password: get("ssl.truststore.password").map(Secret::new),

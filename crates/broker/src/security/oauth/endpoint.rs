@@ -16,7 +16,7 @@ use norn_env::{files, task, text};
 
 use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, TrustStore};
 
-/// For connecting, the request and the response together.
+/// The timeout for connecting, the request and the response together.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A key with its certificate has some two kilobytes.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
@@ -129,7 +129,7 @@ impl Endpoint {
     }
 }
 
-/// Without the query, which may have a secret.
+/// Omits the query, which may contain a secret.
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

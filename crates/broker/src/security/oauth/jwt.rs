@@ -113,8 +113,10 @@ impl Expected {
 }
 
 fn verified_claims(token: &str, keys: &KeySet) -> Result<Value, TokenError> {
-    let parts = token.rsplit_once('.').filter(|_| token.len() <= TOKEN_BYTES_MAX);
-    let (signed, signature) = parts.ok_or(TokenError::Malformed)?;
+    if token.len() > TOKEN_BYTES_MAX {
+        return Err(TokenError::Malformed);
+    }
+    let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
     let header = object(header)?;
     let algorithm = header["alg"].as_str().and_then(Algorithm::named);

@@ -26,7 +26,7 @@ pub struct OauthSettings {
     pub listener: String,
     pub expected: Expected,
     pub endpoint: Endpoint,
-    /// For an endpoint with HTTPS; `None` for the system's certificates.
+    /// The trust store for an endpoint with HTTPS; `None` for the system's certificates.
     pub trust_store: Option<TrustStore>,
     pub refresh_interval: Duration,
     pub retry_backoff: Duration,
@@ -78,7 +78,7 @@ impl Validator {
         Validator { audience_claim: claim.into(), ..self }
     }
 
-    /// If the token's key is unknown, this waits for keys that were fetched after the call, for a few seconds at most.
+    /// Validates a token. If its key is unknown, waits a few seconds at most for keys that were fetched after the call.
     pub async fn validate(&self, token: &str) -> Result<Token, TokenError> {
         let mut published = self.published.clone();
         let asked_at = clock::now();

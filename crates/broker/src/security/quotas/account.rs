@@ -64,9 +64,11 @@ impl Account {
         let account = Account(Arc::new(Inner { quotas, throttle, limits, key, version, dues }));
         let Inner { quotas, throttle, limits, .. } = &*account.0;
         let is_uncharged = key == ApiKey::Produce && paced.paid_at.is_none();
-        if let Some(limit) = limits.get(QuotaKind::Produce).filter(|_| is_uncharged) {
-            let (_, pause) = quotas.take_turn(throttle, limit, user, paced.len);
-            account.pause(QuotaKind::Produce, pause);
+        if is_uncharged {
+            if let Some(limit) = limits.get(QuotaKind::Produce) {
+                let (_, pause) = quotas.take_turn(throttle, limit, user, paced.len);
+                account.pause(QuotaKind::Produce, pause);
+            }
         }
         Some(account)
     }
@@ -92,7 +94,7 @@ impl Account {
         dues.paid_at = dues.paid_at.max(Some(until));
     }
 
-    /// For the response.
+    /// The throttle time for the response.
     pub fn throttle_time_ms(&self) -> i32 {
         let left =
             self.dues().paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(clock::now()));
@@ -162,8 +164,8 @@ pub(crate) async fn mutate(
     request: Request,
     deadline: Instant,
 ) -> Result<Response, RequestError> {
-    let account =
-        account.filter(|it| it.0.limits.get(QuotaKind::Mutation).is_some() && !request.validate_only());
+    let account = account
+        .filter(|account| account.0.limits.get(QuotaKind::Mutation).is_some() && !request.validate_only());
     let Some(account) = account else { return controller.request(request, deadline).await };
     let payer = account.0.limits.payer.clone();
     let is_strict = account.is_strict();

@@ -36,17 +36,17 @@ pub(super) struct Paced {
     pub paid_at: Option<Instant>,
 }
 
-/// Only the task of its connection locks it.
+/// The quota state of one connection. Only that connection's task locks it.
 #[derive(Default)]
 pub(crate) struct Throttle(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Those of the last request, with the index of the image that they come from.
+    /// The limits of the last request, with the index of the image that they come from.
     limits: Option<(Arc<Limits>, u64)>,
     paused_until: Option<Instant>,
     paced: Option<Paced>,
-    /// That of the last Produce.
+    /// The turn of the last Produce.
     turn: Option<HeldTurn>,
     has_fetched: bool,
 }

@@ -19,12 +19,12 @@ use crate::security::{audit::Audit, pending::LoginSlot};
 
 /// What a connection does with a request. Each answer is a whole frame.
 pub(crate) enum Verdict {
-    /// It passes the request to its handler.
+    /// The connection passes the request to its handler.
     Serve,
     Answer(Bytes),
-    /// It sends the answer, and closes.
+    /// The connection sends the answer, and closes.
     Fail(Option<Bytes>),
-    /// It closes, since its session has expired.
+    /// The connection closes, since its session has expired.
     Expire,
 }
 
@@ -98,7 +98,7 @@ impl Authenticator {
                 Step::Serve => return Verdict::Serve,
                 Step::Check(check) => {
                     // A token waits only for a key that is unknown, and anybody can name one.
-                    let slot = slot.filter(|_| !matches!(check, Check::Token(_)));
+                    let slot = if matches!(check, Check::Token(_)) { None } else { slot };
                     let checked = Box::pin(self.sasl.verifier.check(check));
                     let checked = match slot {
                         Some(slot) => slot.working(checked).await,
@@ -150,7 +150,8 @@ impl Authenticator {
         }
     }
 
-    fn report_failure(&self, Failure { user, reason, .. }: &Failure) {
+    fn report_failure(&self, failure: &Failure) {
+        let Failure { user, reason, .. } = failure;
         match self.login.session() {
             Some(_) => {
                 let _ = self.listener.metrics.failed_renewals.inc();

@@ -45,9 +45,9 @@ pub struct Identity {
 pub struct Failure {
     /// The name that the client has claimed.
     pub user: Option<String>,
-    /// For the log. The client is not told whether a user exists.
+    /// The reason for the log. The client is not told whether a user exists.
     pub reason: String,
-    /// For the client.
+    /// The message for the client.
     pub message: String,
 }
 

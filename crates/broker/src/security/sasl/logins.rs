@@ -67,8 +67,10 @@ impl Logins {
                 sasl::listener(config.values(), &listener.name).expect("the settings are validated");
             let Some(mut settings) = settings else { continue };
             let needs_users = settings.rules.enabled("PLAIN").is_some() && settings.plain_users.is_none();
-            if let Some(path) = file.as_deref().filter(|_| needs_users) {
-                settings.plain_users = read_users(path, &listener.name).await?;
+            if needs_users {
+                if let Some(path) = file.as_deref() {
+                    settings.plain_users = read_users(path, &listener.name).await?;
+                }
             }
             listeners.insert(listener.name.clone(), settings);
         }

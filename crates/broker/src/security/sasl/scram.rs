@@ -74,8 +74,8 @@ impl ClientFirst {
         let (acts_as, bare) = gs2_header(message)?;
         let mut attributes = bare.split(',');
         let user = unescape(attribute(attributes.next(), "n=").ok_or("it names no user")?)?;
-        let nonce =
-            attribute(attributes.next(), "r=").filter(|it| it.bytes().all(|byte| byte.is_ascii_graphic()));
+        let nonce = attribute(attributes.next(), "r=")
+            .filter(|nonce| nonce.bytes().all(|byte| byte.is_ascii_graphic()));
         let nonce = nonce.ok_or("it has no nonce")?.to_owned();
         if attributes.any(|extension| extension.eq_ignore_ascii_case("tokenauth=true")) {
             return Err("Norn has no delegation tokens");

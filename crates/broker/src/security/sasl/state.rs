@@ -274,7 +274,10 @@ impl Login {
             return [&(message.len() as u32).to_be_bytes()[..], &message[..]].concat().into();
         };
         // To a client, 0 means a session without an end.
-        let lifetime = lifetime.filter(|_| asked.version >= 1).map(|lifetime| lifetime.as_millis().max(1));
+        let lifetime = match lifetime {
+            Some(lifetime) if asked.version >= 1 => Some(lifetime.as_millis().max(1)),
+            _ => None,
+        };
         let response = SaslAuthenticateResponse::default()
             .with_error_message(None)
             .with_auth_bytes(message.into())

@@ -78,7 +78,9 @@ impl Verifier {
             let _permit = permit;
             candidates.into_iter().find_map(|(mechanism, (id, known))| {
                 let given = scram::credential_of(mechanism, password.expose(), &known.salt, known.iterations);
-                id.filter(|_| crypto::equal(&given.stored_key, &known.stored_key))
+                // An unknown user costs the same derivation as a known one.
+                let id = id?;
+                crypto::equal(&given.stored_key, &known.stored_key).then_some(id)
             })
         };
         match task::blocking("check of a password", find).await {

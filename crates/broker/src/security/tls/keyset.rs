@@ -48,12 +48,12 @@ impl Contents {
     }
 }
 
-/// See the module.
+/// One valid set of a listener's key, certificates, trust and revocation lists.
 pub(super) struct KeySet {
     pub contents: Contents,
     pub certificate: Certificate,
     pub server: ServerTls,
-    /// For dials, of the listener for other nodes only.
+    /// The configuration for outgoing connections. Only the listener for other nodes has one.
     pub client: Option<ClientTls>,
 }
 
@@ -107,7 +107,9 @@ impl KeySet {
                 "the subject has changed from {:?} to {:?}, and ssl.allow.dn.changes is false",
                 old.subject, new.subject
             )
-        } else if let Some(name) = missing.filter(|_| !settings.allows_name_changes) {
+        } else if settings.allows_name_changes {
+            return Ok(());
+        } else if let Some(name) = missing {
             format!("the certificate lacks the former name {name:?}, and ssl.allow.san.changes is false")
         } else {
             return Ok(());
@@ -138,7 +140,7 @@ fn own_certificate(identity: &Identity) -> Result<Certificate, String> {
     Ok(certificate)
 }
 
-/// As in Java, the system's authorities stand in for a missing trust store.
+/// The trusted CAs. As in Java, the system's CAs stand in for a missing trust store.
 fn roots(
     contents: &Contents,
     settings: &TlsSettings,

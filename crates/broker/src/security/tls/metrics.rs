@@ -20,15 +20,19 @@ impl fmt::Debug for TlsMetrics {
 
 impl TlsMetrics {
     /// Encodes one metric for each port with keys.
-    fn of_keys<M: EncodeMetric>(
+    fn encode_per_port<M: EncodeMetric>(
         &self,
         encoder: &mut DescriptorEncoder,
-        (name, help, kind): (&str, &str, MetricType),
+        name: &str,
+        help: &str,
+        kind: MetricType,
         value: impl Fn(&ReloadingTls) -> M,
     ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
         for keys in self.0.all_keys() {
-            value(keys).encode(family.encode_family(&[("listener", keys.listener())])?)?;
+            let labels = [("listener", keys.listener())];
+            let metric = family.encode_family(&labels)?;
+            value(keys).encode(metric)?;
         }
         Ok(())
     }
@@ -62,27 +66,24 @@ impl Collector for TlsMetrics {
         use MetricType::{Counter, Gauge};
         self.open_connections(&mut encoder)?;
         self.handshake_failures(&mut encoder)?;
-        let expiry = (
+
+        let help = "When the listener's certificate expires, since 1970";
+        self.encode_per_port(
+            &mut encoder,
             "norn_tls_certificate_expiry_timestamp_seconds",
-            "When the listener's certificate expires, since 1970",
+            help,
             Gauge,
-        );
-        self.of_keys(&mut encoder, expiry, |keys| {
-            ConstGauge::new(keys.current().certificate.not_after_ms / 1000)
+            |keys| ConstGauge::new(keys.current().certificate.not_after_ms / 1000),
+        )?;
+
+        let help = "Times that the listener has begun to use changed key or trust files";
+        self.encode_per_port(&mut encoder, "norn_tls_reloads", help, Counter, |keys| {
+            ConstCounter::new(keys.reloads().0)
         })?;
 
-        let reloads = (
-            "norn_tls_reloads",
-            "Times that the listener has begun to use changed key or trust files",
-            Counter,
-        );
-        self.of_keys(&mut encoder, reloads, |keys| ConstCounter::new(keys.reloads().0))?;
-
-        let failing = (
-            "norn_tls_reload_failing",
-            "1 while the listener's files are invalid, and it keeps its former keys",
-            Gauge,
-        );
-        self.of_keys(&mut encoder, failing, |keys| ConstGauge::new(i64::from(keys.reloads().1)))
+        let help = "1 while the listener's files are invalid, and it keeps its former keys";
+        self.encode_per_port(&mut encoder, "norn_tls_reload_failing", help, Gauge, |keys| {
+            ConstGauge::new(i64::from(keys.reloads().1))
+        })
     }
 }

@@ -17,7 +17,7 @@ use crate::config::{self, Config, Listener, TlsSettings};
 use crate::error::BrokerError;
 use crate::security::keys::Certificate;
 
-/// See the module.
+/// The TLS keys of all listeners of a node.
 pub(crate) struct NodeTls {
     listeners: Vec<ClientListener>,
     pub peers: PeerTransport,

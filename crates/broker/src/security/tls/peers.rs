@@ -109,9 +109,10 @@ impl PeerTransport {
     pub async fn admit(
         &self,
         first: &[u8],
-        (reader, writer): (&mut ReadHalf, &mut WriteHalf),
+        halves: (&mut ReadHalf, &mut WriteHalf),
         peer: SocketAddr,
     ) -> io::Result<OpenConnection> {
+        let (reader, writer) = halves;
         let is_tls = tls::starts_handshake(first);
         let admitted = match &self.secured {
             Some(secured) if is_tls => secured.accept(first, reader, writer).await,

@@ -28,7 +28,9 @@ pub async fn all(run: &mut Run) {
                     .clone()
                     .with_member_id(answer.member_id.unwrap())
                     .with_member_epoch(answer.member_epoch);
-                if let Some(assigned) = answer.assignment.iter().flat_map(|it| &it.topic_partitions).next() {
+                if let Some(assigned) =
+                    answer.assignment.iter().flat_map(|assignment| &assignment.topic_partitions).next()
+                {
                     assert_eq!((assigned.topic_id, &assigned.partitions[..]), (run.topic_id, &[0, 1][..]));
                     break request;
                 }

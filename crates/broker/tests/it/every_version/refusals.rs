@@ -8,14 +8,25 @@ use norn_protocol::ErrorCode::{
 use super::{versions_of, Run};
 
 pub async fn all(run: &mut Run) {
-    refused::<SaslHandshakeRequest>(run, IllegalSaslState, |it| it.error_code).await;
-    refused::<SaslAuthenticateRequest>(run, IllegalSaslState, |it| it.error_code).await;
-    refused::<CreateDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
-    refused::<RenewDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
-    refused::<ExpireDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code).await;
-    refused::<DescribeDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |it| it.error_code)
-        .await;
-    refused::<StreamsGroupHeartbeatRequest>(run, UnsupportedVersion, |it| it.error_code).await;
+    refused::<SaslHandshakeRequest>(run, IllegalSaslState, |response| response.error_code).await;
+    refused::<SaslAuthenticateRequest>(run, IllegalSaslState, |response| response.error_code).await;
+    refused::<CreateDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |response| {
+        response.error_code
+    })
+    .await;
+    refused::<RenewDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |response| {
+        response.error_code
+    })
+    .await;
+    refused::<ExpireDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |response| {
+        response.error_code
+    })
+    .await;
+    refused::<DescribeDelegationTokenRequest>(run, DelegationTokenRequestNotAllowed, |response| {
+        response.error_code
+    })
+    .await;
+    refused::<StreamsGroupHeartbeatRequest>(run, UnsupportedVersion, |response| response.error_code).await;
     empty::<InitializeShareGroupStateRequest>(run).await;
     empty::<ReadShareGroupStateRequest>(run).await;
     empty::<WriteShareGroupStateRequest>(run).await;

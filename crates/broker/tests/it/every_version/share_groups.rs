@@ -66,7 +66,7 @@ async fn join_and_leave(run: &mut Run) {
             if answer
                 .assignment
                 .iter()
-                .flat_map(|it| &it.topic_partitions)
+                .flat_map(|assignment| &assignment.topic_partitions)
                 .any(|topic| topic.partitions == [0, 1])
             {
                 break;
@@ -102,7 +102,12 @@ async fn start_offsets(run: &mut Run) -> Vec<i64> {
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
         let group = run.ask(version, "all", request).await.unwrap().groups.remove(0);
         assert_eq!(group.error_code, 0);
-        offsets = group.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.start_offset).collect();
+        offsets = group
+            .topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .map(|partition| partition.start_offset)
+            .collect();
     }
     offsets
 }
