@@ -58,7 +58,9 @@ impl FrameReader {
             // A large frame's buffer ends with the frame, so that the next frame's bytes do not keep its memory
             // alive.
             Some(total) if total > CHUNK => {
-                (total.saturating_sub(have).min(CHUNK / 2), total.min(STEP.max(have * 2)))
+                let missing = total.saturating_sub(have);
+                let doubled = STEP.max(have * 2);
+                (missing.min(CHUNK / 2), doubled.min(total))
             }
             _ => (SPARE_MIN, have + CHUNK),
         };

@@ -164,11 +164,11 @@ impl Decoder<'_> {
     }
 
     fn topic_ref(&mut self) -> Result<TopicRef, WireError> {
-        Ok(if self.version >= TOPIC_IDS_FROM {
-            TopicRef::Id(TopicId(self.reader.uuid()?))
-        } else {
-            TopicRef::Name(self.reader.string(self.flexible)?.ok_or(WireError::NegativeLength)?)
-        })
+        if self.version >= TOPIC_IDS_FROM {
+            return Ok(TopicRef::Id(TopicId(self.reader.uuid()?)));
+        }
+        let name = self.reader.string(self.flexible)?;
+        name.map(TopicRef::Name).ok_or(WireError::NegativeLength)
     }
 
     fn partition(&mut self) -> Result<ProducePartition, WireError> {

@@ -51,7 +51,8 @@ pub fn commands(input: &[u8]) {
             assert!(Sample::parse(&text).is_none_or(|sample| text.starts_with(sample.name)));
             let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             let line = format!("lag{{group=\"{escaped}\",topic=\"t\"}} 7");
-            let read = Sample::parse(&line).map(|it| (it.label("group"), it.label("topic"), it.value));
+            let read = Sample::parse(&line)
+                .map(|sample| (sample.label("group"), sample.label("topic"), sample.value));
             assert_eq!(read, Some((text.into_owned(), "t".to_owned(), 7)));
         }
         _ => {

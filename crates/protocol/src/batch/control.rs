@@ -50,7 +50,8 @@ impl EndMarker {
         if !header.is_control() {
             return None;
         }
-        let record = Records::of(batch.clone(), RECORD_BYTES_MAX).ok()?.next()?.ok()?;
+        let mut records = Records::of(batch.clone(), RECORD_BYTES_MAX).ok()?;
+        let Some(Ok(record)) = records.next() else { return None };
         EndMarker::of_record(header, &record)
     }
 
@@ -74,7 +75,10 @@ impl EndMarker {
 /// The first field of a key or a value.
 fn after_version<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     let (version, fields) = bytes.split_first_chunk::<2>()?;
-    fields.first_chunk::<N>().copied().filter(|_| i16::from_be_bytes(*version) >= VERSION)
+    if i16::from_be_bytes(*version) < VERSION {
+        return None;
+    }
+    fields.first_chunk::<N>().copied()
 }
 
 #[cfg(test)]

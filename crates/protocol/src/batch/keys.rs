@@ -76,8 +76,12 @@ impl KeyReader<'_> {
         let Fields { timestamp_delta, offset_delta, key, is_tombstone } =
             self.fields().map_err(|error| error.at(index))?;
         let is_in_order = self.last_delta < offset_delta && offset_delta <= self.header.last_offset_delta;
-        let timestamp = self.header.base_timestamp.checked_add(timestamp_delta).filter(|_| is_in_order);
-        let Some(timestamp) = timestamp else { return Err(RecordError::OutOfRange(index)) };
+        if !is_in_order {
+            return Err(RecordError::OutOfRange(index));
+        }
+        let Some(timestamp) = self.header.base_timestamp.checked_add(timestamp_delta) else {
+            return Err(RecordError::OutOfRange(index));
+        };
         self.index = index + 1;
         self.last_delta = offset_delta;
 

@@ -278,7 +278,8 @@ mod tests {
                 };
                 batch = kept;
                 prop_assert_eq!(BatchHeader::parse(&batch.bytes), Ok(batch.header));
-                prop_assert_eq!(Some(batch.header.max_timestamp), expected.iter().map(|it| it.timestamp).max());
+                let max_timestamp = expected.iter().map(|record| record.timestamp).max();
+                prop_assert_eq!(Some(batch.header.max_timestamp), max_timestamp);
                 prop_assert_eq!(decode_records(&batch.bytes).unwrap(), expected);
                 prop_assert_eq!(batch.header.next_offset(), original.next_offset());
                 prop_assert_eq!(batch.header.compression(), original.compression());

@@ -61,14 +61,17 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
     }
 
     let records = &batch.bytes[HEADER_LEN..];
-    let of_its_codec = match header.compression()? {
+    let matches_codec = match header.compression()? {
         Compression::None => true,
         Compression::Gzip => records.starts_with(GZIP),
         Compression::Snappy => !records.is_empty(),
         Compression::Lz4 => records.starts_with(LZ4_FRAME),
         Compression::Zstd => records.starts_with(ZSTD) || records.get(1..4) == Some(ZSTD_SKIPPED),
     };
-    of_its_codec.then_some(()).ok_or(BatchError::NotOfCodec)
+    if !matches_codec {
+        return Err(BatchError::NotOfCodec);
+    }
+    Ok(())
 }
 
 /// Checks that a produced batch contains the records that its header counts, with consecutive offset deltas. A batch

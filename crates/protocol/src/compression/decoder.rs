@@ -129,9 +129,12 @@ fn read_lz4(decoder: &mut Option<lz4::Decoder<Cursor<Bytes>>>, out: &mut [u8]) -
 /// The window size in the header of the only frame (RFC 8878, 3.1.1.1). `None` if more frames follow or the header is
 /// truncated: then the window may be the largest.
 fn zstd_window(compressed: &[u8]) -> Option<usize> {
-    let alone =
-        zstd::zstd_safe::find_frame_compressed_size(compressed).map_or(true, |len| len >= compressed.len());
-    let header = compressed.strip_prefix(ZSTD_MAGIC).filter(|_| alone)?;
+    let frame_len = zstd::zstd_safe::find_frame_compressed_size(compressed);
+    if frame_len.is_ok_and(|len| len < compressed.len()) {
+        return None;
+    }
+
+    let header = compressed.strip_prefix(ZSTD_MAGIC)?;
     let (&descriptor, rest) = header.split_first()?;
     let single_segment = descriptor & 0x20 != 0;
     if !single_segment {

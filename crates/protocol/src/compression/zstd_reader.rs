@@ -36,7 +36,11 @@ impl ZstdReader {
 
 impl Read for ZstdReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let Some(context) = self.context.as_mut().filter(|_| !out.is_empty()) else { return Ok(0) };
+        if out.is_empty() {
+            return Ok(0);
+        }
+        let Some(context) = &mut self.context else { return Ok(0) };
+
         let mut out = OutBuffer::around(out);
         while out.pos() == 0 && !(self.is_between_frames && self.unread.is_empty()) {
             let mut input = InBuffer::around(&self.unread);

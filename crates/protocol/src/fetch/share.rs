@@ -72,7 +72,9 @@ impl<F> ShareFetchResponse<F> {
         for (id, partitions) in self.topics {
             writer.buf.put_slice(id.0.as_bytes());
             writer.array_len(Some(partitions.len()))?;
-            partitions.into_iter().try_for_each(|partition| partition.write(writer))?;
+            for partition in partitions {
+                partition.write(writer)?;
+            }
             writer.no_tags();
         }
         writer.endpoint_array(&self.endpoints)?;

@@ -118,11 +118,14 @@ fn as_oracle(response: &Response, version: i16) -> OracleResponse {
         if version >= 11 {
             data = data.with_preferred_read_replica(BrokerId(p.preferred_read_replica.0));
         }
-        if let Some((epoch, end)) = p.diverging.filter(|_| version >= 12) {
+        if version < 12 {
+            return data;
+        }
+        if let Some((epoch, end)) = p.diverging {
             let diverging = oracle::EpochEndOffset::default().with_epoch(epoch.0).with_end_offset(end.0);
             data = data.with_diverging_epoch(diverging);
         }
-        if let Some((node, epoch)) = p.current_leader.filter(|_| version >= 12) {
+        if let Some((node, epoch)) = p.current_leader {
             let leader = oracle::LeaderIdAndEpoch::default()
                 .with_leader_id(BrokerId(node.0))
                 .with_leader_epoch(epoch.0);

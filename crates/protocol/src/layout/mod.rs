@@ -193,7 +193,12 @@ impl Checker<'_> {
                 let len = self.reader.long_len(self.flexible)?;
                 self.reader.take(len.unwrap_or(0)).map(drop)
             }
-            Kind::List(element) => (0..self.array(*element)?).try_for_each(|_| self.value(*element)),
+            Kind::List(element) => {
+                for _ in 0..self.array(*element)? {
+                    self.value(*element)?;
+                }
+                Ok(())
+            }
             Kind::Struct(fields) => self.structure(fields),
             Kind::Nullable(fields) => match self.reader.take(1)? {
                 [1] => self.structure(fields),
@@ -201,7 +206,10 @@ impl Checker<'_> {
                 _ => Ok(()),
             },
             Kind::Structs(fields) => {
-                (0..self.array(Kind::Struct(fields))?).try_for_each(|_| self.structure(fields))
+                for _ in 0..self.array(Kind::Struct(fields))? {
+                    self.structure(fields)?;
+                }
+                Ok(())
             }
         }
     }

@@ -74,7 +74,12 @@ impl Rewrite<'_> {
                 let len = reader.long_len(flexible)?;
                 reader.take(len.unwrap_or(0)).map(drop)
             }),
-            Kind::List(element) => (0..self.array()?).try_for_each(|_| self.value(*element)),
+            Kind::List(element) => {
+                for _ in 0..self.array()? {
+                    self.value(*element)?;
+                }
+                Ok(())
+            }
             Kind::Struct(fields) => self.structure(fields),
             Kind::Nullable(fields) => {
                 let mut present = false;
@@ -88,7 +93,12 @@ impl Rewrite<'_> {
                     Ok(())
                 }
             }
-            Kind::Structs(fields) => (0..self.array()?).try_for_each(|_| self.structure(fields)),
+            Kind::Structs(fields) => {
+                for _ in 0..self.array()? {
+                    self.structure(fields)?;
+                }
+                Ok(())
+            }
         }
     }
 

@@ -46,7 +46,7 @@ impl Format {
         }
     }
 
-    fn of_magic(magic: u8) -> Option<Format> {
+    fn from_magic(magic: u8) -> Option<Format> {
         [Format::V0, Format::V1].get(usize::from(magic)).copied()
     }
 
@@ -65,10 +65,14 @@ pub fn starts_with_message(bytes: &[u8]) -> bool {
         return false;
     };
     let end = SIZE_END.saturating_add(u32::from_be_bytes([s0, s1, s2, s3]) as usize);
-    let Some(covered) = bytes.get(MAGIC_AT..end).filter(|_| end >= PREFIX_LEN) else { return false };
+    if end < PREFIX_LEN {
+        return false;
+    }
+    let Some(covered) = bytes.get(MAGIC_AT..end) else { return false };
+
     let mut crc = flate2::Crc::new();
     crc.update(covered);
-    Format::of_magic(magic).is_some() && crc.sum() == u32::from_be_bytes([c0, c1, c2, c3])
+    Format::from_magic(magic).is_some() && crc.sum() == u32::from_be_bytes([c0, c1, c2, c3])
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub enum UpConvertError {
 /// batch too.
 pub fn is_message_set(records: &[u8], version: i16) -> bool {
     version < BATCHES_ONLY_FROM
-        && records.get(MAGIC_AT).is_some_and(|magic| Format::of_magic(*magic).is_some())
+        && records.get(MAGIC_AT).is_some_and(|magic| Format::from_magic(*magic).is_some())
 }
 
 /// The most memory that a decompressor of [`up_convert`] takes, in bytes. 0 if the set has no wrapper.
@@ -122,7 +122,7 @@ struct Prefix {
 impl Prefix {
     fn parse(bytes: &[u8; PREFIX_LEN]) -> Result<Prefix, BatchError> {
         let [.., s0, s1, s2, s3, c0, c1, c2, c3, magic, attributes] = *bytes;
-        let format = Format::of_magic(magic).ok_or(BatchError::BadMagic(magic as i8))?;
+        let format = Format::from_magic(magic).ok_or(BatchError::BadMagic(magic as i8))?;
         let size = i32::from_be_bytes([s0, s1, s2, s3]);
         let len = usize::try_from(size).ok().map(|size| SIZE_END + size);
         let len = len.filter(|len| *len >= format.overhead()).ok_or(BatchError::BadLength(size))?;
@@ -134,10 +134,11 @@ impl Prefix {
         Ok(Prefix { len, crc: u32::from_be_bytes([c0, c1, c2, c3]), format, codec })
     }
 
-    fn of(message: &[u8]) -> Result<Prefix, BatchError> {
-        Prefix::parse(
-            message.first_chunk().ok_or(BatchError::Truncated { have: message.len(), need: PREFIX_LEN })?,
-        )
+    fn from_message(message: &[u8]) -> Result<Prefix, BatchError> {
+        let Some(prefix) = message.first_chunk() else {
+            return Err(BatchError::Truncated { have: message.len(), need: PREFIX_LEN });
+        };
+        Prefix::parse(prefix)
     }
 
     fn check_crc(&self, actual: &Crc) -> Result<(), BatchError> {
@@ -150,7 +151,7 @@ impl Prefix {
 
 /// The codec and the value of a wrapper. `None` if the message is not compressed.
 fn wrapped(message: &Bytes) -> Result<Option<(Compression, Bytes)>, BatchError> {
-    let prefix = Prefix::of(message)?;
+    let prefix = Prefix::from_message(message)?;
     if prefix.codec == Compression::None {
         return Ok(None);
     }
@@ -170,7 +171,7 @@ fn wrapped(message: &Bytes) -> Result<Option<(Compression, Bytes)>, BatchError> 
 
 /// Checks the CRC of a wrapper, and returns its value as the decompressor needs it.
 fn open_wrapper(message: &[u8], codec: Compression, compressed: Bytes) -> Result<Bytes, BatchError> {
-    let prefix = Prefix::of(message)?;
+    let prefix = Prefix::from_message(message)?;
     let mut crc = Crc::new();
     crc.update(message.get(MAGIC_AT..).unwrap_or_default());
     prefix.check_crc(&crc)?;
