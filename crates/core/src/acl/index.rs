@@ -43,12 +43,13 @@ impl Acls {
         let is_selected = |acl: &&Arc<Acl>| filter.selects(acl);
         match (filter.name, filter.principal) {
             (Some(name), principal) => {
-                let lists = ResourceType::VALUES
-                    .iter()
-                    .flat_map(|kind| self.covering(Resource { kind: *kind, name }));
-                let lists =
-                    lists.map(|list| principal.map_or(list, |principal| with_principal(list, principal)));
-                lists.flatten().filter(is_selected).cloned().collect()
+                let kinds = ResourceType::VALUES.iter();
+                let covering = kinds.flat_map(|kind| self.covering(Resource { kind: *kind, name }));
+                let candidates = covering.flat_map(|list| match principal {
+                    Some(principal) => with_principal(list, principal),
+                    None => list,
+                });
+                candidates.filter(is_selected).cloned().collect()
             }
             (None, Some(principal)) => {
                 self.of_principal(principal).iter().filter(is_selected).cloned().collect()
@@ -91,17 +92,23 @@ impl Acls {
         resource: Resource<'n>,
     ) -> impl Iterator<Item = &'a [Arc<Acl>]> + 'n {
         let literal = self.by_name.get(&(resource.kind, PatternType::Literal));
-        let exact = literal.filter(|_| resource.name != WILDCARD).and_then(|lists| lists.get(resource.name));
+        let exact = match literal {
+            Some(lists) if resource.name != WILDCARD => lists.get(resource.name),
+            _ => None,
+        };
         let prefixed = self.by_name.get(&(resource.kind, PatternType::Prefixed));
         let prefixes = Prefixes { lists: prefixed, rest: resource.name.as_bytes() };
-        exact.into_iter().chain(prefixes).chain(literal.and_then(|lists| lists.get(WILDCARD)))
+        let wildcard = literal.and_then(|lists| lists.get(WILDCARD));
+        exact.into_iter().chain(prefixes).chain(wildcard)
     }
 }
 
 /// The part of a sorted list that names this principal.
 pub(super) fn with_principal<'a>(list: &'a [Arc<Acl>], principal: &str) -> &'a [Arc<Acl>] {
-    let list = &list[list.partition_point(|acl| acl.principal.as_str() < principal)..];
-    &list[..list.partition_point(|acl| acl.principal == principal)]
+    let start = list.partition_point(|acl| acl.principal.as_str() < principal);
+    let rest = &list[start..];
+    let count = rest.partition_point(|acl| acl.principal == principal);
+    &rest[..count]
 }
 
 /// Sorted lists of ACLs, none of which is empty. The keys are bytes, since a common prefix of two texts may end within a character.
@@ -143,7 +150,8 @@ impl<'a> Iterator for Prefixes<'a, '_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.rest.is_empty() {
-            let (key, list) = self.lists?.0.get_prev(self.rest)?;
+            let lists = self.lists?;
+            let (key, list) = lists.0.get_prev(self.rest)?;
             let common = key.iter().zip(self.rest).take_while(|(one, other)| one == other).count();
             if common == key.len() {
                 self.rest = &self.rest[..common.saturating_sub(1)];

@@ -69,7 +69,10 @@ pub fn check_updates(
     features: &[Feature],
     updates: &BTreeMap<&str, FeatureUpdate>,
 ) -> Result<(), String> {
-    updates.iter().try_for_each(|(name, update)| check(node, features, name, *update))
+    for (name, update) in updates {
+        check(node, features, name, *update)?;
+    }
+    Ok(())
 }
 
 fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) -> Result<(), String> {

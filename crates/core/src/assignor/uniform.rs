@@ -57,8 +57,9 @@ fn keep(members: &[Member<'_>], subscriptions: &Subscriptions) -> (Vec<Vec<Parti
         for (id, indexes) in member.target {
             let Some(topic) = subscriptions.subscribed(at, *id) else { continue };
             for &index in indexes {
-                let slot = usize::try_from(index.0).ok().and_then(|index| is_free[topic].get_mut(index));
-                if slot.is_some_and(std::mem::take) {
+                let Ok(position) = usize::try_from(index.0) else { continue };
+                if is_free[topic].get(position) == Some(&true) {
+                    is_free[topic][position] = false;
                     kept.push(Partition { index, topic });
                 }
             }
@@ -133,7 +134,8 @@ impl<'a> Loads<'a> {
     fn set(&mut self, member: usize, load: usize) {
         let class = self.subscriptions.class_of[member] as usize;
         let members = &mut self.of_class[class];
-        members.remove(&(std::mem::replace(&mut self.of_member[member], load), member));
+        let former_load = std::mem::replace(&mut self.of_member[member], load);
+        members.remove(&(former_load, member));
         members.insert((load, member));
         self.lightest[class] = *members.first().expect("a class has a member");
     }

@@ -106,16 +106,19 @@ impl Plan {
 /// Surveys a log.
 pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let first_dirty = log.cleaned.max(log.closed.first().unwrap_or(&log.active).base);
-    let (clean, rest) = log.closed.split_at(log.closed.partition_point(|it| it.next <= first_dirty));
-    let is_old = |it: &SegmentFacts| rules.min_lag_ms == 0 || now.since(it.max_timestamp) >= rules.min_lag_ms;
-    let cleanable = rest.iter().take_while(|it| it.next <= log.stable && is_old(it)).count();
+    let clean_count = log.closed.partition_point(|segment| segment.next <= first_dirty);
+    let (clean, rest) = log.closed.split_at(clean_count);
+    let is_old = |segment: &SegmentFacts| {
+        rules.min_lag_ms == 0 || now.since(segment.max_timestamp) >= rules.min_lag_ms
+    };
+    let cleanable = rest.iter().take_while(|segment| segment.next <= log.stable && is_old(segment)).count();
     let (dirty, uncleanable) = rest.split_at(cleanable);
     let bytes = |segments: &[SegmentFacts]| segments.iter().map(|segment| segment.bytes).sum::<u64>();
     let dirty_bytes = bytes(dirty);
     let total = bytes(clean) + bytes(dirty);
 
     // The largest timestamps bound the lag too, in case that of the first record lies in the future.
-    let timestamps = rest.iter().map(|it| it.max_timestamp).filter(|at| at.0 >= 0);
+    let timestamps = rest.iter().map(|segment| segment.max_timestamp).filter(|at| at.0 >= 0);
     let delay =
         |oldest: Option<Millis>| oldest.map_or(0, |at| now.since(at).saturating_sub(rules.max_lag_ms).max(0));
     let delay_ms = delay(timestamps.chain(log.first_dirty_timestamp).min());
@@ -136,16 +139,19 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
 
     let is_removable_below = |offset| log.first_removable.is_some_and(|first| first < offset);
     // The last record stays until another follows it. Some consumers advance only by records, and would never reach the end.
-    let horizon =
-        horizon(log.passed, now, rules.delete_retention_ms).min(log.cleaned).min(log.stable.plus(-1));
+    let last_record = log.stable.plus(-1);
+    let expired_below = horizon(log.passed, now, rules.delete_retention_ms);
+    let horizon = expired_below.min(log.cleaned).min(last_record);
+
     let is_forced = is_wanted || delay_ms > 0 || first_dirty < log.reach;
     let is_due = is_forced || survey.dirty_ratio > rules.min_dirty_ratio;
+    let last_due = if is_due { dirty.last() } else { None };
     survey.plan = if noted < everywhere && is_removable_below(everywhere) {
         let work = Work::Note(with_passed(log.passed, everywhere, now, rules.delete_retention_ms));
         Some(Plan { end: Offset::ZERO, work, urgency: u64::MAX })
-    } else if let Some(last) = dirty.last().filter(|_| is_due) {
-        let urgency =
-            ((f64::from(u8::from(is_forced)) + survey.dirty_ratio) * URGENCY_OF_RATIO as f64) as u64;
+    } else if let Some(last) = last_due {
+        let weight = if is_forced { 1.0 + survey.dirty_ratio } else { survey.dirty_ratio };
+        let urgency = (weight * URGENCY_OF_RATIO as f64) as u64;
         Some(Plan {
             end: last.next,
             work: Work::Clean { first_dirty, dirty_end: last.next, horizon },
@@ -153,9 +159,13 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
         })
     } else {
         // This pass maps no keys. If it moved the cleaned offset, it would cause the next one of its kind.
-        let end = rest.first().filter(|it| it.base < first_dirty).map_or(first_dirty, |it| it.next);
+        let end = match rest.first() {
+            Some(partly_clean) if partly_clean.base < first_dirty => partly_clean.next,
+            _ => first_dirty,
+        };
         let work = Work::Clean { first_dirty, dirty_end: first_dirty, horizon };
-        (is_removable_below(horizon) && end <= log.stable).then_some(Plan { end, work, urgency: 0 })
+        let can_remove = is_removable_below(horizon) && end <= log.stable;
+        can_remove.then_some(Plan { end, work, urgency: 0 })
     };
     survey
 }

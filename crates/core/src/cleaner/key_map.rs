@@ -140,7 +140,9 @@ mod tests {
                 let key = (u128::MAX / 3 * home) ^ (rest << 32);
                 let fits = model.contains_key(&key) || model.len() < map.capacity;
                 prop_assert_eq!(map.insert(key, offset), fits);
-                if fits { model.insert(key, offset); }
+                if fits {
+                    model.insert(key, offset);
+                }
                 prop_assert_eq!(map.get(key), model.get(&key).copied());
             }
             prop_assert!(model.iter().all(|(key, offset)| map.get(*key) == Some(*offset)));

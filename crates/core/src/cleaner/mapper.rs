@@ -74,8 +74,12 @@ impl Mapper {
     fn map_keys(&mut self, batch: &Batch) -> Result<(), RecordError> {
         let Mapper { map, dirty, seed, .. } = self;
         scan_keys(batch, *seed, |record| {
-            let key = record.key.filter(|_| dirty.contains(&record.offset));
-            if key.is_some_and(|key| !map.insert(key, record.offset)) {
+            let Some(key) = record.key else { return };
+            if !dirty.contains(&record.offset) {
+                return;
+            }
+            let fits = map.insert(key, record.offset);
+            if !fits {
                 dirty.end = record.offset;
             }
         })

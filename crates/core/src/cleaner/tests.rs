@@ -63,7 +63,9 @@ impl Log {
                 Write::End { producer, is_commit } => {
                     let producer_id = ProducerId(producer);
                     let producer_epoch = ProducerEpoch(0);
-                    if let Some(first) = open.remove(&producer).filter(|_| !is_commit) {
+                    let begun = open.remove(&producer);
+                    let aborted_from = if is_commit { None } else { begun };
+                    if let Some(first) = aborted_from {
                         log.aborted.add(AbortedTransaction {
                             producer_id,
                             first,
@@ -111,7 +113,7 @@ impl Log {
         let headers = self.batches.iter().rev().map(|batch| batch.header);
         let own =
             headers.filter(|header| header.producer_id == producer && header.is_control() == is_control);
-        own.map(|it| (it.base_offset, it.last_sequence())).take(count).collect()
+        own.map(|header| (header.base_offset, header.last_sequence())).take(count).collect()
     }
 
     /// Runs a pass with the highest horizon. It is interrupted after `count` batches, unless the log has no more.

@@ -94,7 +94,10 @@ fn assignment(reader: &mut Reader<'_>, metadata: &Metadata) -> Result<Option<usi
     let mut replicas = partitions.iter().map(Vec::as_slice);
     let is_valid =
         replicas.all(|nodes| matches!(nodes, [node] if metadata.brokers.contains_key(&NodeId(*node))));
-    Ok((is_valid && !partitions.is_empty()).then_some(partitions.len()))
+    if !is_valid || partitions.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(partitions.len()))
 }
 
 fn create_topic(reader: &mut Reader<'_>, metadata: &mut Metadata) -> Result<(), Corrupt> {

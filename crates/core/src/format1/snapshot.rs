@@ -21,7 +21,11 @@ pub(super) fn restore(bytes: &[u8]) -> Result<Metadata, Corrupt> {
             return Err(Corrupt("two topics have one name or id"));
         }
     }
-    for (node, configs) in reader.list(|reader| Ok((NodeId(reader.i32()?), configs(reader)?)))? {
+    let broker_configs = reader.list(|reader| {
+        let node = NodeId(reader.i32()?);
+        Ok((node, configs(reader)?))
+    })?;
+    for (node, configs) in broker_configs {
         metadata.configs.insert(ConfigResource::Broker(node), configs);
     }
     metadata.configs.insert(ConfigResource::ClusterDefault, configs(&mut reader)?);
@@ -35,7 +39,12 @@ pub(super) fn restore(bytes: &[u8]) -> Result<Metadata, Corrupt> {
 }
 
 pub(super) fn configs(reader: &mut Reader<'_>) -> Result<ConfigMap, Corrupt> {
-    Ok(reader.list(|reader| Ok((reader.string()?, reader.string()?)))?.into_iter().collect())
+    let entries = reader.list(|reader| {
+        let name = reader.string()?;
+        let value = reader.string()?;
+        Ok((name, value))
+    })?;
+    Ok(entries.into_iter().collect())
 }
 
 /// The fields of a registration from its incarnation to its rack.

@@ -179,10 +179,10 @@ pub struct PartitionOutcome {
 impl OffsetsResponse {
     /// The same outcome for all of a commit's partitions.
     pub(super) fn of_commit(request: &super::CommitRequest, error: ErrorCode) -> OffsetsResponse {
-        OffsetsResponse::of_topics(&request.topics, error)
+        OffsetsResponse::for_topics(&request.topics, error)
     }
 
-    fn of_topics(topics: &[super::TopicCommits], error: ErrorCode) -> OffsetsResponse {
+    fn for_topics(topics: &[super::TopicCommits], error: ErrorCode) -> OffsetsResponse {
         let topics = topics.iter().map(|topic| {
             let outcome = |commit: &super::PartitionCommit| PartitionOutcome {
                 partition: commit.partition,
@@ -244,16 +244,20 @@ impl Event {
             Event::Sync { slot, .. } => (slot, Response::Sync(SyncResponse::rejected(error))),
             Event::Heartbeat { slot, .. } => {
                 let loading = error == ErrorCode::CoordinatorLoadInProgress;
-                (slot, Response::Heartbeat(if loading { Ok(()) } else { Err(error) }))
+                let result = if loading { Ok(()) } else { Err(error) };
+                (slot, Response::Heartbeat(result))
             }
             Event::Leave { slot, .. } => (slot, Response::Leave(Err(error))),
             Event::ConsumerHeartbeat { slot, .. } => (slot, Response::ConsumerHeartbeat(Err(error.into()))),
-            Event::Share(event) => event.rejected(error).map(|(slot, it)| (slot, Response::Share(it)))?,
+            Event::Share(event) => {
+                let (slot, response) = event.rejected(error)?;
+                (slot, Response::Share(response))
+            }
             Event::CommitOffsets { slot, request } => {
                 (slot, Response::CommitOffsets(OffsetsResponse::of_commit(&request, error)))
             }
             Event::CopyOffsets { slot, request } => {
-                (slot, Response::CommitOffsets(OffsetsResponse::of_topics(&request.topics, error)))
+                (slot, Response::CommitOffsets(OffsetsResponse::for_topics(&request.topics, error)))
             }
             Event::DeleteOffsets { slot, .. } => (slot, Response::DeleteOffsets(Err(error))),
             Event::DeleteGroup { slot, .. } => (slot, Response::DeleteGroup(Err(error))),

@@ -26,6 +26,14 @@ use super::topics::{is_same, Partition};
 /// Delay until a pass is repeated whose records could not be written.
 const RETRY: Duration = Duration::from_secs(10);
 
+/// The outcome of the append of one batch of tombstones.
+pub(super) struct BatchOutcome {
+    pub(super) token: AppendToken,
+    /// The number of tombstones.
+    pub(super) records: usize,
+    pub(super) result: Result<(), ErrorCode>,
+}
+
 impl StepContext<'_> {
     /// Begins a pass, or schedules one after the current pass.
     pub(super) fn begin_cleanup(&mut self, expires: bool) {
@@ -224,10 +232,11 @@ impl StepContext<'_> {
     pub(super) fn cleaned(
         &mut self,
         groups: &mut Groups,
-        (token, records): (AppendToken, usize),
-        result: Result<(), ErrorCode>,
-        (expires, vacant): (bool, Option<Arc<str>>),
+        outcome: BatchOutcome,
+        expires: bool,
+        vacant: Option<Arc<str>>,
     ) {
+        let BatchOutcome { token, records, result } = outcome;
         self.cleanup.appends -= 1;
         let Err(error) = result else {
             if let Some(group_id) = vacant {
@@ -310,11 +319,12 @@ impl StepContext<'_> {
     pub(super) fn group_deleted(
         &mut self,
         groups: &mut Groups,
-        (token, records): (AppendToken, usize),
-        result: Result<(), ErrorCode>,
-        (group, is_last): (Arc<str>, bool),
+        outcome: BatchOutcome,
+        group: Arc<str>,
+        is_last: bool,
         reply: &mut Option<(Slot, Response)>,
     ) {
+        let BatchOutcome { token, records, result } = outcome;
         let goes_on = match result {
             Ok(()) => !is_last,
             Err(error) => self.cleanup.shrink_batches(records, error),

@@ -36,15 +36,14 @@ impl Coordinator {
         let mut found = vec![];
         let mut examined = 0;
         for group in self.offsets.groups_from(after.map_or("", |key| &*key.group)) {
-            let begun = partition.as_ref().filter(|_| after.is_some_and(|key| key.group == *group));
+            let is_begun = after.is_some_and(|key| key.group == *group);
+            let begun = if is_begun { partition.as_ref() } else { None };
             for ((topic, partition), value) in self.offsets.of_group(group, begun) {
                 let key = CommittedKey { group: group.clone(), topic: topic.clone(), partition: *partition };
                 let topic_id = now.id_of(topic).filter(|id| value.is_of(Some(*id)) && value.offset.0 >= 0);
-                found.extend(topic_id.map(|topic_id| Committed {
-                    key: key.clone(),
-                    topic_id,
-                    offset: value.offset,
-                }));
+                if let Some(topic_id) = topic_id {
+                    found.push(Committed { key: key.clone(), topic_id, offset: value.offset });
+                }
                 examined += 1;
                 if examined >= most {
                     return (found, Some(key));
@@ -98,7 +97,7 @@ mod tests {
                 after = last;
             }
             assert_eq!(
-                all.iter().map(|it| it.offset.0).collect::<Vec<_>>(),
+                all.iter().map(|committed| committed.offset.0).collect::<Vec<_>>(),
                 [0, 2, 3, 4, 5],
                 "{most} at once"
             );

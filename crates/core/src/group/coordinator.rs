@@ -8,6 +8,7 @@ use norn_protocol::{ErrorCode, ProducerId};
 
 use super::action::{Action, LeftMember, Response};
 use super::append::{Appends, FollowUp, PendingAppend};
+use super::cleanup::BatchOutcome;
 use super::cleanup_state::Cleanup;
 use super::config::{GroupConfig, METADATA_BYTES_MAX, NAME_LEN_MAX};
 use super::consumer;
@@ -305,10 +306,12 @@ fn complete_append(
             }
         }
         FollowUp::GroupDeleted { group, is_last } => {
-            ctx.group_deleted(groups, (token, count), appended, (group, is_last), &mut reply)
+            let outcome = BatchOutcome { token, records: count, result: appended };
+            ctx.group_deleted(groups, outcome, group, is_last, &mut reply)
         }
         FollowUp::Cleaned { expires, vacant } => {
-            ctx.cleaned(groups, (token, count), appended, (expires, vacant))
+            let outcome = BatchOutcome { token, records: count, result: appended };
+            ctx.cleaned(groups, outcome, expires, vacant)
         }
         FollowUp::Staged { group } => staged_written(groups, &group, token, appended, ctx),
     }

@@ -66,10 +66,11 @@ impl StepContext<'_> {
         self.validate_partition(&topic.topic, commit)?;
 
         let stored = self.offsets.get(id, &key.0, key.1).filter(|value| value.is_of(Some(topic.topic_id)));
-        match stored.map(|_| self.offsets.mark(id, &key)) {
-            Some(None) => return Err(CopyRequest::COMMITTED_HERE),
-            Some(Some(mark)) if mark > request.mark => return Err(CopyRequest::OUTDATED),
-            _ => {}
+        if stored.is_some() {
+            let Some(mark) = self.offsets.mark(id, &key) else { return Err(CopyRequest::COMMITTED_HERE) };
+            if mark > request.mark {
+                return Err(CopyRequest::OUTDATED);
+            }
         }
 
         // A pending append or an open transaction may become a commit of a consumer here.
@@ -82,7 +83,7 @@ impl StepContext<'_> {
         let metadata = commit.metadata.as_deref().unwrap_or_default();
         let same = stored.filter(|value| value.offset == commit.offset && &*value.metadata == metadata);
         if group.is_some_and(|group| !group.is_empty()) {
-            return same.map(|_| false).ok_or(ErrorCode::NonEmptyGroup);
+            return if same.is_some() { Ok(false) } else { Err(ErrorCode::NonEmptyGroup) };
         }
         let renewal_ms = (self.config.offsets_retention / RENEWALS_PER_RETENTION).as_millis() as i64;
         Ok(request.is_last || same.is_none_or(|value| self.wall.since(value.committed_at) >= renewal_ms))

@@ -71,7 +71,11 @@ impl Loader {
         if let Some(marker) = EndMarker::of_record(header, record) {
             self.apply_marker(marker.producer_id, marker.is_commit);
         }
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if header.is_control() {
+            return Ok(());
+        }
+
+        let Some(key) = &record.key else { return Ok(()) };
         if header.is_transactional() {
             self.apply_in_transaction(header.producer_id, key, record.value.as_deref())
         } else {

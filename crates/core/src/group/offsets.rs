@@ -48,10 +48,10 @@ impl Offsets {
                 let live = self.get(group, topic, *index);
                 let mut stored = loaded.get(group, topic, *index).cloned();
                 // A record without a topic id gets that of the existing topic, in memory only.
-                if let (Some(live), Some(stored)) =
-                    (live, stored.as_mut().filter(|it| it.topic_id == TopicId::NONE))
-                {
-                    stored.topic_id = live.topic_id;
+                if let (Some(live), Some(stored)) = (live, &mut stored) {
+                    if stored.topic_id == TopicId::NONE {
+                        stored.topic_id = live.topic_id;
+                    }
                 }
                 same("a committed offset", (group, key), live, stored.as_ref())?;
             }
@@ -102,7 +102,8 @@ impl Offsets {
     pub(super) fn is_unstable(&self, group: &str, partition: &Partition, topic: Option<TopicId>) -> bool {
         let in_flight = self.in_flight(group, partition).iter().filter(|record| record.in_transaction);
         let pending = self.pending.of_key(group, partition).iter().map(|pending| pending.value.topic_id);
-        in_flight.filter_map(|record| record.topic_id).chain(pending).any(|id| is_same(id, topic))
+        let mut topic_ids = in_flight.filter_map(|record| record.topic_id).chain(pending);
+        topic_ids.any(|id| is_same(id, topic))
     }
 
     /// Sets the topic id of an offset whose record has none: the offset belongs to the existing topic.
@@ -120,8 +121,7 @@ impl Offsets {
 
     /// Whether the log has, or may soon have, an offset of the group for the partition.
     pub(super) fn is_written(&self, group: &str, partition: &Partition) -> bool {
-        let has = |keys: &BTreeMap<Partition, OffsetValue>| keys.contains_key(partition);
-        self.committed.get(group).is_some_and(has)
+        self.committed.get(group).is_some_and(|offsets| offsets.contains_key(partition))
             || !self.in_flight(group, partition).is_empty()
             || !self.pending.of_key(group, partition).is_empty()
     }
@@ -133,14 +133,11 @@ impl Offsets {
         after: Option<&Partition>,
         most: usize,
     ) -> Vec<Partition> {
-        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let committed = self.committed.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
-        let in_flight = self.in_flight.get(group).into_iter().flat_map(|keys| keys.range(range).take(most));
-        let pending = self.pending.of_group(group).into_iter().flat_map(|keys| keys.range(range).take(most));
-        let committed =
-            committed.map(|(partition, _)| partition).chain(pending.map(|(partition, _)| partition));
-        let mut partitions: Vec<_> =
-            committed.chain(in_flight.map(|(partition, _)| partition)).cloned().collect();
+        let committed = keys_after(self.committed.get(group), after).take(most);
+        let pending = keys_after(self.pending.of_group(group), after).take(most);
+        let in_flight = keys_after(self.in_flight.get(group), after).take(most);
+
+        let mut partitions: Vec<_> = committed.chain(pending).chain(in_flight).cloned().collect();
         partitions.sort();
         partitions.dedup();
         partitions.truncate(most);
@@ -231,6 +228,16 @@ impl Offsets {
     }
 }
 
+/// The partitions of a map that follow `after`, in order.
+fn keys_after<'a, V>(
+    map: Option<&'a BTreeMap<Partition, V>>,
+    after: Option<&'a Partition>,
+) -> impl Iterator<Item = &'a Partition> {
+    let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+    let entries = map.into_iter().flat_map(move |map| map.range::<Partition, _>(range));
+    entries.map(|(partition, _)| partition)
+}
+
 fn offset_records(records: &[Record]) -> impl Iterator<Item = (&Arc<str>, Partition, Option<&OffsetValue>)> {
     records.iter().filter_map(|record| match record {
         Record::Offset { group, topic, partition, value } => {
@@ -250,7 +257,8 @@ pub(super) fn tombstone_bytes(group: &str, topic: &str) -> usize {
 }
 
 /// The tombstone of a committed offset.
-pub(super) fn tombstone(group: &Arc<str>, (topic, partition): Partition) -> Record {
+pub(super) fn tombstone(group: &Arc<str>, key: Partition) -> Record {
+    let (topic, partition) = key;
     Record::Offset { group: group.clone(), topic, partition, value: None }
 }
 

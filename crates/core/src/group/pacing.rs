@@ -7,7 +7,8 @@ const SHORTEST: Duration = Duration::from_millis(100);
 /// The former owners learn of a revocation with their next heartbeats, within the `usual` interval. So the interval stays
 /// short for that long. Then it grows, since an owner is slow or gone.
 pub(super) fn waiting_interval(waited: Duration, usual: Duration) -> Duration {
-    (waited.saturating_sub(usual) / 4).max(SHORTEST).min(usual)
+    let overdue = waited.saturating_sub(usual);
+    (overdue / 4).max(SHORTEST).min(usual)
 }
 
 #[cfg(test)]

@@ -60,8 +60,8 @@ impl PendingOffsets {
 
     /// Marks the pending offsets of a key as replaced, since a record outside of transactions follows them.
     pub(super) fn replace(&mut self, group: &str, partition: &Partition) {
-        if let Some(of_key) = self.of_key_mut(group, partition) {
-            for pending in of_key.iter_mut() {
+        if let Some(of_key) = self.offsets_mut(group, partition) {
+            for pending in of_key {
                 pending.is_replaced = true;
             }
         }
@@ -84,7 +84,7 @@ impl PendingOffsets {
     ) -> Vec<(Arc<str>, Partition, OffsetValue)> {
         let mut counting = Vec::new();
         for (group, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
-            let Some(of_key) = self.of_key_mut(&group, &partition) else { continue };
+            let Some(of_key) = self.offsets_mut(&group, &partition) else { continue };
             let Some(at) = of_key.iter().position(|pending| pending.producer == producer) else { continue };
             let ended = of_key.remove(at);
             if is_commit {
@@ -102,7 +102,7 @@ impl PendingOffsets {
         counting
     }
 
-    fn of_key_mut(&mut self, group: &str, partition: &Partition) -> Option<&mut Vec<PendingOffset>> {
+    fn offsets_mut(&mut self, group: &str, partition: &Partition) -> Option<&mut Vec<PendingOffset>> {
         self.by_group.get_mut(group)?.get_mut(partition)
     }
 }

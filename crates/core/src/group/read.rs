@@ -215,7 +215,10 @@ impl Coordinator {
     pub fn describe_group(&self, group_id: &str) -> Option<DescribedGroup> {
         let Group::Classic(group) = self.groups.get(group_id)?.visible()? else { return None };
         let stable = group.is_stable();
-        let protocol = group.protocol.clone().filter(|_| stable).unwrap_or_else(nothing);
+        let protocol = match &group.protocol {
+            Some(protocol) if stable => protocol.clone(),
+            _ => nothing(),
+        };
         let members = group.members.iter().map(|member| DescribedMember {
             member_id: member.id.clone(),
             instance_id: member.instance_id.clone(),

@@ -29,10 +29,12 @@ impl Reload for Coordinator {
 
         let loaded = loader.finish_loading(now, Millis(0));
         offsets.compare(&loaded.offsets)?;
-        let mut all = groups.starting_at(Bound::Unbounded).chain(loaded.groups.starting_at(Bound::Unbounded));
-        all.try_for_each(|(id, _)| {
-            compare(id, groups.get(id).and_then(Group::visible), loaded.groups.get(id))
-        })
+        let all = groups.starting_at(Bound::Unbounded).chain(loaded.groups.starting_at(Bound::Unbounded));
+        for (id, _) in all {
+            let live = groups.get(id).and_then(Group::visible);
+            compare(id, live, loaded.groups.get(id))?;
+        }
+        Ok(())
     }
 }
 

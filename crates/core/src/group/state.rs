@@ -103,7 +103,7 @@ impl ClassicGroup {
         let mut group = ClassicGroup::new(id);
         group.generation = value.generation;
         group.state_since = value.state_since;
-        group.protocol_type = Some(value.protocol_type).filter(|kind| !kind.is_empty());
+        group.protocol_type = if value.protocol_type.is_empty() { None } else { Some(value.protocol_type) };
         group.protocol = value.protocol;
         let protocol = group.protocol.clone().unwrap_or_else(|| Arc::from(""));
         for member in value.members {

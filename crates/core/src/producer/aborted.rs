@@ -47,7 +47,12 @@ impl Aborted {
     /// An index for questions about single batches. [`Aborted::overlapping`] would pass all aborts that have happened during a long
     /// transaction, for each batch of that time.
     pub fn by_producer(&self) -> AbortedByProducer {
-        let mut sorted: Vec<_> = self.iter().map(|it| (it.producer_id, it.marker, it.first)).collect();
+        let span = |txn: &AbortedTransaction| Span {
+            producer_id: txn.producer_id,
+            marker: txn.marker,
+            first: txn.first,
+        };
+        let mut sorted: Vec<_> = self.iter().map(span).collect();
         sorted.sort_unstable();
         AbortedByProducer(sorted)
     }
@@ -66,12 +71,20 @@ impl Aborted {
 
 /// The producer id, the marker's offset and the first offset of each aborted transaction, in rising order.
 #[derive(Debug)]
-pub struct AbortedByProducer(Vec<(ProducerId, Offset, Offset)>);
+pub struct AbortedByProducer(Vec<Span>);
+
+/// The offsets of an aborted transaction. The order of the fields is the sort order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Span {
+    producer_id: ProducerId,
+    marker: Offset,
+    first: Offset,
+}
 
 impl AbortedByProducer {
     /// Whether the producer's transactional batch at `offset` is aborted.
     pub fn contains(&self, producer_id: ProducerId, offset: Offset) -> bool {
-        let next = self.0.partition_point(|(id, marker, _)| (*id, *marker) < (producer_id, offset));
-        self.0.get(next).is_some_and(|(id, _, first)| *id == producer_id && *first <= offset)
+        let next = self.0.partition_point(|span| (span.producer_id, span.marker) < (producer_id, offset));
+        self.0.get(next).is_some_and(|span| span.producer_id == producer_id && span.first <= offset)
     }
 }

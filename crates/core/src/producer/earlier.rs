@@ -45,6 +45,9 @@ impl ProducerEntry {
             // Its epoch and its sequence at `start` are unknown. The batches that follow have both.
             return None;
         }
-        (!earlier.batches.is_empty() || earlier.last_marker.is_some()).then_some(earlier)
+        if earlier.batches.is_empty() && earlier.last_marker.is_none() {
+            return None;
+        }
+        Some(earlier)
     }
 }

@@ -18,7 +18,14 @@ const PRODUCERS_MAX: usize = 256;
 /// The last rejected batch of each producer without a state: its epoch, the sequence after it, and its error. Not persisted, since
 /// the batches behind it end with their connection.
 #[derive(Debug, Default)]
-pub struct Rejections(BTreeMap<ProducerId, (ProducerEpoch, Sequence, ErrorCode)>);
+pub struct Rejections(BTreeMap<ProducerId, Rejected>);
+
+#[derive(Debug)]
+struct Rejected {
+    epoch: ProducerEpoch,
+    next_sequence: Sequence,
+    error: ErrorCode,
+}
 
 impl Rejections {
     /// Notes that a batch was rejected.
@@ -28,15 +35,19 @@ impl Rejections {
             if self.0.len() >= PRODUCERS_MAX {
                 self.0.pop_first();
             }
-            self.0.insert(batch.producer_id, (batch.producer_epoch, batch.last_sequence().plus(1), error));
+            let next_sequence = batch.last_sequence().plus(1);
+            self.0.insert(batch.producer_id, Rejected { epoch: batch.producer_epoch, next_sequence, error });
         }
     }
 
     /// The error for a batch that would overtake a rejected one. The error is returned only once, since the client may have
     /// abandoned the rejected batch.
     pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
-        let (epoch, next, error) = self.0.remove(&batch.producer_id)?;
-        let follows = (epoch, next) == (batch.producer_epoch, batch.base_sequence);
-        (follows && !table.knows_sequence(batch.producer_id)).then_some(error)
+        let rejected = self.0.remove(&batch.producer_id)?;
+        let follows = rejected.epoch == batch.producer_epoch && rejected.next_sequence == batch.base_sequence;
+        if !follows || table.knows_sequence(batch.producer_id) {
+            return None;
+        }
+        Some(rejected.error)
     }
 }

@@ -28,20 +28,26 @@ impl ProducerTable {
 
     fn recent(&self, from: Offset) -> BTreeMap<ProducerId, Recent> {
         let ProducerTable { producers, transactions: _, end: _, expired_marker: _ } = self;
-        let recent = |(id, entry): (&ProducerId, &ProducerEntry)| {
+        let mut recent = BTreeMap::new();
+        for (id, entry) in producers {
+            if !entry.has_any_from(from) {
+                continue;
+            }
             let ProducerEntry { epoch, batches, last_marker, appended_at: _, may_have_gap: _ } = entry;
-            let batches =
-                batches.iter().filter(|batch| batch.first_offset >= from).map(|batch| (*epoch, *batch));
-            (*id, (batches.collect(), last_marker.filter(|marker| marker.offset >= from)))
-        };
-        producers.iter().filter(|(_, entry)| entry.has_any_from(from)).map(recent).collect()
+            let batches = batches.iter().filter(|batch| batch.first_offset >= from);
+            let batches: Vec<_> = batches.map(|batch| (*epoch, *batch)).collect();
+            let marker = last_marker.filter(|marker| marker.offset >= from);
+            recent.insert(*id, (batches, marker));
+        }
+        recent
     }
 }
 
 impl ProducerEntry {
     fn has_any_from(&self, from: Offset) -> bool {
-        let batch = self.batches.back().map(|newest| newest.first_offset);
-        batch.max(self.last_marker.map(|marker| marker.offset)) >= Some(from)
+        let has_batch = self.batches.back().is_some_and(|newest| newest.first_offset >= from);
+        let has_marker = self.last_marker.is_some_and(|marker| marker.offset >= from);
+        has_batch || has_marker
     }
 }
 
@@ -54,21 +60,26 @@ impl Transactions {
             open.map(|(id, open)| ((*id, open.last), open.first)).collect::<BTreeMap<_, _>>()
         };
         let aborted = |all: &Transactions| {
-            all.aborted.iter().map(|it| ((it.producer_id, it.marker), it.first)).collect::<BTreeMap<_, _>>()
+            all.aborted
+                .iter()
+                .map(|txn| ((txn.producer_id, txn.marker), txn.first))
+                .collect::<BTreeMap<_, _>>()
         };
         let kinds = [
             ("the first offset of an open transaction", open(self), open(replayed)),
             ("the first offset of an aborted transaction", aborted(self), aborted(replayed)),
         ];
-        kinds.into_iter().try_for_each(|(what, live, replayed)| {
-            let clip = |(key, first)| {
-                if first < from {
-                    Some((key, *replayed.get(&key)?))
-                } else {
-                    Some((key, first))
+        for (what, live, replayed) in kinds {
+            let mut expected = BTreeMap::new();
+            for (key, first) in live {
+                if first >= from {
+                    expected.insert(key, first);
+                } else if let Some(later) = replayed.get(&key) {
+                    expected.insert(key, *later);
                 }
-            };
-            same_entries(what, &live.into_iter().filter_map(clip).collect(), &replayed)
-        })
+            }
+            same_entries(what, &expected, &replayed)?;
+        }
+        Ok(())
     }
 }

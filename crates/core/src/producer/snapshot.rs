@@ -108,7 +108,7 @@ impl From<BatchFields> for BatchSpan {
 }
 
 impl ProducerFields {
-    fn of((id, entry): (&ProducerId, &ProducerEntry)) -> ProducerFields {
+    fn new(id: ProducerId, entry: &ProducerEntry) -> ProducerFields {
         ProducerFields {
             id: id.0,
             epoch: entry.epoch.0.into(),
@@ -160,7 +160,7 @@ impl ProducerTable {
 
     /// Encodes a table that may contradict itself, since it was read from a disk.
     pub(crate) fn encode_unchecked(&self) -> Bytes {
-        let producers = self.producers.iter().map(ProducerFields::of).collect();
+        let producers = self.producers.iter().map(|(id, entry)| ProducerFields::new(*id, entry)).collect();
         let transactions = TransactionFields::of(&self.transactions);
         let expired_marker = self.expired_marker.map(|offset| offset.0);
         let fields = TableFields { end: self.end.0, producers, transactions, expired_marker };
@@ -168,11 +168,10 @@ impl ProducerTable {
     }
 
     fn is_kept_by(&self, snapshot: &[u8]) -> bool {
+        let Ok(stored) = ProducerTable::decode(snapshot) else { return false };
         // A log without transactions does not store where its corrupt batches were.
-        let has_transactions =
-            |it: &ProducerTable| !self.transactions.is_used() || it.transactions == self.transactions;
-        ProducerTable::decode(snapshot)
-            .is_ok_and(|it| it.producers == self.producers && has_transactions(&it))
+        let has_transactions = !self.transactions.is_used() || stored.transactions == self.transactions;
+        stored.producers == self.producers && has_transactions
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.

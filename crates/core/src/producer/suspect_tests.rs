@@ -93,7 +93,7 @@ fn an_open_transaction_of_no_known_epoch_clears_no_suspect() {
     let of_last_release = Testimony { is_open: true, ..Testimony::default() };
     let being_aborted = Testimony { aborted_until: Some(ProducerEpoch(3)), ..of_last_release };
     for testimony in [of_last_release, being_aborted] {
-        assert_eq!([inherited, overdue].map(|it| it.fate(&testimony)), [Fate::Aborted, Fate::Open]);
+        assert_eq!([inherited, overdue].map(|suspect| suspect.fate(&testimony)), [Fate::Aborted, Fate::Open]);
     }
 }
 

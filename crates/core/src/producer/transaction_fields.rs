@@ -64,7 +64,11 @@ impl TransactionFields {
 
         let mut previous: i64 = -1;
         for [id, distance, first, last_stable] in items(&self.aborted)? {
-            let marker = offset(previous.checked_add(distance).filter(|_| distance > 0)?)?;
+            if distance <= 0 {
+                return None;
+            }
+            let marker = previous.checked_add(distance)?;
+            let marker = offset(marker)?;
             let below =
                 |distance: i64| (0..=marker.0 + 1).contains(&distance).then(|| marker.plus(1 - distance));
             let producer_id = ProducerId(id);

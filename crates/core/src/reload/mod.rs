@@ -29,7 +29,9 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
     let mut next_markers = BTreeMap::new();
     let mut is_committed = vec![None; log.len()];
     for (at, (header, record)) in log.iter().enumerate().rev() {
-        next_markers.extend(EndMarker::of_record(header, record).map(|it| (it.producer_id, it.is_commit)));
+        if let Some(marker) = EndMarker::of_record(header, record) {
+            next_markers.insert(marker.producer_id, marker.is_commit);
+        }
         is_committed[at] = if header.is_transactional() {
             next_markers.get(&header.producer_id).copied()
         } else {
@@ -40,7 +42,9 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
     let stable = is_committed.iter().position(Option::is_none).unwrap_or(log.len());
     let counts = |at: &usize| is_committed[*at] == Some(true) && !log[*at].0.is_control();
     let last: BTreeMap<_, _> = (range.start..stable).filter(counts).map(|at| (&log[at].1.key, at)).collect();
-    let clean = |(at, (header, record)): (usize, &Logged)| {
+
+    let mut cleaned = Vec::new();
+    for (at, (header, record)) in log.iter().enumerate() {
         let mut header = *header;
         if range.contains(&at) && at < stable {
             // A tombstone or a marker goes only if no older record can remain.
@@ -50,14 +54,16 @@ pub fn compacted(log: &[Logged], range: Range<usize>) -> Vec<Logged> {
             } else {
                 is_last && (record.value.is_some() || range.start > 0)
             };
-            stays.then_some(())?;
+            if !stays {
+                continue;
+            }
             if !header.is_control() {
                 header.attributes = 0;
             }
         }
-        Some((header, record.clone()))
-    };
-    log.iter().enumerate().filter_map(clean).collect()
+        cleaned.push((header, record.clone()));
+    }
+    cleaned
 }
 
 /// Passes each record to a loader.
@@ -65,8 +71,10 @@ pub(crate) fn replay<E: Display>(
     log: &[Logged],
     mut apply: impl FnMut(&BatchHeader, &Record) -> Result<(), E>,
 ) -> Result<(), String> {
-    let applied = log.iter().try_for_each(|(header, record)| apply(header, record));
-    applied.map_err(|cause| format!("a record does not load: {cause}"))
+    for (header, record) in log {
+        apply(header, record).map_err(|cause| format!("a record does not load: {cause}"))?;
+    }
+    Ok(())
 }
 
 /// Fails if the two values differ. The values have lines of their own in the error, since only its first line tells
@@ -97,7 +105,10 @@ pub(crate) fn same_entries<K: Ord + Debug, V: PartialEq + Debug>(
     if live == loaded {
         return Ok(());
     }
-    live.keys().chain(loaded.keys()).try_for_each(|key| same(what, key, live.get(key), loaded.get(key)))
+    for key in live.keys().chain(loaded.keys()) {
+        same(what, key, live.get(key), loaded.get(key))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -23,7 +23,8 @@ fn first_record(batch: Bytes) -> Logged {
     (header, Records::of(batch, 1 << 20).unwrap().next().unwrap().unwrap())
 }
 
-fn logged(producer: Option<i64>, (key, value): (Bytes, Option<Bytes>)) -> Logged {
+fn logged(producer: Option<i64>, encoded: (Bytes, Option<Bytes>)) -> Logged {
+    let (key, value) = encoded;
     let options = producer.map_or(BatchOptions::default(), |id| BatchOptions {
         producer_id: ProducerId(id),
         producer_epoch: ProducerEpoch(0),

@@ -71,9 +71,11 @@ impl Acks {
             match types {
                 [code] => acks.push(offsets, *code)?,
                 _ if types.len() != count(&offsets) => return Err(AckError::Count),
-                _ => (first..=last)
-                    .zip(types)
-                    .try_for_each(|(at, code)| acks.push(Offset(at)..Offset(at + 1), *code))?,
+                _ => {
+                    for (at, code) in (first..=last).zip(types) {
+                        acks.push(Offset(at)..Offset(at + 1), *code)?;
+                    }
+                }
             }
         }
         Ok(acks)

@@ -292,7 +292,8 @@ impl SharePartition {
         }
         let mut fresh = self.end..span.offsets.end;
         if span.has_records {
-            fresh.end = fresh.end.min(self.end.plus(most.min(IN_FLIGHT_MAX - self.in_flight()) as i64));
+            let allowed = most.min(IN_FLIGHT_MAX - self.in_flight());
+            fresh.end = fresh.end.min(self.end.plus(allowed as i64));
         }
         self.end = fresh.end;
         Some(fresh)

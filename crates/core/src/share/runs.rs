@@ -42,8 +42,11 @@ impl<T: Copy + PartialEq> Runs<T> {
         let Range { start, end } = offsets;
         let from = self.runs.range(..=start).next_back().map_or(start, |(first, _)| *first);
         let runs = self.runs.range(from..).take_while(move |(first, _)| **first < end);
-        runs.map(move |(first, (next, value))| (start.max(*first)..end.min(*next), *value))
-            .filter(|(part, _)| !part.is_empty())
+        let parts = runs.map(move |(first, (next, value))| {
+            let part = start.max(*first)..end.min(*next);
+            (part, *value)
+        });
+        parts.filter(|(part, _)| !part.is_empty())
     }
 
     /// Adds offsets that the map does not contain.
@@ -53,15 +56,17 @@ impl<T: Copy + PartialEq> Runs<T> {
         }
         self.count += count(&offsets);
         let Range { mut start, mut end } = offsets;
-        if let Some((first, before)) = self.runs.range(..end).next_back() {
-            assert!(before.0 <= start, "an offset has one state");
-            if *before == (start, value) {
+        if let Some((first, &(end_before, value_before))) = self.runs.range(..end).next_back() {
+            assert!(end_before <= start, "an offset has one state");
+            if end_before == start && value_before == value {
                 start = *first;
             }
         }
-        if let Some((next, _)) = self.runs.get(&end).copied().filter(|(_, after)| *after == value) {
-            self.runs.remove(&end);
-            end = next;
+        if let Some(&(end_after, value_after)) = self.runs.get(&end) {
+            if value_after == value {
+                self.runs.remove(&end);
+                end = end_after;
+            }
         }
         self.runs.insert(start, (end, value));
     }

@@ -37,7 +37,10 @@ pub struct Loader {
 impl Loader {
     /// Decodes and applies the next record of the log.
     pub fn replay(&mut self, header: &BatchHeader, record: &batch::Record) -> Result<(), RecordError> {
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if header.is_control() {
+            return Ok(());
+        }
+        let Some(key) = &record.key else { return Ok(()) };
         if let Some(decoded) = Record::decode(key, record.value.as_deref())? {
             self.apply(decoded);
         }
@@ -130,14 +133,16 @@ impl Sweep {
 }
 
 impl Coordinator {
-    /// Handles one event at `now`. `wall` is the time for records, and `exists` tells the topics of this node's image.
+    /// Handles one event. `time` is the present instant, and the wall-clock time for records. `exists` says whether this node's
+    /// image has a topic.
     pub fn step(
         &mut self,
         event: Event,
-        (now, wall): (Instant, Millis),
+        time: (Instant, Millis),
         exists: &dyn Fn(TopicId) -> bool,
         actions: &mut Vec<Action>,
     ) {
+        let (now, wall) = time;
         match event {
             Event::Requests { slot, requests } => self.requests(slot, requests, wall, actions),
             Event::Appended { token, result } => self.appended(token, result, now, exists, actions),

@@ -70,7 +70,9 @@ impl Progress {
     /// How many of the `readable` offsets the group is not done with (KIP-1226). `None` without a start offset.
     pub fn lag(&self, readable: &Range<Offset>) -> Option<i64> {
         let within = |first: Offset, end: Offset| {
-            end.min(readable.end).0.saturating_sub(first.max(readable.start).0).max(0)
+            let first = first.max(readable.start);
+            let end = end.min(readable.end);
+            end.0.saturating_sub(first.0).max(0)
         };
         let finished = self.batches.iter().filter(|batch| batch.state != DeliveryState::Available);
         let finished: i64 = finished.map(|batch| within(batch.first, batch.last.plus(1))).sum();

@@ -17,7 +17,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub fn apply(&mut self, Record { key, value }: Record) {
+    pub fn apply(&mut self, record: Record) {
+        let Record { key, value } = record;
         let topic_id = key.topic_id;
         let of_topic = self.by_topic.entry(topic_id).or_default();
         self.len -= of_topic.len();

@@ -109,8 +109,11 @@ impl Rig {
 
     /// With `keeps`, the appends in flight are in the log of the next coordinator.
     fn fail_over(&mut self, keeps: bool) {
-        for (_, records) in std::mem::take(&mut self.appends).into_iter().filter(|_| keeps) {
-            self.store(&records);
+        let in_flight = std::mem::take(&mut self.appends);
+        if keeps {
+            for (_, records) in in_flight {
+                self.store(&records);
+            }
         }
         let mut loader = Loader::default();
         let mut actions = vec![];
@@ -153,7 +156,7 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
     rig.fail_over(true);
     assert_eq!(rig.ask(reset(20)), Err(StateError::Stale));
     assert_eq!(rig.ask(Request::Delete { fence: fence(20) }), Err(StateError::Stale));
-    assert_eq!(rig.read().map(|it| (it.version, it.progress)), Some((first.next(), progress(100))));
+    assert_eq!(rig.read().map(|state| (state.version, state.progress)), Some((first.next(), progress(100))));
     rig.ask(Request::Delete { fence: fence(40) }).unwrap();
     rig.ask(reset(50)).unwrap();
     assert_eq!(rig.ask(write(first, 3, 100)), Err(StateError::Stale));

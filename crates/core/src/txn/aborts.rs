@@ -51,9 +51,12 @@ impl Aborts {
     }
 }
 
-/// Records store it, so it must never change. Up to 64 partitions of one topic have different bits.
-fn bit((topic, index): &TopicPartition) -> u64 {
-    1 << (crc32c::crc32c(topic.as_bytes()).wrapping_add(index.0 as u32) % u64::BITS)
+/// The bit that stands for a partition. Records store it, so it must never change. Up to 64 partitions of one topic have
+/// different bits.
+fn bit(partition: &TopicPartition) -> u64 {
+    let (topic, index) = partition;
+    let hash = crc32c::crc32c(topic.as_bytes()).wrapping_add(index.0 as u32);
+    1 << (hash % u64::BITS)
 }
 
 #[cfg(test)]

@@ -40,7 +40,10 @@ impl Loader {
 
     /// Decodes and applies the next record of the log.
     pub fn replay(&mut self, header: &BatchHeader, record: &batch::Record) -> Result<(), RecordError> {
-        let Some(key) = record.key.as_ref().filter(|_| !header.is_control()) else { return Ok(()) };
+        if header.is_control() {
+            return Ok(());
+        }
+        let Some(key) = &record.key else { return Ok(()) };
         if let Some(decoded) = Record::decode(key, record.value.as_deref())? {
             self.apply(decoded, record.offset);
         }
@@ -60,9 +63,15 @@ impl Loader {
         let mut ids = Ids::default();
         for (id, (txn, offset)) in self.newest {
             let entry = Entry::loaded(id.clone(), txn, offset, &self.config, now, wall);
-            ids.deadlines.extend(entry.deadline().map(|at| (at, id.clone())));
-            ids.open.extend(entry.open_producer().map(|producer_id| (producer_id, id.clone())));
-            ids.producers.extend(entry.producer().map(|producer_id| (producer_id, id.clone())));
+            if let Some(at) = entry.deadline() {
+                ids.deadlines.insert((at, id.clone()));
+            }
+            if let Some(producer_id) = entry.open_producer() {
+                ids.open.insert((producer_id, id.clone()));
+            }
+            if let Some(producer_id) = entry.producer() {
+                ids.producers.insert((producer_id, id.clone()));
+            }
             ids.entries.insert(id, entry);
         }
         Coordinator { config: self.config, epoch: self.epoch, ids, appends: Appends::default() }
@@ -138,14 +147,19 @@ impl Coordinator {
     /// What the committed state says of a producer's transactions in a partition; `None` if no id has that producer.
     pub fn testimony(&self, producer_id: ProducerId, partition: &TopicPartition) -> Option<Testimony> {
         let (found, id) = self.ids.producers.range((producer_id, Arc::<str>::from(""))..).next()?;
-        self.describe(id).filter(|_| *found == producer_id).map(|txn| Testimony::of(txn, partition))
+        if *found != producer_id {
+            return None;
+        }
+        let txn = self.describe(id)?;
+        Some(Testimony::of(txn, partition))
     }
 
     /// The id whose ongoing transaction is of this producer.
     pub fn ongoing_id(&self, producer: Producer) -> Option<Arc<str>> {
         let (_, id) = self.ids.open.range((producer.id, Arc::<str>::from(""))..).next()?;
         let txn = self.describe(id)?;
-        (txn.state == State::Ongoing && txn.producer == producer).then(|| id.clone())
+        let is_ongoing = txn.state == State::Ongoing && txn.producer == producer;
+        is_ongoing.then(|| id.clone())
     }
 
     /// The ids behind `after` with their committed states, in ascending order.
@@ -174,15 +188,17 @@ impl Reload for Coordinator {
         let mut loader = Loader::new(*config, *epoch);
         replay(log, |header, record| loader.replay(header, record))?;
         for (id, (stored, _)) in &mut loader.newest {
+            let Some(live) = self.describe(id) else { continue };
             // The record of a completion is written later, and may be rejected.
-            let completed =
-                self.describe(id).filter(|live| !live.state.is_open() && stored.state.is_prepared());
-            completed.inspect(|live| stored.complete(live.updated_at));
+            if !live.state.is_open() && stored.state.is_prepared() {
+                stored.complete(live.updated_at);
+            }
         }
 
         let loaded = loader.finish_loading(now, Millis(0)).ids;
         for id in entries.keys().chain(loaded.entries.keys()) {
-            let [live, stored] = [entries, &loaded.entries].map(|all| all.get(id).and_then(Entry::stored));
+            let live = entries.get(id).and_then(Entry::stored);
+            let stored = loaded.entries.get(id).and_then(Entry::stored);
             same("a transaction", id, live, stored)?;
         }
         same("an index", "the open transactions", open, &loaded.open)?;
@@ -249,6 +265,8 @@ fn reindex<K: Ord>(index: &mut BTreeSet<(K, Arc<str>)>, id: &Arc<str>, old: Opti
         if let Some(old) = old {
             index.remove(&(old, id.clone()));
         }
-        index.extend(new.map(|new| (new, id.clone())));
+        if let Some(new) = new {
+            index.insert((new, id.clone()));
+        }
     }
 }

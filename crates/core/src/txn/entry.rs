@@ -139,11 +139,10 @@ impl Entry {
 
     /// When [`Entry::advance`] has something to do, if no event comes before.
     pub fn deadline(&self) -> Option<Instant> {
-        let due = (self.is_idle() && self.state.is_some()).then_some(self.due);
-        [due, self.completion_due, self.waiting.front().map(|waiting| waiting.deadline)]
-            .into_iter()
-            .flatten()
-            .min()
+        let has_idle_state = self.is_idle() && self.state.is_some();
+        let due = has_idle_state.then_some(self.due);
+        let request_due = self.waiting.front().map(|waiting| waiting.deadline);
+        [due, self.completion_due, request_due].into_iter().flatten().min()
     }
 
     pub fn request(&mut self, slot: Slot, request: Request, ctx: &mut StepContext) {
@@ -320,9 +319,12 @@ impl Entry {
         ctx: &mut StepContext,
     ) {
         assert!(self.is_idle(), "an id has one change at a time, and none while it is prepared");
-        if let Some(next) = state.as_ref().filter(|_| cfg!(debug_assertions)) {
-            next.assert_follows(self.state());
+        if cfg!(debug_assertions) {
+            if let Some(next) = &state {
+                next.assert_follows(self.state());
+            }
         }
+
         let completion = self.completion_due.take().map(|_| self.record(self.state.clone()));
         let position = i64::from(completion.is_some());
         let records = completion.into_iter().chain([self.record(state.clone())]).collect();

@@ -45,7 +45,9 @@ impl Record {
         if key.i16()? != KEY_VERSION {
             return Ok(None);
         }
-        Ok(Some(Record { id: key.string(false)?, value: value.map(decode_value).transpose()? }))
+        let id = key.string(false)?;
+        let value = value.map(decode_value).transpose()?;
+        Ok(Some(Record { id, value }))
     }
 }
 
@@ -61,7 +63,8 @@ fn encode_value(txn: &Transaction) -> Bytes {
     }
 
     let is_null = txn.state == State::Empty && topics.is_empty();
-    writer.compact_array_len((!is_null).then_some(topics.len()));
+    let topic_count = if is_null { None } else { Some(topics.len()) };
+    writer.compact_array_len(topic_count);
     for (topic, indexes) in topics {
         writer.compact_string(topic);
         writer.compact_array_len(Some(indexes.len()));
@@ -109,8 +112,8 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
     let mut aborts = Aborts::unknown_until(producer.epoch);
     reader.tags(flexible, |tag, field| {
         match tag {
-            PREVIOUS_ID_TAG => previous_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
-            NEXT_ID_TAG => next_id = Some(ProducerId(field.i64()?)).filter(|id| id.is_some()),
+            PREVIOUS_ID_TAG => previous_id = decode_producer_id(field)?,
+            NEXT_ID_TAG => next_id = decode_producer_id(field)?,
             CLIENT_VERSION_TAG => is_version_2 = field.i16()? >= 2,
             PREVIOUS_EPOCH_TAG => previous_epoch = Some(ProducerEpoch(field.i16()?)),
             ABORTS_TAG => aborts = Aborts::decode(field)?,
@@ -119,8 +122,10 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         Ok(())
     })?;
 
-    let previous = previous_epoch.or(previous_id.map(|_| LAST_EPOCH));
-    let previous = previous.map(|epoch| Producer { id: previous_id.unwrap_or(producer.id), epoch });
+    if previous_id.is_some() && previous_epoch.is_none() {
+        previous_epoch = Some(LAST_EPOCH);
+    }
+    let previous = previous_epoch.map(|epoch| Producer { id: previous_id.unwrap_or(producer.id), epoch });
     Ok(Transaction {
         producer,
         previous,
@@ -133,6 +138,11 @@ fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
         is_version_2,
         aborts,
     })
+}
+
+fn decode_producer_id(reader: &mut Reader) -> Result<Option<ProducerId>, RecordError> {
+    let id = ProducerId(reader.i64()?);
+    Ok(id.is_some().then_some(id))
 }
 
 fn decode_partitions(reader: &mut Reader, flexible: bool) -> Result<BTreeSet<TopicPartition>, RecordError> {

@@ -24,12 +24,15 @@ impl Testimony {
         let is_open = txn.state.is_open() && txn.partitions.contains(partition);
         let is_raised = txn.state.is_prepared() && txn.is_version_2;
         let epoch = ProducerEpoch(txn.producer.epoch.0.saturating_sub(is_raised.into()));
+        let may_commit = is_open && txn.state != State::PrepareAbort;
+        let last_begun =
+            if txn.state == State::Empty { ProducerEpoch(epoch.0.saturating_sub(1)) } else { epoch };
         Testimony {
             is_open,
-            epoch: (is_open && txn.state != State::PrepareAbort).then_some(epoch),
+            epoch: may_commit.then_some(epoch),
             has_own_epoch: txn.is_version_2,
             aborted_until: Some(txn.aborts.last_in(partition)),
-            begun_until: Some(ProducerEpoch(epoch.0.saturating_sub((txn.state == State::Empty).into()))),
+            begun_until: Some(last_begun),
         }
     }
 }

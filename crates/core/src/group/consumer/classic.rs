@@ -33,9 +33,9 @@ impl ConsumerGroup {
             return self.yield_to_classic(slot, request, ctx);
         }
 
-        let subscription = classic_format::subscription(&request.protocols, ctx.topics);
-        let Some(subscription) = subscription.ok().filter(|_| self.supports(&request)) else {
-            return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol);
+        let subscription = match classic_format::subscription(&request.protocols, ctx.topics) {
+            Ok(subscription) if self.supports(&request) => subscription,
+            _ => return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol),
         };
         let replaced = match self.admit_classic(&request, ctx) {
             Ok(replaced) => replaced,
@@ -217,7 +217,10 @@ impl ConsumerGroup {
         for LeavingMember { member_id, instance_id } in leaving {
             let holder =
                 instance_id.as_deref().and_then(|instance_id| self.state.head().instance(instance_id));
-            let id = holder.filter(|_| member_id.is_empty()).map_or(&member_id, |(holder, _)| holder).clone();
+            let id = match holder {
+                Some((holder, _)) if member_id.is_empty() => holder.clone(),
+                _ => member_id.clone(),
+            };
             let error = self.member(&id, instance_id.as_deref()).err();
             if error.is_none() {
                 self.remove_member(&id, RemovalCause::Left, ctx);

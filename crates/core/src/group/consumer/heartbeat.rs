@@ -128,7 +128,7 @@ impl ConsumerGroup {
         let id = request.member_id.clone();
         let joins = request.member_epoch == JOIN_EPOCH;
         // A member that joins sends all fields.
-        let known = self.state.head().members.get(&id).filter(|_| !joins);
+        let known = if joins { None } else { self.state.head().members.get(&id) };
         let has_missed_epoch = known.is_none_or(|member| member.current.epoch != request.member_epoch);
         let api = Api::Heartbeat { needs_assignment: has_missed_epoch || request.is_full() };
         let old = known.map(|member| member.metadata.clone()).unwrap_or_default();
@@ -153,7 +153,8 @@ impl ConsumerGroup {
     fn leave(&mut self, slot: Slot, request: &ConsumerHeartbeat, ctx: &mut StepContext) {
         let id = &request.member_id;
         let returns = request.member_epoch == AWAY_EPOCH && request.instance_id.is_some();
-        match self.state.head().members.get(id).filter(|_| returns) {
+        let returning = if returns { self.state.head().members.get(id) } else { None };
+        match returning {
             Some(member) => {
                 let epoch = AWAY_EPOCH;
                 let state = MemberState::Stable;

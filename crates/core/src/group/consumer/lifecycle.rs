@@ -94,7 +94,11 @@ pub(in crate::group) fn defer(groups: &mut Groups, event: Event, ctx: &mut StepC
             | Event::Leave { .. }
             | Event::ConsumerHeartbeat { .. }
     );
-    let group = event.group().filter(|_| is_of_member).and_then(|id| groups.consumer_mut(id));
+    if !is_of_member {
+        return Some(event);
+    }
+
+    let group = event.group().and_then(|id| groups.consumer_mut(id));
     let Some(ConsumerGroup { closing: Some(closing), state, .. }) = group else { return Some(event) };
     if state.accepts() && closing.deferred.len() < DEFERRED_MAX {
         closing.deferred.push(event);
@@ -119,13 +123,12 @@ pub(in crate::group) fn written(
         // Its changes follow in smaller batches.
         (false, Err(_)) => group.state.flush(ctx),
         (_, Ok(())) => {
-            let is_idle = group.state.is_idle();
-            let closed = group.closing.take_if(|_| is_idle);
+            let closed = if group.state.is_idle() { group.closing.take() } else { None };
             let state = closed.is_none().then(|| group.snapshot());
             let note = Note::Committed { append: Some(token), state };
             ctx.actions.insert(first_reply, Action::Note { group: id.clone(), note });
-            if matches!(std::mem::replace(&mut group.origin, Origin::Stored), Origin::New(Some(old)) if !old.is_empty())
-            {
+            let origin = std::mem::replace(&mut group.origin, Origin::Stored);
+            if matches!(origin, Origin::New(Some(old)) if !old.is_empty()) {
                 ctx.note(id, Note::Migrated { to: GroupType::Consumer });
             }
             group.state.flush(ctx);

@@ -8,6 +8,7 @@ use norn_protocol::ErrorCode;
 use super::classic_format;
 use super::reconcile::partitions;
 use super::state::{Member, State, FIRST_EPOCH};
+use crate::assignor::Assignment;
 use crate::group::action::Refusal;
 use crate::group::context::StepContext;
 use crate::group::records::{
@@ -54,6 +55,15 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
     let epoch = classic.generation;
     // Each partition gets one owner, whatever the leader has assigned.
     let mut owned = BTreeSet::new();
+    let mut claim_free = |wanted: &Assignment| {
+        let mut claimed = Owned::new();
+        for partition in partitions(wanted) {
+            if owned.insert(partition) {
+                claimed.insert(partition, epoch);
+            }
+        }
+        claimed
+    };
     let mut members = Vec::with_capacity(classic.members.len());
     for member in classic.members.iter() {
         let subscription = classic_format::subscription(&member.protocols, ctx.topics)
@@ -61,16 +71,14 @@ fn member_records(classic: &ClassicGroup, ctx: &StepContext) -> Result<Vec<Consu
         let assignment =
             classic_format::assignment(&member.assignment, classic.protocol.as_deref(), ctx.topics)
                 .ok_or("an unsupported custom assignor is in use")?;
-        let assigned: Owned =
-            partitions(&assignment).filter(|it| owned.insert(*it)).map(|it| (it, epoch)).collect();
+        let assigned = claim_free(&assignment);
         members.push((member, subscription, assigned));
     }
 
     let mut records = Vec::new();
     for (member, subscription, assigned) in members {
         // A cooperative member owns the partitions that the leader has taken from it, until it joins again.
-        let revoking = partitions(&subscription.owned).filter(|it| owned.insert(*it));
-        let revoking: Owned = revoking.map(|it| (it, epoch)).collect();
+        let revoking = claim_free(&subscription.owned);
         let state = if revoking.is_empty() { MemberState::Stable } else { MemberState::Unrevoked };
         let protocols = member.protocols.clone();
         let metadata = MemberMetadata {
@@ -99,13 +107,17 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
     if state.classic_members < count || count > ctx.config.members_max {
         return None;
     }
+    if !ctx.config.consumer.migration.allows_downgrade() {
+        return None;
+    }
 
-    let first = state.members.values().next().filter(|_| ctx.config.consumer.migration.allows_downgrade())?;
+    let first = state.members.values().next()?;
     let protocol =
         &first.protocols().iter().find(|protocol| state.protocols.count(&protocol.name) == count)?.name;
     let member_value = |(id, member): (&Arc<str>, &Member)| {
         let metadata = &member.metadata;
         let assigned = partitions_of(&member.current.assigned);
+        let chosen = member.protocols().iter().find(|offered| offered.name == *protocol)?;
         Some(MemberValue {
             member_id: id.clone(),
             instance_id: metadata.instance_id.clone(),
@@ -113,7 +125,7 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
             client_host: metadata.client_host.clone(),
             rebalance_timeout_ms: metadata.rebalance_timeout_ms,
             session_timeout_ms: metadata.classic.as_ref()?.session_timeout_ms,
-            subscription: member.protocols().iter().find(|it| it.name == *protocol)?.metadata.clone(),
+            subscription: chosen.metadata.clone(),
             assignment: classic_format::encode_assignment(&assigned, member.protocols(), ctx.topics),
         })
     };

@@ -47,9 +47,12 @@ impl Owners {
 }
 
 /// The key of a partition's block, and its place in it.
-fn place((topic, partition): &(TopicId, PartitionIndex)) -> ((TopicId, i32), usize) {
+fn place(key: &(TopicId, PartitionIndex)) -> ((TopicId, i32), usize) {
+    let (topic, partition) = key;
     let len = BLOCK_LEN as i32;
-    ((*topic, partition.0.div_euclid(len)), partition.0.rem_euclid(len) as usize)
+    let block = partition.0.div_euclid(len);
+    let at = partition.0.rem_euclid(len) as usize;
+    ((*topic, block), at)
 }
 
 #[cfg(test)]
@@ -59,13 +62,14 @@ mod tests {
     #[test]
     fn a_partition_is_owned_until_its_last_owner_releases_it() {
         let partition = |index| (TopicId::NONE, PartitionIndex(index));
-        let owned = |indexes: &[i32]| Owned::from_iter(indexes.iter().map(|index| (partition(*index), 1)));
+        let owned =
+            |indexes: &[i32]| -> Owned { indexes.iter().map(|index| (partition(*index), 1)).collect() };
         let first = owned(&[-1, 0, 31, 32, i32::MAX]);
         let second = owned(&[32, 33]);
         let mut owners = Owners::default();
         owners.acquire(&first);
         owners.acquire(&second);
-        assert!(first.keys().all(|it| owners.contains(it)) && !owners.contains(&partition(1)));
+        assert!(first.keys().all(|key| owners.contains(key)) && !owners.contains(&partition(1)));
         owners.release(&first);
         assert_eq!(
             (-40..70).filter(|index| owners.contains(&partition(*index))).collect::<Vec<_>>(),

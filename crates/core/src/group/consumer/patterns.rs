@@ -144,13 +144,16 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
         let mut compiled = None;
         let mut next = first;
         let mut matching = BTreeSet::new();
-        while let Some(name) = names.get(next).filter(|_| !has_begun || !is_over()) {
+        while let Some(name) = names.get(next) {
+            if has_begun && is_over() {
+                break;
+            }
             // The permission is first, since it costs far less than a match may.
-            let compile = || Pattern::compile(pattern).ok();
-            if describer.permits(name)
-                && compiled.get_or_insert_with(compile).as_ref().is_some_and(|it| it.matches(name))
-            {
-                matching.insert(name.clone());
+            if describer.permits(name) {
+                let matcher = compiled.get_or_insert_with(|| Pattern::compile(pattern).ok());
+                if matcher.as_ref().is_some_and(|matcher| matcher.matches(name)) {
+                    matching.insert(name.clone());
+                }
             }
             next += 1;
             has_begun = true;

@@ -38,7 +38,11 @@ pub(super) fn next(
             member_state = MemberState::Unreleased;
         }
     }
-    Some(in_target_epoch(state, current, member_state, assigned)).filter(|next| next != current)
+    let next = in_target_epoch(state, current, member_state, assigned);
+    if next == *current {
+        return None;
+    }
+    Some(next)
 }
 
 /// The member's next assignment while the target may be incomplete: a member may join, and release partitions, but gets none.
@@ -79,7 +83,8 @@ pub(super) fn can_acquire(state: &State, member: &Member) -> bool {
     partitions(&member.target).any(|partition| !state.is_owned(&partition))
 }
 
-pub(super) fn contains(assignment: &Assignment, (topic, partition): &PartitionId) -> bool {
+pub(super) fn contains(assignment: &Assignment, id: &PartitionId) -> bool {
+    let (topic, partition) = id;
     assignment.get(topic).is_some_and(|partitions| partitions.contains(partition))
 }
 

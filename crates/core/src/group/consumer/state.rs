@@ -99,8 +99,8 @@ impl State {
             state.set(record);
         }
         // Only a log that has lost records has an epoch above the one that it derives from.
-        let highest =
-            state.members.values().map(|member| member.current.epoch).max().unwrap_or(0).max(FIRST_EPOCH);
+        let epochs = state.members.values().map(|member| member.current.epoch);
+        let highest = epochs.max().unwrap_or(0).max(FIRST_EPOCH);
         if highest > state.target.epoch || state.target.epoch > state.group.epoch {
             state.target.epoch = state.target.epoch.max(highest);
             state.group.epoch = state.group.epoch.max(state.target.epoch.saturating_add(1));
@@ -176,7 +176,8 @@ impl State {
 
     fn set_metadata(&mut self, id: &Arc<str>, new: Arc<MemberMetadata>) {
         let old = std::mem::replace(&mut self.member(id).metadata, new.clone());
-        if let Some(instance_id) = old.instance_id.as_ref().filter(|it| self.instances.get(*it) == Some(id)) {
+        let held = old.instance_id.as_ref().filter(|instance| self.instances.get(*instance) == Some(id));
+        if let Some(instance_id) = held {
             self.instances.remove(instance_id);
         }
         if let Some(instance_id) = &new.instance_id {

@@ -16,23 +16,26 @@ pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics
     let mut numbers = BTreeMap::new();
     let mut subscriptions = Vec::new();
     let mut subscription_of = Vec::with_capacity(state.members.len());
-    for metadata in state.members.values().map(|member| &member.metadata) {
-        subscription_of.push(*numbers.entry((&metadata.topic_names, &metadata.pattern)).or_insert_with(
-            || {
-                subscriptions.push(topic_ids(state, metadata, topics));
-                subscriptions.len() - 1
-            },
-        ));
+    for member in state.members.values() {
+        let metadata = &member.metadata;
+        let key = (&metadata.topic_names, &metadata.pattern);
+        let number = *numbers.entry(key).or_insert(subscriptions.len());
+        if number == subscriptions.len() {
+            subscriptions.push(topic_ids(state, metadata, topics));
+        }
+        subscription_of.push(number);
     }
 
-    let members: Vec<_> = (state.members.iter().zip(subscription_of))
-        .map(|((id, member), number)| assignor::Member {
+    let mut members = Vec::with_capacity(state.members.len());
+    for ((id, member), number) in state.members.iter().zip(subscription_of) {
+        members.push(assignor::Member {
             id,
             instance_id: member.metadata.instance_id.as_deref(),
             topics: &subscriptions[number],
             target: &member.target,
-        })
-        .collect();
+        });
+    }
+
     let partitions = state.subscribed.names().filter_map(|name| topics.partitions_of(name)).collect();
     let targets = preferred_assignor(state, assignors).assign(&members, &partitions);
     let changed = state.members.iter().zip(targets).filter(|((_, member), target)| *member.target != *target);
@@ -45,7 +48,8 @@ pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics
 
 fn topic_ids(state: &State, metadata: &MemberMetadata, topics: &dyn Topics) -> BTreeSet<TopicId> {
     let resolved = metadata.pattern.as_ref().and_then(|pattern| state.resolved.get(pattern));
-    let names = metadata.topic_names.iter().chain(resolved.into_iter().flat_map(|resolved| &resolved.topics));
+    let matched = resolved.into_iter().flat_map(|resolved| &resolved.topics);
+    let names = metadata.topic_names.iter().chain(matched);
     names.filter_map(|name| topics.id_of(name)).collect()
 }
 

@@ -28,16 +28,22 @@ pub(in crate::group) fn read_assignment(reader: &mut Reader) -> Result<Assignmen
 /// The partitions without their epochs.
 pub(in crate::group) fn partitions_of(owned: &Owned) -> Assignment {
     let all: Vec<_> = owned.keys().collect();
-    let topics = all.chunk_by(|one, next| one.0 == next.0);
-    topics.map(|partitions| (partitions[0].0, partitions.iter().map(|key| key.1).collect())).collect()
+    let mut assignment = Assignment::new();
+    for of_topic in all.chunk_by(|(topic, _), (next, _)| topic == next) {
+        let (topic, _) = of_topic[0];
+        let partitions = of_topic.iter().map(|(_, partition)| *partition);
+        assignment.insert(*topic, partitions.collect());
+    }
+    assignment
 }
 
 pub(super) fn write_owned(writer: &mut Writer, owned: &Owned) {
     let all: Vec<_> = owned.iter().map(|((topic, partition), epoch)| (*topic, partition.0, *epoch)).collect();
-    let topics = || all.chunk_by(|one, next| one.0 == next.0);
+    let topics = || all.chunk_by(|(topic, ..), (next, ..)| topic == next);
     writer.compact_array_len(Some(topics().count()));
     for partitions in topics() {
-        writer.uuid(partitions[0].0 .0);
+        let (topic, ..) = partitions[0];
+        writer.uuid(topic.0);
         write_numbers(writer, partitions.iter().map(|(_, partition, _)| *partition));
         let epochs = Writer::field(|field| write_numbers(field, partitions.iter().map(|(.., epoch)| *epoch)));
         writer.tags(&[(ASSIGNMENT_EPOCHS_TAG, epochs)]);
@@ -58,8 +64,8 @@ pub(super) fn read_owned(reader: &mut Reader, default_epoch: i32) -> Result<Owne
             Ok(())
         })?;
         for (at, partition) in partitions.into_iter().enumerate() {
-            owned
-                .insert((topic, PartitionIndex(partition)), epochs.get(at).copied().unwrap_or(default_epoch));
+            let epoch = epochs.get(at).copied().unwrap_or(default_epoch);
+            owned.insert((topic, PartitionIndex(partition)), epoch);
         }
     }
     Ok(owned)
@@ -73,5 +79,6 @@ fn write_numbers(writer: &mut Writer, numbers: impl ExactSizeIterator<Item = i32
 }
 
 fn read_numbers(reader: &mut Reader) -> Result<Vec<i32>, RecordError> {
-    (0..reader.nullable_array_len(true)?.unwrap_or(0)).map(|_| reader.i32()).collect()
+    let count = reader.nullable_array_len(true)?.unwrap_or(0);
+    (0..count).map(|_| reader.i32()).collect()
 }

@@ -180,14 +180,16 @@ prop_compose! {
         offset in any::<i64>(), epoch in proptest::option::of(0..i32::MAX), metadata in any_name(),
         at in any::<i64>(), expires in proptest::option::of(0..i64::MAX), id in proptest::option::of(1..u128::MAX),
     ) -> OffsetValue {
+        // Version 1, the one with an expiry, has neither epoch nor id.
+        let epoch = if expires.is_none() { epoch } else { None };
+        let id = if expires.is_none() { id } else { None };
         OffsetValue {
             offset: Offset(offset),
-            // Version 1, the one with an expiry, has neither epoch nor id.
-            leader_epoch: epoch.filter(|_| expires.is_none()).map_or(LeaderEpoch::NONE, LeaderEpoch),
+            leader_epoch: epoch.map_or(LeaderEpoch::NONE, LeaderEpoch),
             metadata,
             committed_at: Millis(at),
             expires_at: expires.map(Millis),
-            topic_id: id.filter(|_| expires.is_none()).map_or(TopicId::NONE, |id| TopicId(Uuid::from_u128(id))),
+            topic_id: id.map_or(TopicId::NONE, |id| TopicId(Uuid::from_u128(id))),
         }
     }
 }

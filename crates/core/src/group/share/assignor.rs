@@ -36,11 +36,14 @@ impl Target {
 
     /// Assigns the initialized partitions. A member keeps those of the `former` target where it can, or else its own.
     pub(super) fn of(state: &ShareState, former: &Target, topics: &dyn Topics) -> Target {
-        let subscribers = state.members.iter().map(|(id, member)| {
-            let ids = member.metadata.topic_names.iter().filter_map(|name| topics.id_of(name));
-            (ids.collect(), &**former.members.get(id).unwrap_or(&member.current.partitions))
-        });
-        let assigned = assign(&subscribers.collect::<Vec<Subscriber>>(), &state.stored.initialized);
+        let mut subscribers: Vec<Subscriber> = Vec::with_capacity(state.members.len());
+        for (id, member) in &state.members {
+            let topic_ids = member.metadata.topic_names.iter().filter_map(|name| topics.id_of(name));
+            let kept: &Assignment = former.members.get(id).unwrap_or(&member.current.partitions).as_ref();
+            subscribers.push((topic_ids.collect(), kept));
+        }
+
+        let assigned = assign(&subscribers, &state.stored.initialized);
         let members = state.members.keys().cloned().zip(assigned.into_iter().map(Arc::new));
         Target { epoch: state.epoch, members: members.collect() }
     }
@@ -63,23 +66,37 @@ pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Ass
 
     let mut assigned = vec![Assignment::new(); members.len()];
     for (pool, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
-        let topics: Vec<TopicId> =
-            partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| of_topic[0].0).collect();
-        let mut former = vec![];
-        for (at, member) in pool.iter().enumerate() {
-            for topic_id in &topics {
-                let own = members[*member].1.get(topic_id).into_iter().flatten();
-                let found =
-                    own.filter_map(|partition| partitions.binary_search(&(*topic_id, *partition)).ok());
-                former.extend(found.map(|partition| (at, partition)));
-            }
-        }
+        let former = former_pairs(members, pool, partitions);
         for (at, partition) in pair(pool.len(), partitions.len(), former) {
             let (topic_id, partition) = partitions[partition];
             assigned[pool[at]].entry(topic_id).or_default().insert(partition);
         }
     }
     assigned
+}
+
+/// The pairs of a member and a partition that it should keep, by their positions in `pool` and in the sorted `partitions`.
+fn former_pairs(
+    members: &[Subscriber],
+    pool: &[usize],
+    partitions: &[(TopicId, PartitionIndex)],
+) -> Vec<(usize, usize)> {
+    let mut topics: Vec<TopicId> = partitions.iter().map(|(topic_id, _)| *topic_id).collect();
+    topics.dedup();
+
+    let mut pairs = vec![];
+    for (at, member) in pool.iter().enumerate() {
+        let (_, kept) = &members[*member];
+        for topic_id in &topics {
+            let Some(own) = kept.get(topic_id) else { continue };
+            for partition in own {
+                if let Ok(position) = partitions.binary_search(&(*topic_id, *partition)) {
+                    pairs.push((at, position));
+                }
+            }
+        }
+    }
+    pairs
 }
 
 /// Pairs of a member and a partition, by their positions. Of the kind that there are more of, each is in one pair.
@@ -101,8 +118,11 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
     let mut sizes = vec![0; bins];
     for limit in [size, size + 1] {
         for &(item, bin) in former {
-            if bin_of[item].is_none() && sizes[bin] < limit && (sizes[bin] < size || larger > 0) {
-                larger -= usize::from(sizes[bin] == size);
+            let has_space = sizes[bin] < limit && (sizes[bin] < size || larger > 0);
+            if bin_of[item].is_none() && has_space {
+                if sizes[bin] == size {
+                    larger -= 1;
+                }
                 sizes[bin] += 1;
                 bin_of[item] = Some(bin);
             }
@@ -120,7 +140,8 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
         free.extend(&open);
     }
 
-    let mut free = free.into_iter().chain((0..bins).filter(|bin| sizes[*bin] <= size).take(larger));
+    let enlarged = (0..bins).filter(|bin| sizes[*bin] <= size).take(larger);
+    let mut free = free.into_iter().chain(enlarged);
     bin_of
         .into_iter()
         .map(|bin| bin.or_else(|| free.next()).expect("the bins have space for all items"))

@@ -67,7 +67,8 @@ impl ShareGroup {
     pub(super) fn assignment_epoch(&self) -> i32 {
         let state = self.committed();
         let epochs = state.members.values().map(|member| member.current.epoch);
-        epochs.max().map_or(state.epoch, |epoch| epoch.max(self.target.epoch).min(state.epoch))
+        let Some(highest) = epochs.max() else { return state.epoch };
+        highest.max(self.target.epoch).min(state.epoch)
     }
 
     pub(in crate::group) fn state_name(&self) -> &'static str {
@@ -216,8 +217,11 @@ impl ShareGroup {
         let id = &request.member_id;
         let before = self.staged.head().members.get(id).map(|member| member.metadata.clone());
         let may_change = request.member_epoch == JOIN || (before.is_some() && request.member_epoch != LEAVE);
-        let changed = updated(&before.unwrap_or_default(), request.clone());
-        let Some(metadata) = changed.filter(|_| may_change) else { return Ok(()) };
+        if !may_change {
+            return Ok(());
+        }
+
+        let Some(metadata) = updated(&before.unwrap_or_default(), request.clone()) else { return Ok(()) };
         let partitions = self.target.members.get(id).cloned().unwrap_or_default();
         let current = MemberAssignment { partitions, ..MemberAssignment::default() };
         let records = [
@@ -298,10 +302,10 @@ impl ShareGroup {
         let metadata = updated(&before.metadata, request);
         let has_new_topics = member.is_none()
             || metadata.as_ref().is_some_and(|metadata| metadata.topic_names != before.metadata.topic_names);
-        let mut records: Vec<_> = metadata
-            .map(|it| ShareRecord::Member { id: id.clone(), value: Some(Arc::new(it)) })
-            .into_iter()
-            .collect();
+        let mut records = Vec::new();
+        if let Some(metadata) = metadata {
+            records.push(ShareRecord::Member { id: id.clone(), value: Some(Arc::new(metadata)) });
+        }
 
         let current = match (&member, self.target.members.get(&id)) {
             (None, _) => self.assign_at_once(&id, &records, ctx).unwrap_or_else(|| {
@@ -336,7 +340,8 @@ impl ShareGroup {
             let waited = self.changed_at.map_or(interval, |at| ctx.now.saturating_duration_since(at));
             interval = waiting_interval(waited, interval);
         }
-        let assignment = (is_full || current.epoch != sent_epoch).then_some(current.partitions);
+        let needs_assignment = is_full || current.epoch != sent_epoch;
+        let assignment = needs_assignment.then_some(current.partitions);
         HeartbeatAnswer { member_id: id, member_epoch: current.epoch, interval, assignment }
     }
 

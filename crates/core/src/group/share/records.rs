@@ -117,7 +117,7 @@ impl ShareRecord {
             ASSIGNMENT => {
                 ShareRecord::Assignment { id: key.string(false)?, value: decoded(value, read_current)? }
             }
-            EPOCH => ShareRecord::Epoch(decoded(value, |reader| Ok((reader.i32()?, reader.i64()?)))?),
+            EPOCH => ShareRecord::Epoch(decoded(value, read_epoch)?),
             STORED => ShareRecord::Stored(decoded(value, read_stored)?.map(Arc::new)),
             version => {
                 return Err(RecordError::UnknownVersion {
@@ -153,7 +153,14 @@ fn decoded<T>(
     Ok(Some(value))
 }
 
-fn write_epoch(writer: &mut Writer, (epoch, hash): &(i32, i64)) {
+fn read_epoch(reader: &mut Reader) -> Result<(i32, i64), RecordError> {
+    let epoch = reader.i32()?;
+    let hash = reader.i64()?;
+    Ok((epoch, hash))
+}
+
+fn write_epoch(writer: &mut Writer, value: &(i32, i64)) {
+    let (epoch, hash) = value;
     writer.i32(*epoch);
     writer.i64(*hash);
 }

@@ -248,7 +248,8 @@ impl Storage {
             for topic_id in deleted {
                 stored.forget(topic_id);
             }
-            let epoch = (has_more && !state.members.is_empty()).then(|| state.next_epoch(&[], ctx.topics));
+            let needs_epoch = has_more && !state.members.is_empty();
+            let epoch = needs_epoch.then(|| state.next_epoch(&[], ctx.topics));
             let records = [ShareRecord::Stored(Some(Arc::new(stored)))].into_iter().chain(epoch);
             staged.stage(None, records_of(&self.group, records));
         }

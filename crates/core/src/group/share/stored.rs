@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 
 use crate::assignor::Assignment;
 
@@ -35,7 +35,7 @@ impl StoredPartitions {
     pub fn partitions(&self, topic_id: TopicId) -> impl Iterator<Item = PartitionIndex> + '_ {
         [&self.initialized, &self.initializing]
             .into_iter()
-            .filter_map(move |it| it.get(&topic_id))
+            .filter_map(move |list| list.get(&topic_id))
             .flatten()
             .copied()
     }
@@ -47,7 +47,8 @@ impl StoredPartitions {
 
     /// Whether the group must get all records of a partition that has no state. Either the topic got the partition when the group
     /// was already reading it, or the state is lost.
-    pub(super) fn needs_all_records(&self, (topic_id, partition): (TopicId, PartitionIndex)) -> bool {
+    pub(super) fn needs_all_records(&self, id: PartitionId) -> bool {
+        let (topic_id, partition) = id;
         self.original_counts.get(&topic_id).is_some_and(|count| partition.0 >= *count)
             || self.initialized.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition))
     }
@@ -61,18 +62,16 @@ impl StoredPartitions {
 
     /// Lists one of the `count` partitions of a topic as initializing, unless it is listed. Returns false if that would take more
     /// than `space` bytes.
-    pub(super) fn add(
-        &mut self,
-        name: &Arc<str>,
-        count: u32,
-        (topic_id, partition): (TopicId, PartitionIndex),
-        space: &mut usize,
-    ) -> bool {
+    pub(super) fn add(&mut self, name: &Arc<str>, count: u32, id: PartitionId, space: &mut usize) -> bool {
+        let (topic_id, partition) = id;
         if self.contains(topic_id, partition) {
             return true;
         }
 
-        let bytes = PARTITION_BYTES + if self.names.contains_key(&topic_id) { 0 } else { topic_bytes(name) };
+        let mut bytes = PARTITION_BYTES;
+        if !self.names.contains_key(&topic_id) {
+            bytes += topic_bytes(name);
+        }
         let Some(left) = space.checked_sub(bytes) else { return false };
         *space = left;
         if !self.original_counts.contains_key(&topic_id) {
@@ -92,7 +91,10 @@ impl StoredPartitions {
         if partitions.is_empty() {
             self.initializing.remove(&topic_id);
         }
-        was_initializing && self.initialized.entry(topic_id).or_default().insert(partition)
+        if !was_initializing {
+            return false;
+        }
+        self.initialized.entry(topic_id).or_default().insert(partition)
     }
 
     /// Lists a topic as deleting. Returns false if it is not listed at all.

@@ -136,7 +136,7 @@ impl Model {
         protocols: usize,
         bits: u8,
     ) -> Vec<Action> {
-        let known = self.client(member).filter(|_| !fresh);
+        let known = if fresh { None } else { self.client(member) };
         let (group, member_id, instance_id) = match known {
             Some(client) => (client.group, client.member_id, client.instance_id),
             None => (GROUPS[group].into(), "".into(), instance.map(|at| Arc::from(["i", "j"][at]))),

@@ -353,7 +353,10 @@ fn list(world: &World, args: &Args) -> String {
     }
     let after = args.get("after").map(Arc::from);
     let (groups, last) = world.coordinator.list_groups(&wanted, after.as_ref(), args.or("most", usize::MAX));
-    let last = last.filter(|_| args.get("most").is_some()).map(|id| format!("after {id} ..\n"));
+    let last = match last {
+        Some(id) if args.get("most").is_some() => Some(format!("after {id} ..\n")),
+        _ => None,
+    };
     groups.into_iter().map(line).chain(last).collect()
 }
 

@@ -216,7 +216,10 @@ impl World {
         let foreign = kept.iter().find(|(at, _)| !self.holds(holder, *at));
         let expected = foreign.map_or(Ok(()), |(at, _)| Err(AckError::NotLocked(Offset(*at))));
         assert_eq!(self.real.acknowledge_and_renew(holder, &acks, self.now + LOCK).map(drop), expected);
-        for (at, kind) in kept.into_iter().filter(|_| expected.is_ok()) {
+        if expected.is_err() {
+            return;
+        }
+        for (at, kind) in kept {
             match &mut self.records[at as usize] {
                 Record::Locked { until, .. } if kind == [4] => *until = self.now + LOCK,
                 _ => self.unlock(at as usize, kind == [2]),

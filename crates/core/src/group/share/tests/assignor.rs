@@ -55,7 +55,7 @@ proptest! {
         let assigned = run(&subscriptions, &run(&earlier, &[], &before), &all);
         let subscribes = |bits: u8, id: TopicId| (0..4).any(|bit| (bits >> bit) & 1 == 1 && topic(bit) == id);
         for (bits, own) in subscriptions.iter().zip(&assigned) {
-            prop_assert!(pairs(own).iter().all(|it| subscribes(*bits, it.0) && pairs(&all).contains(it)));
+            prop_assert!(pairs(own).iter().all(|pair| subscribes(*bits, pair.0) && pairs(&all).contains(pair)));
             prop_assert_eq!(own.is_empty(), !all.keys().any(|id| subscribes(*bits, *id)));
         }
         for partition in pairs(&all) {

@@ -156,7 +156,8 @@ impl Rig {
         self.step(job.run(&self.topics));
     }
 
-    pub fn ask_states(&mut self, (topic_id, partition): PartitionKey, request: Request) -> Outcome {
+    pub fn ask_states(&mut self, key: PartitionKey, request: Request) -> Outcome {
+        let (topic_id, partition) = key;
         let requests = vec![(ShareKey { group: GROUP.into(), topic_id, partition }, request)];
         let mut event = share_state::Event::Requests { slot: Slot(0), requests };
         loop {
@@ -220,8 +221,11 @@ impl Rig {
 
     /// With `keeps`, the appends in flight are in the log of the next coordinator.
     pub fn fail_over(&mut self, keeps: bool) {
-        for (_, records) in std::mem::take(&mut self.appends).into_iter().filter(|_| keeps) {
-            self.store(&records);
+        let in_flight = std::mem::take(&mut self.appends);
+        if keeps {
+            for (_, records) in in_flight {
+                self.store(&records);
+            }
         }
         self.jobs.clear();
         self.calls.clear();

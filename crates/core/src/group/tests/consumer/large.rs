@@ -41,9 +41,8 @@ fn commit_next(world: &mut World) {
     assert_eq!(world.pending.len(), 1, "one append is in flight");
     let (token, records) = world.pending.first_key_value().expect("checked above");
     let encoded = records.iter().map(Record::encode);
-    assert!(
-        encoded.map(|(key, value)| key.len() + value.map_or(0, |it| it.len())).sum::<usize>() <= 64 << 10
-    );
+    let sizes = encoded.map(|(key, value)| key.len() + value.map_or(0, |value| value.len()));
+    assert!(sizes.sum::<usize>() <= 64 << 10);
     let token = *token;
     world.end_append(token, Ok(()));
 }

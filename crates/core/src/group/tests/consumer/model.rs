@@ -240,8 +240,10 @@ impl Run {
             self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
         let consumers =
             self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
-        let members: BTreeSet<_> =
-            classic.map(|it| it.member_id).chain(consumers.map(|consumer| consumer.member_id)).collect();
+        let members: BTreeSet<_> = classic
+            .map(|member| member.member_id)
+            .chain(consumers.map(|consumer| consumer.member_id))
+            .collect();
         let mut owned = Partitions::new();
         for client in self.clients.values_mut().filter(|client| !client.owned.is_empty()) {
             if !members.contains(&client.id) {

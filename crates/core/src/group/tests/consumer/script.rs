@@ -140,7 +140,7 @@ pub(in crate::group::tests) fn show_answer(result: &Result<HeartbeatAnswer, Refu
         Err(refusal) => format!("beat: {}", refusal.code),
         Ok(answer) => {
             let assignment =
-                answer.assignment.as_deref().map_or(String::new(), |it| format!(" {}", show(it)));
+                answer.assignment.as_deref().map_or(String::new(), |assigned| format!(" {}", show(assigned)));
             format!(
                 "beat: epoch {}{assignment}, next in {} ms",
                 answer.member_epoch,
@@ -152,23 +152,26 @@ pub(in crate::group::tests) fn show_answer(result: &Result<HeartbeatAnswer, Refu
 
 pub(in crate::group::tests) fn show_record(record: &ConsumerRecord) -> String {
     let (key, value) = match record {
-        ConsumerRecord::Epoch(value) => ("epoch".into(), value.map(|it| it.epoch.to_string())),
-        ConsumerRecord::TargetEpoch(value) => ("target epoch".into(), value.map(|it| it.epoch.to_string())),
+        ConsumerRecord::Epoch(value) => ("epoch".into(), value.map(|group| group.epoch.to_string())),
+        ConsumerRecord::TargetEpoch(value) => {
+            ("target epoch".into(), value.map(|target| target.epoch.to_string()))
+        }
         ConsumerRecord::Member(id, value) => {
-            let protocol = |it: &MemberMetadata| if it.classic.is_some() { "classic" } else { "consumer" };
-            (format!("member {}", shorten(id)), value.as_deref().map(|it| protocol(it).to_owned()))
+            let protocol =
+                |member: &MemberMetadata| if member.classic.is_some() { "classic" } else { "consumer" };
+            (format!("member {}", shorten(id)), value.as_deref().map(|member| protocol(member).to_owned()))
         }
         ConsumerRecord::Target(id, value) => (format!("target {}", shorten(id)), value.as_deref().map(show)),
         ConsumerRecord::Current(id, value) => {
-            let show_current = |it: &CurrentAssignment| {
-                let assigned = show(&partitions_of(&it.assigned));
-                let revoking = show(&partitions_of(&it.revoking));
-                format!("{:?} in {} {assigned} revoking {revoking}", it.state, it.epoch)
+            let show_current = |current: &CurrentAssignment| {
+                let assigned = show(&partitions_of(&current.assigned));
+                let revoking = show(&partitions_of(&current.revoking));
+                format!("{:?} in {} {assigned} revoking {revoking}", current.state, current.epoch)
             };
             (format!("current {}", shorten(id)), value.as_deref().map(show_current))
         }
         ConsumerRecord::Pattern(pattern, value) => {
-            (format!("pattern {pattern}"), value.as_ref().map(|it| format!("{:?}", it.topics)))
+            (format!("pattern {pattern}"), value.as_ref().map(|resolved| format!("{:?}", resolved.topics)))
         }
     };
     format!("{key} {}", value.unwrap_or_else(|| "gone".into()))
