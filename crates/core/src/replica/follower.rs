@@ -8,7 +8,7 @@ use super::epochs::EpochEnd;
 use super::log::Log;
 use super::message::{Action, OfflineReason};
 use super::peer::{Append, Body, Message, OpenId};
-use super::state::Shared;
+use super::shared::Shared;
 use crate::metadata::{FlushMode, Partition, PartitionEpoch};
 
 /// An Open that waits for a newer image or for the end of a write before it is answered with Ready.

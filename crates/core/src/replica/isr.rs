@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::NodeId;
 
 use super::message::AlterOutcome;
-use super::state::Shared;
+use super::shared::Shared;
 
 /// Pause after a request that changed nothing.
 const PAUSE: Duration = Duration::from_millis(500);

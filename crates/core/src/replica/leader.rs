@@ -1,25 +1,24 @@
 //! The leader's role: replicates to followers, advances the high watermark, maintains the ISR, and answers pending requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::departure::Departure;
+use super::disk_times::LongestDiskTimes;
 use super::epochs::{EpochEnd, EpochStart};
 use super::isr::IsrRequests;
 use super::log::Log;
+use super::membership::{is_spared, propose_isr, Proposal};
 use super::message::{Acks, Action, AlterOutcome, Slot};
 use super::peer::{Body, Message};
 use super::pending::PendingAcks;
 use super::progress::{Lead, Progress};
-use super::state::Shared;
+use super::shared::Shared;
 use super::successors::Successors;
-use crate::metadata::{FlushMode, Partition, KNOWN_MEMBER};
-
-/// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
-const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
+use crate::metadata::{FlushMode, Partition};
 
 /// The state of one leader epoch.
 #[derive(Clone, Debug)]
@@ -78,7 +77,7 @@ impl Leader {
         leader
     }
 
-    /// Records that followers have not acknowledged, added up over those that are `counted`.
+    /// Records that followers have not acknowledged, added up over the followers that `counted` selects.
     pub fn lag(&self, log: &Log, counted: impl Fn(NodeId) -> bool) -> i64 {
         let missing = |flushed: Option<Offset>| log.end.0 - flushed.unwrap_or(log.start).0;
         let followers = self.followers.values().filter(|follower| counted(follower.node));
@@ -131,9 +130,14 @@ impl Leader {
     }
 
     pub fn successors<'a>(&'a self, shared: &'a Shared) -> Successors<'a> {
-        let Leader { ref followers, ref isr_requests, acknowledged, has_resigned, .. } = *self;
-        let is_departing = self.departure == Departure::Draining;
-        Successors { shared, followers, isr_requests, acknowledged, has_resigned, is_departing }
+        Successors {
+            shared,
+            followers: &self.followers,
+            isr_requests: &self.isr_requests,
+            acknowledged: self.acknowledged,
+            has_resigned: self.has_resigned,
+            is_departing: self.departure == Departure::Draining,
+        }
     }
 
     pub fn epoch(&self) -> LeaderEpoch {
@@ -207,8 +211,10 @@ impl Leader {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        self.is_superseded |=
-            matches!(message.body, Body::Stale { leader_epoch } if leader_epoch > self.lead.epoch);
+        if matches!(message.body, Body::Stale { leader_epoch } if leader_epoch > self.lead.epoch) {
+            self.is_superseded = true;
+        }
+
         let may_skip =
             matches!(message.body, Body::Ready { last } if self.may_skip_records(from, last, shared));
         if let Some(follower) = self.followers.get_mut(&from) {
@@ -216,19 +222,21 @@ impl Leader {
         }
     }
 
-    /// Whether a follower with an empty log has to begin anew at this log's start. After an unclean election, and under
+    /// Whether a follower with an empty log has to reset it to this log's start. After an unclean election, and under
     /// `flush.mode=async`, this log may have new records at offsets that the follower has deleted, and an empty log has no epoch that could
     /// show it. A replica keeps its end if the controller may elect it, or if this leader counts its acknowledgement.
     fn may_skip_records(&self, node: NodeId, last: EpochEnd, shared: &Shared) -> bool {
-        let is_suspect = |partition: &Partition| {
-            let is_async = shared.settings.flush_mode == FlushMode::Async;
-            (is_async || partition.last_unclean_epoch != LeaderEpoch::NONE) && !partition.elr.contains(&node)
-        };
-        last.epoch == LeaderEpoch::NONE
-            && last.end > shared.log.start
-            && shared.partition.as_deref().is_some_and(is_suspect)
-            && self.isr_requests.maximal_isr(shared).all(|member| member != node)
-            && self.followers.get(&node).is_some_and(|follower| follower.flushed.is_none())
+        let Some(partition) = &shared.partition else { return false };
+        let is_empty_beyond_start = last.epoch == LeaderEpoch::NONE && last.end > shared.log.start;
+        let may_reuse_offsets = shared.settings.flush_mode == FlushMode::Async
+            || partition.last_unclean_epoch != LeaderEpoch::NONE;
+        if !is_empty_beyond_start || !may_reuse_offsets {
+            return false;
+        }
+
+        let is_electable = partition.elr.contains(&node)
+            || self.isr_requests.maximal_isr(shared).any(|member| member == node);
+        !is_electable && self.followers.get(&node).is_some_and(|follower| follower.flushed.is_none())
     }
 
     /// Notes which followers are caught up before new records arrive: their lag begins now, not at their last acknowledgement.
@@ -242,7 +250,8 @@ impl Leader {
         &mut self,
         slot: Slot,
         acks: Acks,
-        (first, last): (Offset, Offset),
+        first: Offset,
+        last: Offset,
         deadline: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -283,12 +292,19 @@ impl Leader {
     }
 
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
-        let pending = [&self.until_durable, &self.until_committed, &self.until_deleted];
-        let acks = pending.into_iter().filter_map(PendingAcks::next_deadline);
-        let retries = self.followers.values().filter_map(Progress::next_deadline);
-        let isr = [self.isr_requests.next_deadline(), self.next_lag(shared), self.resigns_at(shared)];
-        let acks = acks.chain(shared.handovers.next_deadline()).chain(self.departure.next_deadline());
-        acks.chain(retries).chain(isr.into_iter().flatten()).chain(self.waits_for_joiners_until).min()
+        let deadlines = [
+            self.until_durable.next_deadline(),
+            self.until_committed.next_deadline(),
+            self.until_deleted.next_deadline(),
+            shared.handovers.next_deadline(),
+            self.departure.next_deadline(),
+            self.followers.values().filter_map(Progress::next_deadline).min(),
+            self.isr_requests.next_deadline(),
+            self.next_lag(shared),
+            self.resigns_at(shared),
+            self.waits_for_joiners_until,
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// When the next member of the ISR begins to count as lagging. `None` while no AlterPartition can be sent.
@@ -302,8 +318,11 @@ impl Leader {
 
     /// When the leader resigns because a write or flush takes too long. `None` if no other replica is in sync.
     fn resigns_at(&self, shared: &Shared) -> Option<Instant> {
-        let could = !self.has_resigned && shared.isr().any(|node| *node != shared.node);
-        shared.stalls_at().filter(|_| could)
+        let has_successor = shared.isr().any(|node| *node != shared.node);
+        if self.has_resigned || !has_successor {
+            return None;
+        }
+        shared.stalls_at()
     }
 
     /// Advances the high watermark, answers requests, replicates, and adapts the ISR, as far as the present state allows.
@@ -319,13 +338,17 @@ impl Leader {
         let cleaned = &mut shared.log.cleaned;
         if cleaned.everywhere < cleaned.offset {
             // All assigned replicas count, in sync or not.
-            let least =
-                self.cleaned_offsets().try_fold(cleaned.offset, |least, (_, at)| Some(least.min(at?)));
+            let mut least = Some(cleaned.offset);
+            for (_, offset) in self.cleaned_offsets() {
+                // An unknown offset is `None`, which is less than any other.
+                least = least.min(offset);
+            }
             cleaned.everywhere = cleaned.everywhere.max(least.unwrap_or(Offset::ZERO));
         }
+
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
-        if !self.has_resigned && self.is_spared(shared.node, shared, now) {
+        if !self.has_resigned && is_spared(shared.node, &self.followers, shared, now) {
             self.resign(actions);
         }
         self.replicate(shared, now, actions);
@@ -334,44 +357,20 @@ impl Leader {
 
     /// Sends followers what they lack. Each replica learns the longest disk time of the others in sync, and so does this one.
     fn replicate(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
-        // An unknown time counts as the longest.
-        let time_of =
-            |node| self.followers.get(&node).map_or(shared.disk.time, |follower| follower.disk_time);
-        let times = shared.isr().map(|node| (time_of(*node).unwrap_or(Duration::MAX), *node));
-        let [longest, second] =
-            times.map(Some).fold([None; 2], |[a, b], time| [a.max(time), b.max(a.min(time))]);
-        let others = |node| {
-            let longest = longest.filter(|(_, of)| *of != node).or(second);
-            longest.map(|(time, _)| time).filter(|time| *time < Duration::MAX)
-        };
-        shared.disk.others = others(shared.node);
+        let mut times = LongestDiskTimes::default();
+        for node in shared.isr() {
+            let time = match self.followers.get(node) {
+                Some(follower) => follower.disk_time,
+                None => shared.disk.time,
+            };
+            times.add(*node, time);
+        }
+        shared.disk.others = times.longest_without(shared.node);
 
         let delay = self.successors(shared).high_watermark_delay();
         for (node, follower) in &mut self.followers {
-            follower.replicate(self.lead, &shared.log, others(*node), delay, now, actions);
+            follower.replicate(self.lead, &shared.log, times.longest_without(*node), delay, now, actions);
         }
-    }
-
-    /// Whether a replica belongs outside the ISR because of its slow disk: enough others are in it. The replica still gets all records.
-    ///
-    /// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
-    /// together, the one whose verdict ends last would have to leave.
-    fn is_spared(&self, node: NodeId, shared: &Shared, now: Instant) -> bool {
-        let slow_until =
-            |node| self.followers.get(&node).map_or(shared.disk.slow_until, |follower| follower.slow_until);
-        let Some(until) = slow_until(node).filter(|until| now < *until) else { return false };
-        let is_member = shared.isr().any(|member| *member == node);
-        if is_member && until <= now + shared.settings.write_time_max {
-            return false;
-        }
-
-        let is_there = |follower: &Progress| {
-            !lags(follower, shared, now)
-                && (!is_member || (follower.broker_epoch.is_some() && follower.flushed.is_some()))
-        };
-        let fast = shared.isr().filter(|member| slow_until(**member).is_none_or(|until| until <= now));
-        let others = fast.filter(|member| self.followers.get(member).is_none_or(is_there));
-        others.count() >= shared.settings.min_insync_replicas.max(REPLICAS_BESIDE_SLOW_MIN)
     }
 
     /// The lowest flushed offset over the maximal ISR; `None` until each member has acknowledged in this epoch.
@@ -379,7 +378,8 @@ impl Leader {
         let members = self.isr_requests.maximal_isr(shared);
         let mut least = shared.flushed_offset();
         for node in members.filter(|node| *node != shared.node) {
-            least = least.min(self.followers.get(&node)?.flushed?);
+            let follower = self.followers.get(&node)?;
+            least = least.min(follower.flushed?);
         }
         Some(least)
     }
@@ -394,13 +394,14 @@ impl Leader {
         for (node, follower) in &self.followers {
             if is_member(node)
                 || self.isr_requests.is_pausing(*node, now)
-                || self.is_spared(*node, shared, now)
+                || is_spared(*node, &self.followers, shared, now)
             {
                 continue;
             }
-            let joins_until = follower.joins_until().filter(|until| *until > now);
-            if let Some((until, flushed)) = joins_until.zip(follower.flushed.filter(|flushed| *flushed < end))
-            {
+
+            let Some(until) = follower.joins_until() else { continue };
+            let Some(flushed) = follower.flushed else { continue };
+            if now < until && flushed < end {
                 least = least.min(flushed);
                 let earliest = self.waits_for_joiners_until.map_or(until, |other| other.min(until));
                 self.waits_for_joiners_until = Some(earliest);
@@ -415,30 +416,21 @@ impl Leader {
     fn answer(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
         let durable = self.successors(shared).acknowledgeable();
         let waiting = self.until_durable.len();
-        let mut answer = |pending: &mut PendingAcks, end| {
-            while let Some((slot, first)) = pending.pop_below(end) {
-                actions.push(Action::Answer { slot, result: Ok(first) });
-            }
-        };
-        answer(&mut self.until_durable, durable);
+        self.until_durable.answer_below(durable, actions);
         if self.until_durable.len() < waiting {
             self.acknowledged = self.acknowledged.max(durable);
         }
-        answer(&mut self.until_committed, shared.log.high_watermark);
+
+        self.until_committed.answer_below(shared.log.high_watermark, actions);
         if shared.has_min_isr() {
             // Each replica that may be elected next has deleted the records too.
             let members = self.isr_requests.maximal_isr(shared);
             let log_starts = members.filter_map(|node| Some(self.followers.get(&node)?.log_start));
-            answer(
-                &mut self.until_deleted,
-                log_starts.chain([shared.log.start]).min().unwrap_or(Offset::ZERO),
-            );
+            let least = log_starts.fold(shared.log.start, Ord::min);
+            self.until_deleted.answer_below(least, actions);
         } else {
             // The high watermark cannot advance, so pending acks fail at once instead of at their deadline.
-            while let Some(slot) = self.until_committed.pop() {
-                let result = Err(ErrorCode::NotEnoughReplicasAfterAppend);
-                actions.push(Action::Answer { slot, result });
-            }
+            self.until_committed.fail_all(ErrorCode::NotEnoughReplicasAfterAppend, actions);
         }
     }
 
@@ -449,35 +441,8 @@ impl Leader {
         }
 
         let Some(partition) = &shared.partition else { return };
-        let leaves = |follower: &Progress| {
-            lags(follower, shared, now)
-                || self.is_spared(follower.node, shared, now)
-                || self.successors(shared).excludes(follower.node)
-        };
-
-        // A member that has to leave must not wait for a replica that the controller does not admit.
-        let is_shrinking = partition.isr.iter().any(|member| self.followers.get(member).is_some_and(&leaves));
-        let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];
-        let mut added = BTreeSet::new();
-        for node in &partition.replicas {
-            let is_member = partition.isr.contains(node);
-            match self.followers.get(node) {
-                None => isr.push((*node, KNOWN_MEMBER)),
-                Some(follower) if leaves(follower) => {}
-                Some(_) if is_member => isr.push((*node, KNOWN_MEMBER)),
-                Some(_) if is_shrinking && self.isr_requests.was_rejected(*node) => {}
-                Some(follower) => {
-                    let Some(epoch) = follower.broker_epoch else { continue };
-                    // A new leader's high watermark may be below committed records. Its log end at the epoch's start is not.
-                    let needed = shared.log.high_watermark.max(self.epoch_start);
-                    if follower.flushed >= Some(needed) && follower.log_start >= shared.log.start {
-                        isr.push((*node, epoch));
-                        added.insert(*node);
-                    }
-                }
-            }
-        }
-
+        let Proposal { mut isr, added } =
+            propose_isr(&self.successors(shared), partition, self.epoch_start, now);
         let is_changed = !added.is_empty() || isr.len() < partition.isr.len();
         let departs =
             !is_changed && self.departure == Departure::Draining && self.successors(shared).are_drained();
@@ -500,15 +465,7 @@ impl Leader {
     /// Ends the epoch: all pending requests get this error.
     pub fn end(mut self, code: ErrorCode, actions: &mut Vec<Action>) {
         for pending in self.all_pending() {
-            while let Some(slot) = pending.pop() {
-                actions.push(Action::Answer { slot, result: Err(code) });
-            }
+            pending.fail_all(code, actions);
         }
     }
-}
-
-/// Whether the follower is offline, or has not been caught up for `replica.lag.time.max.ms`.
-fn lags(follower: &Progress, shared: &Shared, now: Instant) -> bool {
-    let lags_at = follower.lags_at(shared.log.end, shared.settings.lag_time_max);
-    follower.is_offline || lags_at.is_some_and(|at| at <= now)
 }

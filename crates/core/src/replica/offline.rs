@@ -5,7 +5,7 @@ use norn_protocol::types::LeaderEpoch;
 
 use super::message::Action;
 use super::peer::{Body, Message};
-use super::state::Shared;
+use super::shared::Shared;
 use crate::metadata::Partition;
 use norn_protocol::types::NodeId;
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use norn_protocol::types::Offset;
+use norn_protocol::ErrorCode;
 
-use super::message::Slot;
+use super::message::{Action, Slot};
 
 /// Unanswered requests, by the last offset of their records. The permits for in-flight bytes bound their number.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +28,22 @@ impl PendingAcks {
         self.by_deadline.insert((deadline, last, slot));
     }
 
+    /// Acknowledges the requests whose records all lie below `end`.
+    pub fn answer_below(&mut self, end: Offset, actions: &mut Vec<Action>) {
+        while let Some((slot, first)) = self.pop_below(end) {
+            actions.push(Action::Answer { slot, result: Ok(first) });
+        }
+    }
+
+    /// Answers all requests with this error.
+    pub fn fail_all(&mut self, code: ErrorCode, actions: &mut Vec<Action>) {
+        while let Some(slot) = self.pop() {
+            actions.push(Action::Answer { slot, result: Err(code) });
+        }
+    }
+
     /// Removes a request whose records all lie below `end`. Gives its slot and first offset.
-    pub fn pop_below(&mut self, end: Offset) -> Option<(Slot, Offset)> {
+    fn pop_below(&mut self, end: Offset) -> Option<(Slot, Offset)> {
         let entry = self.by_last.first_entry().filter(|entry| entry.key().0 < end)?;
         let ((last, slot), pending) = entry.remove_entry();
         self.by_deadline.remove(&(pending.deadline, last, slot));
@@ -51,7 +66,7 @@ impl PendingAcks {
     }
 
     /// Removes the request with the lowest offset.
-    pub fn pop(&mut self) -> Option<Slot> {
+    fn pop(&mut self) -> Option<Slot> {
         let ((last, slot), pending) = self.by_last.pop_first()?;
         self.by_deadline.remove(&(pending.deadline, last, slot));
         Some(slot)

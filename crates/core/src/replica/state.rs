@@ -15,9 +15,10 @@ use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
 use super::offline::Offline;
 use super::peer::{Body, Message};
+use super::shared::Shared;
 use super::status::{ReplicaState, Replication};
 use super::successors::{Handovers, Service};
-use crate::metadata::{FlushMode, Partition};
+use crate::metadata::Partition;
 
 /// One partition's replica on this node. Owned by the partition's task, beside the log.
 ///
@@ -34,69 +35,6 @@ pub(super) enum Role {
     /// Another node leads, or none, or this node leads as soon as the write in progress ends.
     Follower(Follower),
     Offline(Offline),
-}
-
-/// The state that is independent of the replica's role.
-#[derive(Clone, Debug)]
-pub(super) struct Shared {
-    pub node: NodeId,
-    pub settings: Settings,
-    pub log: Log,
-    /// The partition in the newest image; `None` before the first.
-    pub partition: Option<Arc<Partition>>,
-    /// Open connections, with the incarnation at their other end.
-    pub connections: BTreeMap<NodeId, BrokerEpoch>,
-    pub pending_open: Option<PendingOpen>,
-    /// The number of the last AlterPartition request.
-    pub last_request: u64,
-    pub disk: DiskSpeed,
-    /// See [`Event::Repairing`].
-    pub is_repairing: bool,
-    pub handovers: Handovers,
-    /// See [`Replica::with_high_watermark_delay`].
-    pub high_watermark_delay: Duration,
-}
-
-impl Shared {
-    /// The flushed offset. Under `flush.mode=async` a record counts as flushed once it is written.
-    pub fn flushed_offset(&self) -> Offset {
-        if self.needs_syncs() {
-            self.log.flushed
-        } else {
-            self.log.end
-        }
-    }
-
-    /// A replica that a move adds is synced until it is in the ISR, in any mode: a copy that is durable is about to be deleted.
-    fn needs_syncs(&self) -> bool {
-        let is_added = |known: &Partition| known.is_new_replica(self.node) && !known.isr.contains(&self.node);
-        self.settings.flush_mode == FlushMode::Sync || self.partition.as_deref().is_some_and(is_added)
-    }
-
-    /// The committed ISR.
-    pub fn isr(&self) -> impl Iterator<Item = &NodeId> {
-        self.partition.iter().flat_map(|partition| &partition.isr)
-    }
-
-    /// Whether the committed ISR is large enough for `acks=all`, and thus for the high watermark to advance (KAFKA-15583). The
-    /// replication factor bounds `min.insync.replicas`.
-    pub fn has_min_isr(&self) -> bool {
-        self.partition.as_ref().is_some_and(|partition| {
-            partition.isr.len() >= self.settings.min_insync_replicas.min(partition.replication_factor())
-        })
-    }
-
-    /// When the disk begins to count as stalled, unless the oldest write or flush ends before.
-    pub fn stalls_at(&self) -> Option<Instant> {
-        Some(self.log.oldest_operation()? + self.settings.write_time_max)
-    }
-
-    pub fn raise_high_watermark(&mut self, to: Offset, actions: &mut Vec<Action>) {
-        if to > self.log.high_watermark {
-            self.log.high_watermark = to;
-            actions.push(Action::AdvanceHighWatermark(to));
-        }
-    }
 }
 
 impl Replica {
@@ -336,7 +274,7 @@ impl Replica {
                     Role::Leader(leader) => {
                         let is_in_log = first <= last && last < self.shared.log.end;
                         assert!(is_in_log, "what is waited for is in the log");
-                        leader.await_records(slot, acks, (first, last), deadline, actions)
+                        leader.await_records(slot, acks, first, last, deadline, actions)
                     }
                     _ => actions.push(Action::Answer { slot, result: Err(not_leading) }),
                 }
@@ -379,14 +317,16 @@ impl Replica {
     }
 
     fn assigned(&mut self, partition: Arc<Partition>, now: Instant, actions: &mut Vec<Action>) {
-        let known = self.shared.partition.as_ref().map(|known| (known.leader_epoch, known.partition_epoch));
-        let newest = (partition.leader_epoch, partition.partition_epoch);
-        if known.is_some_and(|known| newest.0 < known.0 || newest.1 <= known.1) {
+        let known = self.shared.partition.as_deref();
+        let is_outdated = known.is_some_and(|known| {
+            partition.leader_epoch < known.leader_epoch || partition.partition_epoch <= known.partition_epoch
+        });
+        if is_outdated {
             // Images come in their order; an older one was overtaken (KAFKA-13790).
             return;
         }
 
-        let is_same_epoch = known.is_some_and(|known| known.0 == newest.0);
+        let is_same_epoch = known.is_some_and(|known| known.leader_epoch == partition.leader_epoch);
         self.shared.partition = Some(partition.clone());
         match &mut self.role {
             Role::Offline(offline) => offline.follow_image(&self.shared, &partition, actions),
@@ -491,11 +431,14 @@ impl Replica {
     fn advance(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.shared.handovers.expire(now);
         let is_free = matches!(self.role, Role::Follower(_)) && !self.is_writing();
-        let partition = self.shared.partition.clone().filter(|known| known.leader == Some(self.shared.node));
-        if let (true, Some(partition)) = (is_free, partition) {
-            let leader = Leader::start(&mut self.shared, &partition, now, actions);
-            self.role = Role::Leader(Box::new(leader));
+        if is_free {
+            let partition = self.shared.partition.clone();
+            if let Some(partition) = partition.filter(|known| known.leader == Some(self.shared.node)) {
+                let leader = Leader::start(&mut self.shared, &partition, now, actions);
+                self.role = Role::Leader(Box::new(leader));
+            }
         }
+
         match &mut self.role {
             Role::Leader(leader) => leader.advance(&mut self.shared, now, actions),
             Role::Follower(follower) => follower.advance(&mut self.shared, now, actions),

@@ -13,7 +13,7 @@ use norn_protocol::types::{NodeId, Offset};
 
 use super::isr::IsrRequests;
 use super::progress::Progress;
-use super::state::Shared;
+use super::shared::Shared;
 
 /// A planned change of leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,6 +5,7 @@
 mod changes;
 mod check;
 mod disk;
+mod failover;
 mod healing;
 mod late_responses;
 mod machine;

@@ -69,7 +69,7 @@ pub(super) struct Envelope {
     file: Option<(u64, File)>,
 }
 
-/// One history; see the module.
+/// One history: a cluster in memory, with its random schedule and its checks.
 pub(super) struct World {
     pub(super) random: SeededRandom,
     /// By node id.
@@ -253,7 +253,7 @@ impl World {
         self.event(at, Event::Propose { token, command: Bytes::copy_from_slice(&token.to_le_bytes()), term })
     }
 
-    /// Begins a read that times out after so many ticks.
+    /// Begins a read that times out after `ticks` ticks.
     pub(super) fn read(&mut self, at: usize, ticks: u64) -> Result<(), String> {
         if self.nodes[at].core.is_none() {
             return Ok(());
@@ -313,7 +313,10 @@ impl World {
             Event::SnapshotReport { peer, send, delivered: true }
         });
         self.event(to, Event::Message(envelope.message))?;
-        report.map_or(Ok(()), |report| self.event(from, report))
+        if let Some(report) = report {
+            self.event(from, report)?;
+        }
+        Ok(())
     }
 
     /// Passes an event to a node, unless it has crashed.
@@ -424,8 +427,8 @@ impl World {
         self.round_with_ticks(|_| true)
     }
 
-    /// The same with a tick on some nodes only.
-    fn round_with_ticks(&mut self, ticks: impl Fn(usize) -> bool) -> Result<(), String> {
+    /// A round in which only the nodes that `ticks` selects get a tick.
+    pub(super) fn round_with_ticks(&mut self, ticks: impl Fn(usize) -> bool) -> Result<(), String> {
         for at in 0..self.nodes.len() {
             if ticks(at) {
                 self.event(at, Event::Tick)?;
@@ -434,13 +437,18 @@ impl World {
                 self.work(at)?;
             }
         }
-        (0..200).try_for_each(|_| self.deliver())
+        for _ in 0..200 {
+            self.deliver()?;
+        }
+        Ok(())
     }
 
     /// Starts all nodes. Returns the first leader, once the others have heard of it.
     pub(super) fn first_leader(&mut self) -> Result<usize, String> {
         self.loss = 0;
-        (0..self.nodes.len()).try_for_each(|at| self.start(at))?;
+        for at in 0..self.nodes.len() {
+            self.start(at)?;
+        }
         loop {
             self.round()?;
             if let Some(at) = self.nodes.iter().position(Node::leads) {
@@ -448,61 +456,5 @@ impl World {
                 return Ok(at);
             }
         }
-    }
-
-    /// Lets the first leader's disk hang. Returns the ticks until another node leads.
-    pub fn ticks_with_a_hung_leader(&mut self) -> Result<u64, String> {
-        let hung = self.first_leader()?;
-        self.nodes[hung].disk.hangs = true;
-        for ticks in 0.. {
-            if self.nodes.iter().enumerate().any(|(at, node)| at != hung && node.leads()) {
-                return Ok(ticks);
-            }
-            if ticks > 10_000 {
-                break;
-            }
-            self.propose(hung, None)?;
-            self.round()?;
-        }
-        Err("the leader leads on without a disk".to_owned())
-    }
-
-    /// Ends the first leader's process. One follower campaigns before the others know of that, and is ignored. Returns the further
-    /// ticks until it leads, if the others do not campaign.
-    pub fn ticks_after_an_ignored_campaign(&mut self) -> Result<u64, String> {
-        let former = self.first_leader()?;
-        let ended = self.nodes[former].id;
-        let first = usize::from(former == 0);
-        (0..3).try_for_each(|_| self.round())?;
-        self.nodes[former].core = None;
-        self.event(first, Event::PeerEnded(ended))?;
-        self.round_with_ticks(|at| at == first)?;
-        self.round_with_ticks(|_| false)?;
-        (0..self.nodes.len()).try_for_each(|at| self.event(at, Event::PeerEnded(ended)))?;
-
-        let mut ticks = 0;
-        while !self.nodes[first].leads() && ticks < 100 {
-            self.round_with_ticks(|at| at == first)?;
-            (0..8).try_for_each(|_| self.round_with_ticks(|_| false))?;
-            ticks += 1;
-        }
-        Ok(ticks)
-    }
-
-    /// Ends the first leader's process. Returns the ticks until another node leads.
-    pub fn ticks_without_leader(&mut self, is_reported: bool) -> Result<u64, String> {
-        // The others have heard of it, so that they would wait for an election timeout.
-        let former = self.first_leader()?;
-        let ended = self.nodes[former].id;
-        self.nodes[former].core = None;
-        for at in (0..self.nodes.len()).filter(|_| is_reported) {
-            self.event(at, Event::PeerEnded(ended))?;
-        }
-        let mut ticks = 0;
-        while !self.nodes.iter().any(Node::leads) {
-            self.round()?;
-            ticks += 1;
-        }
-        Ok(ticks)
     }
 }

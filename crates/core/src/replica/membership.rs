@@ -1,0 +1,96 @@
+//! Decides which replicas belong in the ISR, from the leader's knowledge of their progress and their disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
+
+use super::progress::Progress;
+use super::shared::Shared;
+use super::successors::Successors;
+use crate::metadata::{Partition, KNOWN_MEMBER};
+
+/// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
+const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
+
+/// The ISR that the leader wants.
+pub(super) struct Proposal {
+    pub isr: Vec<(NodeId, BrokerEpoch)>,
+    /// The members that the committed ISR does not have.
+    pub added: BTreeSet<NodeId>,
+}
+
+/// The committed ISR without the members that have to leave, and with the replicas that have caught up.
+pub(super) fn propose_isr(
+    successors: &Successors<'_>,
+    partition: &Partition,
+    epoch_start: Offset,
+    now: Instant,
+) -> Proposal {
+    let Successors { shared, followers, isr_requests, .. } = *successors;
+    let leaves = |follower: &Progress| {
+        lags(follower, shared, now)
+            || is_spared(follower.node, followers, shared, now)
+            || successors.excludes(follower.node)
+    };
+
+    // A member that has to leave must not wait for a replica that the controller does not admit.
+    let is_shrinking = partition.isr.iter().any(|member| followers.get(member).is_some_and(&leaves));
+    let mut isr: Vec<(NodeId, BrokerEpoch)> = vec![];
+    let mut added = BTreeSet::new();
+    for node in &partition.replicas {
+        let is_member = partition.isr.contains(node);
+        match followers.get(node) {
+            None => isr.push((*node, KNOWN_MEMBER)),
+            Some(follower) if leaves(follower) => {}
+            Some(_) if is_member => isr.push((*node, KNOWN_MEMBER)),
+            Some(_) if is_shrinking && isr_requests.was_rejected(*node) => {}
+            Some(follower) => {
+                let Some(epoch) = follower.broker_epoch else { continue };
+                // A new leader's high watermark may be below committed records. Its log end at the epoch's start is not.
+                let needed = shared.log.high_watermark.max(epoch_start);
+                if follower.flushed >= Some(needed) && follower.log_start >= shared.log.start {
+                    isr.push((*node, epoch));
+                    added.insert(*node);
+                }
+            }
+        }
+    }
+
+    Proposal { isr, added }
+}
+
+/// Whether a replica belongs outside the ISR because of its slow disk: enough others are in it. The replica still gets all records.
+///
+/// A member leaves only on a recent verdict, and only for replicas that have shown to be there. Otherwise, of disks that stalled
+/// together, the one whose verdict ends last would have to leave.
+pub(super) fn is_spared(
+    node: NodeId,
+    followers: &BTreeMap<NodeId, Progress>,
+    shared: &Shared,
+    now: Instant,
+) -> bool {
+    let slow_until = |node: NodeId| match followers.get(&node) {
+        Some(follower) => follower.slow_until,
+        None => shared.disk.slow_until,
+    };
+    let Some(until) = slow_until(node).filter(|until| now < *until) else { return false };
+    let is_member = shared.isr().any(|member| *member == node);
+    if is_member && until <= now + shared.settings.write_time_max {
+        return false;
+    }
+
+    let can_stand_in = |follower: &Progress| {
+        let has_answered = follower.broker_epoch.is_some() && follower.flushed.is_some();
+        !lags(follower, shared, now) && (!is_member || has_answered)
+    };
+    let fast = shared.isr().filter(|member| slow_until(**member).is_none_or(|until| until <= now));
+    let others = fast.filter(|member| followers.get(member).is_none_or(can_stand_in));
+    others.count() >= shared.settings.min_insync_replicas.max(REPLICAS_BESIDE_SLOW_MIN)
+}
+
+/// Whether the follower is offline, or has not been caught up for `replica.lag.time.max.ms`.
+fn lags(follower: &Progress, shared: &Shared, now: Instant) -> bool {
+    let lags_at = follower.lags_at(shared.log.end, shared.settings.lag_time_max);
+    follower.is_offline || lags_at.is_some_and(|at| at <= now)
+}

@@ -1,0 +1,79 @@
+//! The state that a replica keeps across its roles: its log, its settings, and its view of the partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
+
+use super::disk_speed::DiskSpeed;
+use super::follower::PendingOpen;
+use super::log::Log;
+use super::message::{Action, Settings};
+use super::successors::Handovers;
+use crate::metadata::{FlushMode, Partition};
+
+/// The state that is independent of the replica's role.
+#[derive(Clone, Debug)]
+pub(super) struct Shared {
+    pub node: NodeId,
+    pub settings: Settings,
+    pub log: Log,
+    /// The partition in the newest image; `None` before the first.
+    pub partition: Option<Arc<Partition>>,
+    /// Open connections, with the incarnation at their other end.
+    pub connections: BTreeMap<NodeId, BrokerEpoch>,
+    pub pending_open: Option<PendingOpen>,
+    /// The number of the last AlterPartition request.
+    pub last_request: u64,
+    pub disk: DiskSpeed,
+    /// The value of the last [`super::Event::Repairing`].
+    pub is_repairing: bool,
+    pub handovers: Handovers,
+    /// How long a new high watermark may wait for records to be sent with.
+    pub high_watermark_delay: Duration,
+}
+
+impl Shared {
+    /// The flushed offset. Under `flush.mode=async` a record counts as flushed once it is written.
+    pub fn flushed_offset(&self) -> Offset {
+        if self.needs_syncs() {
+            self.log.flushed
+        } else {
+            self.log.end
+        }
+    }
+
+    /// Whether writes have to be flushed.
+    ///
+    /// A replica that a move adds is synced until it is in the ISR, in any mode: a copy that is durable is about to be deleted.
+    pub fn needs_syncs(&self) -> bool {
+        let is_added = |known: &Partition| known.is_new_replica(self.node) && !known.isr.contains(&self.node);
+        self.settings.flush_mode == FlushMode::Sync || self.partition.as_deref().is_some_and(is_added)
+    }
+
+    /// The committed ISR.
+    pub fn isr(&self) -> impl Iterator<Item = &NodeId> {
+        self.partition.iter().flat_map(|partition| &partition.isr)
+    }
+
+    /// Whether the committed ISR is large enough for `acks=all`, and thus for the high watermark to advance (KAFKA-15583). The
+    /// replication factor bounds `min.insync.replicas`.
+    pub fn has_min_isr(&self) -> bool {
+        self.partition.as_ref().is_some_and(|partition| {
+            partition.isr.len() >= self.settings.min_insync_replicas.min(partition.replication_factor())
+        })
+    }
+
+    /// When the disk begins to count as stalled, unless the oldest write or flush ends before.
+    pub fn stalls_at(&self) -> Option<Instant> {
+        Some(self.log.oldest_operation()? + self.settings.write_time_max)
+    }
+
+    pub fn raise_high_watermark(&mut self, to: Offset, actions: &mut Vec<Action>) {
+        if to > self.log.high_watermark {
+            self.log.high_watermark = to;
+            actions.push(Action::AdvanceHighWatermark(to));
+        }
+    }
+}
