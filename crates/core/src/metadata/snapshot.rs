@@ -332,6 +332,6 @@ mod tests {
         chunk.extend_from_slice(&crc32c::crc32c(&chunk).to_be_bytes());
         let error = State::restore([chunk]).unwrap_err();
         assert_eq!(error, RestoreError::Record(RecordError::EarlierFormat { found: 1 }));
-        assert!(error.to_string().contains("empty data directory"), "{error}");
+        assert!(error.to_string().contains("single node, which migrates"), "{error}");
     }
 }

@@ -23,8 +23,8 @@ pub struct Batch {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(
-        "metadata of format {found}, which earlier builds of Norn wrote: this build reads format {FORMAT} only. Start with \
-         an empty data directory, or go on with the build that wrote it"
+        "metadata of format {found}: this build reads format {FORMAT} only. Norn 0.1 wrote format 1: start `norn serve` once as a \
+         single node, which migrates such a data directory, or go on with the build that wrote it"
     )]
     EarlierFormat { found: u16 },
     #[error("metadata of format {found}, this node reads formats up to {FORMAT}: upgrade it")]

@@ -108,7 +108,7 @@ fn entries_of_other_formats_are_rejected_with_what_to_do() {
     for found in [0, 1] {
         bytes[1] = found;
         let error = RecordError::EarlierFormat { found: found.into() };
-        assert!(error.to_string().contains("empty data directory"), "{error}");
+        assert!(error.to_string().contains("single node, which migrates"), "{error}");
         assert_eq!(Batch::decode(&bytes), Err(error));
     }
     for found in [3, 0x01_02_u16] {
