@@ -58,7 +58,9 @@ macro_rules! limit {
 #[macro_export]
 macro_rules! limit {
     ($name:literal, $usual:expr, $small:expr) => {{
-        let (_, usual, _): (&str, usize, ::std::ops::Range<usize>) = ($name, $usual, $small);
+        let _: &str = $name;
+        let usual: usize = $usual;
+        let _: ::std::ops::Range<usize> = $small;
         usual
     }};
 }

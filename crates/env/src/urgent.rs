@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// `None` if the system has no thread or descriptors for it. Its tasks then run with all others.
+/// The runtime of urgent tasks. `None` if the system has no thread or descriptors for it: they then run with all others.
 pub(crate) fn runtime() -> Option<&'static Runtime> {
     static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
         let built =

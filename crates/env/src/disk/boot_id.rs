@@ -8,12 +8,12 @@ use std::path::Path;
 pub(super) fn of(root: &Path) -> Option<String> {
     let device = fs::metadata(root).ok()?.dev();
     let in_sysfs = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    of_device(Path::new(&in_sysfs))
+    attachment_id(Path::new(&in_sysfs))
 }
 
 /// Identifies a device's attachment: each one gives its directory a new number. Unlike the id of a mount, that number
 /// outlives a container. File systems without a block device have no such directory.
-fn of_device(in_sysfs: &Path) -> Option<String> {
+fn attachment_id(in_sysfs: &Path) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let attachment = fs::metadata(in_sysfs).map(|directory| directory.ino().to_string());
     Some(boot + &attachment.unwrap_or_default())
@@ -27,12 +27,12 @@ mod tests {
     fn a_device_that_is_attached_again_has_another_id() {
         let sysfs = tempfile::tempdir().unwrap();
         let device = sysfs.path().join("8:0");
-        assert!(of_device(&device).is_some());
+        assert!(attachment_id(&device).is_some());
         fs::create_dir(&device).unwrap();
-        let attached = of_device(&device);
-        assert_eq!(of_device(&device), attached);
+        let attached = attachment_id(&device);
+        assert_eq!(attachment_id(&device), attached);
         fs::rename(&device, sysfs.path().join("detached")).unwrap();
         fs::create_dir(&device).unwrap();
-        assert_ne!(of_device(&device), attached);
+        assert_ne!(attachment_id(&device), attached);
     }
 }

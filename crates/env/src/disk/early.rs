@@ -16,7 +16,8 @@ use crate::sync::{Mutex, MutexGuard};
 struct Failure(Arc<io::Error>);
 
 impl From<Failure> for io::Error {
-    fn from(Failure(error): Failure) -> io::Error {
+    fn from(failure: Failure) -> io::Error {
+        let Failure(error) = failure;
         match error.raw_os_error() {
             Some(code) => io::Error::from_raw_os_error(code),
             None => io::Error::new(error.kind(), error.to_string()),

@@ -10,7 +10,7 @@ use super::pool::{Closer, Pool};
 use crate::descriptors::CountedFile;
 
 pub(super) struct OpenFile {
-    /// `None` only while this is dropped.
+    /// The file; `None` only while this is dropped.
     open: Option<(fs::File, CountedFile)>,
     closer: Closer,
 }

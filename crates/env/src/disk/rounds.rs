@@ -133,7 +133,10 @@ mod tests {
             let ran = ran.clone();
             let write = move || {
                 ran.lock().push(number);
-                (number % 3 != 1).then_some(()).ok_or(io::Error::from_raw_os_error(number))
+                if number % 3 == 1 {
+                    return Err(io::Error::from_raw_os_error(number));
+                }
+                Ok(())
             };
             rounds.write(&pool, Box::new(write))
         };

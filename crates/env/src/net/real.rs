@@ -133,7 +133,7 @@ pub(super) struct Stream {
 impl Stream {
     fn new(inner: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         inner.set_nodelay(true)?;
-        // As in Kafka, with the system's timings.
+        // Keepalive is on as in Kafka, with the system's timings.
         set_option(&inner, libc::SOL_SOCKET, libc::SO_KEEPALIVE, true)?;
         Ok(Self { local: canonical(inner.local_addr()?), inner, peer })
     }

@@ -107,7 +107,10 @@ impl Decrypter {
         let Some(refusal) = &mut self.refusal else { return Ok(()) };
         let mut refusal = std::pin::Pin::new(refusal.get_mut());
         let _has_output = refusal.as_mut().poll(cx);
-        refusal.output_mut().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+        match refusal.output_mut() {
+            Some(reason) => Err(io::Error::other(reason.clone())),
+            None => Ok(()),
+        }
     }
 
     fn is_handshaking(&self) -> bool {
@@ -169,7 +172,10 @@ impl Decrypter {
                     self.failure = process(&mut session, &mut self.received).err();
                 }
                 Err(_) if copied > 0 => break,
-                Err(_) => return self.failure.clone().map_or(Ok(None), |failure| Err(failure.into())),
+                Err(_) => match self.failure.clone() {
+                    Some(failure) => return Err(failure.into()),
+                    None => return Ok(None),
+                },
             }
         }
         Ok(Some(copied))

@@ -62,7 +62,8 @@ impl Resolver {
             let running = name.lookup.take().filter(|(_, ended)| ended.has_changed().is_ok());
             let (began, lookup) = running.unwrap_or_else(|| (clock::now(), self.look_up(host.to_owned())));
             name.lookup = Some((began, lookup.clone()));
-            (if name.addresses.is_empty() { deadline } else { deadline.min(began + FRESH_WITHIN) }, lookup)
+            let until = if name.addresses.is_empty() { deadline } else { deadline.min(began + FRESH_WITHIN) };
+            (until, lookup)
         };
         let _ = wait(|| format!("the address of {host}"), clock::timeout_at(until, lookup.changed())).await;
         match self.names().get(host) {

@@ -62,8 +62,10 @@ impl Builder {
                 // TLS protects a payload already, and its SHA-256 would cost more than all other work of a put.
                 let new = new.with_client_options(client).with_unsigned_payload(!is_plaintext(location));
                 // The crate panics if the answer to a bulk delete names another object than those of the request.
-                let new = new.with_config(S3Key::DisableBulkDelete, "true");
-                let builder = stated.into_iter().fold(new, |it, (key, value)| it.with_config(key, value));
+                let mut builder = new.with_config(S3Key::DisableBulkDelete, "true");
+                for (key, value) in stated {
+                    builder = builder.with_config(key, value);
+                }
                 Builder::S3(Box::new(builder.with_bucket_name(bucket).with_retry(retry)))
             }
             Provider::Google => {
@@ -84,8 +86,10 @@ impl Builder {
                 } else {
                     GoogleCloudStorageBuilder::new()
                 };
-                let new = new.with_client_options(client);
-                let builder = stated.into_iter().fold(new, |it, (key, value)| it.with_config(key, value));
+                let mut builder = new.with_client_options(client);
+                for (key, value) in stated {
+                    builder = builder.with_config(key, value);
+                }
                 Builder::Google(Box::new(builder.with_bucket_name(bucket).with_retry(retry)))
             }
             Provider::Azure => {
@@ -97,8 +101,10 @@ impl Builder {
                 } else {
                     MicrosoftAzureBuilder::new()
                 };
-                let new = new.with_client_options(client);
-                let builder = stated.into_iter().fold(new, |it, (key, value)| it.with_config(key, value));
+                let mut builder = new.with_client_options(client);
+                for (key, value) in stated {
+                    builder = builder.with_config(key, value);
+                }
                 Builder::Azure(Box::new(builder.with_container_name(bucket).with_retry(retry)))
             }
         })
@@ -142,10 +148,12 @@ fn check_addresses(location: &Location) -> Result<(), StoreError> {
 
 /// The name of an option in a message. If its separator is missing, it goes on with the value, so only its first words are shown.
 fn setting(option: &str) -> String {
-    let is_word =
-        |word: &&str| word.len() <= 14 && (*word == "s3" || word.bytes().all(|it| it.is_ascii_lowercase()));
+    let is_word = |word: &&str| {
+        word.len() <= 14 && (*word == "s3" || word.bytes().all(|byte| byte.is_ascii_lowercase()))
+    };
     let words = option.split('_').take_while(is_word).collect::<Vec<_>>().join(".");
-    format!("rsm.config.{words}{}", if words.len() < option.len() { "…" } else { "" })
+    let ellipsis = if words.len() < option.len() { "…" } else { "" };
+    format!("rsm.config.{words}{ellipsis}")
 }
 
 fn options<K: FromStr>(location: &Location) -> Result<Vec<(K, &str)>, StoreError> {
@@ -174,19 +182,24 @@ fn has_azure_credentials(stated: &[(AzureKey, &str)]) -> bool {
 }
 
 fn require_credentials(has_some: bool, usual: &str) -> Result<(), StoreError> {
-    has_some.then_some(()).ok_or_else(|| {
-        StoreError::settings(format!(
-            "the store needs credentials: set {usual}, or rsm.config.credentials=instance to use those of this machine or its \
-             environment"
-        ))
-    })
+    if has_some {
+        return Ok(());
+    }
+    Err(StoreError::settings(format!(
+        "the store needs credentials: set {usual}, or rsm.config.credentials=instance to use those of this machine or its \
+         environment"
+    )))
 }
 
 /// Explains an error to an operator. Keeps only a response's status and code, since its body may repeat the credentials.
 pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
     let innermost = std::iter::successors(error.source(), |&cause| cause.source()).last();
     let cause = innermost.map_or_else(|| error.to_string(), |cause| cause.to_string());
-    let between = |before: &str, after: char| Some(cause.split_once(before)?.1.split_once(after)?.0);
+    let between = |before: &str, after: char| {
+        let (_, rest) = cause.split_once(before)?;
+        let (inner, _) = rest.split_once(after)?;
+        Some(inner)
+    };
     let code = between("<Code>", '<').filter(|code| consists_of(code, "")).unwrap_or_default();
     let status = between("status code: ", ':').unwrap_or_default();
     let (kind, advice) = match (status.get(..3), code) {
@@ -211,18 +224,19 @@ pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
         (None, "") => return StoreError::new(StoreErrorKind::Unavailable, without_secrets(&cause, location)),
         _ => (StoreErrorKind::Unavailable, "the store has failed"),
     };
-    StoreError::new(
-        kind,
-        format!("{advice} ({})", without_secrets(format!("{status} {code}").trim(), location)),
-    )
+    let response = without_secrets(format!("{status} {code}").trim(), location);
+    StoreError::new(kind, format!("{advice} ({response})"))
 }
 
 fn without_secrets(text: &str, location: &Location) -> String {
     let mut values: Vec<_> = location.options.values().collect();
     // One value may contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
-    let hidden =
-        values.into_iter().fold(text.to_owned(), |text, value| text.replace(value.as_str(), "(hidden)"));
+    let mut hidden = text.to_owned();
+    for value in values {
+        hidden = hidden.replace(value.as_str(), "(hidden)");
+    }
+
     // A query may be a signature, and markup is the body of a response.
     hidden.chars().take_while(|c| !c.is_control() && !"?<".contains(*c)).take(CAUSE_CHARS_MAX).collect()
 }

@@ -63,9 +63,13 @@ pub(super) fn delete(root: &Path, names: &[String]) -> io::Result<()> {
     for name in names {
         let path = path_of(root, name)?;
         unless_gone(fs::remove_file(&path))?;
-        let mut folders =
-            path.ancestors().skip(1).take(Path::new(name).components().count().saturating_sub(1));
-        let _ends_at_a_folder_in_use = folders.try_for_each(fs::remove_dir);
+        let depth = Path::new(name).components().count().saturating_sub(1);
+        for folder in path.ancestors().skip(1).take(depth) {
+            // A folder that is in use stays, and so do its ancestors.
+            if fs::remove_dir(folder).is_err() {
+                break;
+            }
+        }
     }
     Ok(())
 }

@@ -79,9 +79,12 @@ fn place(url: &str) -> Option<Place> {
         "gs" => Provider::Google,
         "az" => Provider::Azure,
         "file" => {
-            // In `file://mnt/store`, the first name would be a host.
-            let path =
-                rest.strip_prefix("//").map_or(Some(rest), |path| path.starts_with('/').then_some(path))?;
+            let path = match rest.strip_prefix("//") {
+                Some(path) if path.starts_with('/') => path,
+                // In `file://mnt/store`, the first name would be a host.
+                Some(_) => return None,
+                None => rest,
+            };
             return (!path.is_empty()).then(|| Place::Directory(path.to_owned()));
         }
         _ => return None,

@@ -102,7 +102,8 @@ impl fmt::Debug for ObjectStore {
 }
 
 impl ObjectStore {
-    /// `options` are the settings `rsm.config.*` without that prefix. If they or the URL are invalid, each call says so.
+    /// Creates a client. `options` are the settings `rsm.config.*` without that prefix.
+    /// If they or the URL are invalid, each call says so.
     pub fn new(url: &str, options: impl IntoIterator<Item = (String, String)>) -> ObjectStore {
         let location = Location::parse(url, options);
         let shown = location.as_ref().map_or("the object store".to_owned(), Location::shown);

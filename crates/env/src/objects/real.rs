@@ -115,11 +115,13 @@ impl Backend {
         let this = self.clone();
         let name = name.to_owned();
         let put = async move {
-            if let Some(root) = this.directory().filter(|_| !this.client.initialized()) {
-                task::blocking("create the store", move || create_durably(&root)).await?;
+            if !this.client.initialized() {
+                if let Some(root) = this.directory() {
+                    task::blocking("create the store", move || create_durably(&root)).await?;
+                }
             }
             let path = Path::parse(name)?;
-            let payload = PutPayload::from_iter(parts);
+            let payload: PutPayload = parts.into_iter().collect();
             this.client().await?.put_opts(&path, payload, PutOptions::default()).await?;
             Ok(())
         };
@@ -183,10 +185,9 @@ impl Backend {
                 after => client.list_with_offset(Some(&folder), &Path::parse(after)?),
             };
             let page: Vec<_> = objects.take(limit).try_collect().await?;
-            Ok(page
-                .into_iter()
-                .map(|it| Listed { name: it.location.into(), len: it.size })
-                .collect::<Vec<_>>())
+            let listed =
+                page.into_iter().map(|object| Listed { name: object.location.into(), len: object.size });
+            Ok(listed.collect::<Vec<_>>())
         };
         self.run(&OTHERS, list).await
     }
@@ -269,7 +270,7 @@ impl Backend {
             Target::Bucket { .. } => None,
         };
         let (mut reply, answer) = oneshot::channel();
-        pool.runtime().map_err(|error| of_io(&error))?.spawn(async move {
+        pool.runtime().map_err(|error| explain_io(&error))?.spawn(async move {
             let outcome = crate::select! {
                 outcome = request => outcome,
                 () = reply.closed(), if permit.is_none() => return,
@@ -284,12 +285,13 @@ impl Backend {
         match (failure, &self.target) {
             (Failure::Length, _) => StoreError::length(),
             (Failure::Name(_), _) => StoreError::settings("the name is invalid"),
-            (Failure::Io(error), _) => of_io(&error),
+            (Failure::Io(error), _) => explain_io(&error),
             (Failure::Store(error), Target::Bucket { .. }) => cloud::explain(&error, &self.location),
             (Failure::Store(error), Target::Directory(_)) => {
-                let mut causes = std::iter::successors(std::error::Error::source(&error), |&it| it.source());
+                let mut causes =
+                    std::iter::successors(std::error::Error::source(&error), |&cause| cause.source());
                 match causes.find_map(|cause| cause.downcast_ref::<io::Error>()) {
-                    Some(cause) => of_io(cause),
+                    Some(cause) => explain_io(cause),
                     // The type of this error is private.
                     None if format!("{error:?}").contains("InvalidRange") => StoreError::length(),
                     None => StoreError::new(StoreErrorKind::Unavailable, error.to_string()),
@@ -299,7 +301,7 @@ impl Backend {
     }
 }
 
-fn of_io(error: &io::Error) -> StoreError {
+fn explain_io(error: &io::Error) -> StoreError {
     match error.kind() {
         ErrorKind::NotFound => StoreError::not_found(),
         ErrorKind::PermissionDenied => StoreError::new(StoreErrorKind::Denied, error.to_string()),
@@ -312,7 +314,11 @@ fn create_durably(path: &std::path::Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
     fs::create_dir_all(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| fs::File::open(parent)?.sync_all())
+    for parent in path.ancestors().skip(1).take(missing) {
+        let parent = fs::File::open(parent)?;
+        parent.sync_all()?;
+    }
+    Ok(())
 }
 
 fn read(mut file: &fs::File, parts: Vec<Range<u64>>, buffers: Vec<Vec<u8>>) -> Result<Vec<Bytes>, Failure> {

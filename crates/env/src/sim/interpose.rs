@@ -41,8 +41,9 @@ pub unsafe extern "C" fn syscall(
 ) -> c_long {
     if number == libc::SYS_getrandom {
         // The first call of a process asks for no bytes, to learn whether the kernel has it. It must leave no mark on a world.
-        let Some(world) = try_world().filter(|_| b > 0) else {
-            return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long;
+        let world = match try_world() {
+            Some(world) if b > 0 => world,
+            _ => return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long,
         };
         // The buffer may be uninitialised.
         std::ptr::write_bytes(a as *mut u8, 0, b as usize);

@@ -59,11 +59,19 @@ pub enum ChangeKind {
 #[derive(Default)]
 pub(crate) struct Stores(Mutex<BTreeMap<String, ObjectsCtl>>);
 
+/// A put or a delete that has not taken effect yet.
+struct QueuedChange {
+    due: Instant,
+    name: String,
+    /// The new content, or `None` for a delete.
+    content: Option<Bytes>,
+}
+
 #[derive(Default)]
 struct State {
     objects: BTreeMap<String, Bytes>,
     /// Names with their next content, in the order in which they get it.
-    queued: Vec<(Instant, String, Option<Bytes>)>,
+    queued: Vec<QueuedChange>,
     latency: Option<Range<Duration>>,
     faults: BTreeMap<Option<u64>, ObjectFaults>,
     read_only: BTreeSet<u64>,
@@ -164,8 +172,8 @@ impl ObjectsCtl {
 
     fn queue(&self, due: Instant, name: &str, content: Option<Bytes>) {
         let mut state = self.state();
-        let index = state.queued.partition_point(|(other, ..)| *other <= due);
-        state.queued.insert(index, (due, name.to_owned(), content));
+        let index = state.queued.partition_point(|other| other.due <= due);
+        state.queued.insert(index, QueuedChange { due, name: name.to_owned(), content });
     }
 
     fn apply_due(&self) {
@@ -176,8 +184,12 @@ impl ObjectsCtl {
 
     fn apply_next(&self, now: Instant) -> Option<Change> {
         let mut state = self.state();
-        state.queued.first().filter(|(due, ..)| *due <= now)?;
-        let (_, name, content) = state.queued.remove(0);
+        let next = state.queued.first()?;
+        if next.due > now {
+            return None;
+        }
+
+        let QueuedChange { name, content, .. } = state.queued.remove(0);
         state.changes += 1;
         let kind = match (state.objects.remove(&name), &content) {
             (_, None) => ChangeKind::Deleted,
@@ -302,7 +314,8 @@ impl Backend {
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
         let all = self.list(folder, "", usize::MAX).await?;
         let names = all.iter().filter_map(|object| Some(object.name[folder.len()..].split_once('/')?.0));
-        Ok(names.into_iter().collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
+        let distinct: BTreeSet<_> = names.collect();
+        Ok(distinct.into_iter().map(str::to_owned).collect())
     }
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -189,12 +189,21 @@ fn probes_count_their_hits() {
     });
 }
 
+/// Passes a buggify point 1,000 times, and counts how often it fires.
+fn count_firings() -> usize {
+    let mut fired = 0;
+    for _ in 0..1000 {
+        if crate::buggify!("point") {
+            fired += 1;
+        }
+    }
+    fired
+}
+
 #[test]
 fn a_seed_has_some_buggify_points_on_and_the_others_off() {
     let fired = |seed, buggify| {
-        simulate(seed, Options { buggify, ..Options::default() }, || async {
-            (0..1000).filter(|_| crate::buggify!("point")).count()
-        })
+        simulate(seed, Options { buggify, ..Options::default() }, || async { count_firings() })
     };
     let fired_by_seed: Vec<usize> = (0..40).map(|seed| fired(seed, true)).collect();
     assert!(fired_by_seed.contains(&0));
@@ -206,10 +215,9 @@ fn a_seed_has_some_buggify_points_on_and_the_others_off() {
 fn stopped_buggify_points_are_false() {
     let fired = |seed| {
         simulate(seed, Options { buggify: true, ..Options::default() }, || async {
-            let fired = || (0..1000).filter(|_| crate::buggify!("point")).count();
-            let before = fired();
+            let before = count_firings();
             probes::stop_buggify();
-            (before, fired())
+            (before, count_firings())
         })
     };
     let fired: Vec<_> = (0..40).map(fired).collect();

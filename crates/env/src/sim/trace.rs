@@ -134,7 +134,7 @@ struct State {
 pub struct Trace {
     time: Option<TimeHandle>,
     state: Mutex<State>,
-    /// Empty unless requested.
+    /// The recorded events; unset unless a recording was requested.
     recorded: OnceLock<Mutex<Vec<(Duration, Recorded)>>>,
 }
 

@@ -54,13 +54,13 @@ impl HandshakeError {
     }
 }
 
-/// `rustls` passes some errors of `webpki` on without their type.
+/// Recognises an error by its name, since `rustls` passes some errors of `webpki` on without their type.
 fn is_named(error: &CertificateError, name: &str) -> bool {
     matches!(error, CertificateError::Other(other) if format!("{other:?}").contains(name))
 }
 
 /// The error from which `rustls` chooses its alert to the peer.
-pub(super) fn of_webpki(error: webpki::Error) -> Error {
+pub(super) fn convert_webpki_error(error: webpki::Error) -> Error {
     use webpki::Error as E;
     Error::InvalidCertificate(match error {
         E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,
@@ -74,15 +74,15 @@ pub(super) fn of_webpki(error: webpki::Error) -> Error {
     })
 }
 
-/// One line. `whose` names the owner of the certificate.
+/// Explains the error in one line. `whose` names the owner of the certificate.
 fn explain(whose: &str, error: &Error) -> String {
     let text = match error {
-        Error::InvalidCertificate(error) => format!("{whose} certificate {}", of_certificate(error)),
+        Error::InvalidCertificate(error) => format!("{whose} certificate {}", explain_certificate(error)),
         Error::NoCertificatesPresented => {
             "the peer presented no certificate, but one is required: give it a key store, from an authority that this end trusts"
                 .to_owned()
         }
-        Error::AlertReceived(alert) => format!("the peer ended TLS with the alert {alert:?}{}", of_alert(*alert)),
+        Error::AlertReceived(alert) => format!("the peer ended TLS with the alert {alert:?}{}", explain_alert(*alert)),
         Error::PeerIncompatible(
             PeerIncompatible::NoCipherSuitesInCommon | PeerIncompatible::NoSignatureSchemesInCommon,
         ) => "there is no cipher suite in common with the peer that fits the key: compare ssl.cipher.suites".to_owned(),
@@ -95,7 +95,7 @@ fn explain(whose: &str, error: &Error) -> String {
     text.replace(char::is_control, "?")
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     let cause = match error {
         E::Expired | E::ExpiredContext { .. } => "has expired, or that of an issuer has: renew it, or correct the clock",
@@ -137,7 +137,7 @@ fn of_certificate(error: &CertificateError) -> String {
     cause.to_owned()
 }
 
-fn of_alert(alert: AlertDescription) -> &'static str {
+fn explain_alert(alert: AlertDescription) -> &'static str {
     use AlertDescription as A;
     match alert {
         A::CertificateRequired => ": it requires a certificate, so set ssl.keystore.location",

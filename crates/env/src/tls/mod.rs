@@ -75,7 +75,8 @@ pub struct ServerTls {
 
 impl ServerTls {
     pub fn new(options: &TlsOptions, client_auth: ClientAuth) -> Result<ServerTls, TlsError> {
-        let key = options.identity.as_ref().ok_or(TlsError::NoIdentity)?.certified()?;
+        let identity = options.identity.as_ref().ok_or(TlsError::NoIdentity)?;
+        let key = identity.certified()?;
         let (provider, versions) = suites::select(options);
         let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
         let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
@@ -103,7 +104,9 @@ impl ServerTls {
     /// reason, unless `was_pinned` is set: connections outlast the planned change of an authority.
     pub fn objection(&self, chain: &[CertificateDer<'static>], was_pinned: bool) -> Option<String> {
         let (own, issuers) = chain.split_first()?;
-        let error = self.verifier.as_ref()?.verify_client_cert(own, issuers, WallClock::now()).err()?;
+        let verifier = self.verifier.as_ref()?;
+        let Err(error) = verifier.verify_client_cert(own, issuers, WallClock::now()) else { return None };
+
         let has_lapsed = matches!(
             error,
             rustls::Error::InvalidCertificate(
@@ -112,7 +115,11 @@ impl ServerTls {
                     | CertificateError::Revoked
             )
         );
-        (has_lapsed || (was_pinned && !self.pins(own))).then(|| HandshakeError::Protocol(error).to_string())
+        let has_lost_pin = was_pinned && !self.pins(own);
+        if has_lapsed || has_lost_pin {
+            return Some(HandshakeError::Protocol(error).to_string());
+        }
+        None
     }
 }
 

@@ -38,9 +38,9 @@ impl Revocations {
     ) -> Result<Revocations, TlsError> {
         let parse = |der: &CertificateRevocationListDer<'static>| {
             let entries = OwnedCertRevocationList::from_der(der);
-            let entries = CertRevocationList::from(
-                entries.map_err(|error| TlsError::RevocationList(format!("{error:?}")))?,
-            );
+            let entries = entries.map_err(|error| TlsError::RevocationList(format!("{error:?}")))?;
+            let entries = CertRevocationList::from(entries);
+
             let signer =
                 trusted.iter().find(|(subject, key)| subject == entries.issuer() && is_signed_by(der, key));
             let fields: Option<CertificateList> = CertificateList::from_der(der).ok();
@@ -62,10 +62,10 @@ impl Revocations {
 
     fn check(&self, certificate: &Cert<'_>, issuer: &PublicKey) -> Result<(), Error> {
         for list in self.with_issuer_of(certificate) {
-            let is_own = list
-                .signer
-                .as_ref()
-                .map_or_else(|| is_signed_by(&list.der, issuer), |signer| signer == issuer);
+            let is_own = match &list.signer {
+                Some(signer) => signer == issuer,
+                None => is_signed_by(&list.der, issuer),
+            };
             if is_own && list.has(certificate) {
                 return Err(Error::CertRevoked);
             }
@@ -106,14 +106,11 @@ impl List {
 }
 
 fn key_id(extensions: Option<&Extensions>) -> Option<Vec<u8>> {
-    let found = extensions?.iter().find(|extension| extension.extn_id == AuthorityKeyIdentifier::OID)?;
-    Some(
-        AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes())
-            .ok()?
-            .key_identifier?
-            .as_bytes()
-            .to_vec(),
-    )
+    let extensions = extensions?;
+    let found = extensions.iter().find(|extension| extension.extn_id == AuthorityKeyIdentifier::OID)?;
+    let authority = AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok()?;
+    let identifier = authority.key_identifier?;
+    Some(identifier.as_bytes().to_vec())
 }
 
 /// Whether `key` has signed a certificate or a list. Both consist of their content, an algorithm and a signature.

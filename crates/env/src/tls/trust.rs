@@ -35,7 +35,7 @@ impl Trust {
         }
 
         let keys = all.roots.iter().map(|anchor| (anchor.subject.to_vec(), webpki::spki_for_anchor(anchor)));
-        let revocations = Revocations::new(&options.crls, &keys.into_iter().collect::<Vec<_>>())?;
+        let revocations = Revocations::new(&options.crls, &keys.collect::<Vec<_>>())?;
         let revoked = revoked_among(&options.roots, &revocations);
         let listed: Vec<_> = options.roots.iter().filter(|der| !revoked.contains(der)).cloned().collect();
         Ok(Trust {
@@ -70,13 +70,19 @@ impl Trust {
             .map(drop);
 
         // A peer need not send the issuers that the store has, and its open connections only end if the cause is the revocation.
-        let has_revoked_issuer = || {
-            certificate
-                .verify_for_usage(algorithms, &self.revoked_authorities, issuers, now, usage, None, None)
-                .is_ok()
-        };
-        if chained.is_err() && !is_among(&self.listed) && has_revoked_issuer() {
-            return Err(Error::CertRevoked);
+        if chained.is_err() && !is_among(&self.listed) {
+            let to_revoked_issuer = certificate.verify_for_usage(
+                algorithms,
+                &self.revoked_authorities,
+                issuers,
+                now,
+                usage,
+                None,
+                None,
+            );
+            if to_revoked_issuer.is_ok() {
+                return Err(Error::CertRevoked);
+            }
         }
         if matches!(chained, Ok(()) | Err(Error::CertRevoked)) || !is_among(&self.listed) {
             return chained;
@@ -106,8 +112,9 @@ fn is_authority(der: &[u8]) -> bool {
     }
     let is_ca =
         matches!(fields.get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca);
-    is_ca
-        && !matches!(fields.get_extension::<pkix::KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign())
+    let forbids_signing =
+        matches!(fields.get_extension::<pkix::KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign());
+    is_ca && !forbids_signing
 }
 
 /// The certificates of a trust store that are revoked, or descend from such a one. A chain ends at the store, so its check misses them.

@@ -9,7 +9,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::KeyUsage;
 
-use super::error::{of_webpki, TlsError};
+use super::error::{convert_webpki_error, TlsError};
 use super::options::{ClientAuth, TlsOptions};
 use super::trust::Trust;
 
@@ -34,7 +34,7 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(of_webpki)?;
+        self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(convert_webpki_error)?;
         if self.verifies_host {
             verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
         }
@@ -91,7 +91,7 @@ impl ClientCertVerifier for ClientVerifier {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(own, issuers, KeyUsage::client_auth(), now).map_err(of_webpki)?;
+        self.trust.verify(own, issuers, KeyUsage::client_auth(), now).map_err(convert_webpki_error)?;
         Ok(ClientCertVerified::assertion())
     }
 

@@ -74,11 +74,11 @@ pub async fn snapshot() -> Vec<TaskWait> {
     let answered = questions.into_iter().filter_map(|(wait, answer)| {
         let is_pending = Arc::strong_count(&answer) > 1;
         let (waits_for, on_nodes) = answer.get().cloned().unzip();
-        (is_pending || waits_for.is_some() || wait.waits_at.is_none()).then_some(TaskWait {
-            waits_for,
-            on_nodes: on_nodes.unwrap_or_default(),
-            ..wait
-        })
+        let has_ended = !is_pending && waits_for.is_none() && wait.waits_at.is_some();
+        if has_ended {
+            return None;
+        }
+        Some(TaskWait { waits_for, on_nodes: on_nodes.unwrap_or_default(), ..wait })
     });
     answered.collect()
 }
@@ -116,7 +116,8 @@ mod tests {
         run(|| async {
             let task = spawn("with two waits", async {
                 // Such a set polls only those of its futures whose own wakers were called.
-                let mut set = FuturesUnordered::from_iter([wait(|| "a sync".into(), pending::<()>())]);
+                let mut set = FuturesUnordered::new();
+                set.push(wait(|| "a sync".into(), pending::<()>()));
                 crate::select! { _ = set.next() => {}, () = idle(|| "work".into(), pending()) => {} }
             });
             let expected = [(Some("a sync".to_owned()), false), (Some("work".to_owned()), true)];

@@ -42,10 +42,12 @@ pub fn is_stuck(wait: &TaskWait) -> bool {
 }
 
 fn state(wait: &TaskWait) -> State {
-    match wait.age >= BLOCKED_AFTER {
-        _ if wait.kind == WaitKind::Idle => State::Idle,
-        true => State::Blocked,
-        false => State::Busy,
+    if wait.kind == WaitKind::Idle {
+        State::Idle
+    } else if wait.age >= BLOCKED_AFTER {
+        State::Blocked
+    } else {
+        State::Busy
     }
 }
 

@@ -137,7 +137,7 @@ impl Cache {
         descriptor
     }
 
-    /// Must be awaited before a file or directory is removed, renamed or replaced.
+    /// Keeps handles from reopening `path`. Must be awaited before a file or directory is removed, renamed or replaced.
     pub async fn unname(&self, opener: &Opener, path: &str) {
         let files = self.table().below(path);
         if files.is_empty() {

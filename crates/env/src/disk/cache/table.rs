@@ -46,11 +46,13 @@ pub(super) struct Slot<D> {
 impl<D> Slot<D> {
     fn list(&self) -> Option<List> {
         let is_unsynced = self.changes > self.synced.unwrap_or(0) && self.failed.is_none();
-        match self.is_unnamed {
-            true => self.descriptor.as_ref().map(|_| List::Unnamed),
-            false if self.writers > 0 || self.is_written_back || is_unsynced => Some(List::Dirty),
-            false => self.descriptor.as_ref().map(|_| List::Clean),
+        if self.is_unnamed {
+            return self.descriptor.is_some().then_some(List::Unnamed);
         }
+        if self.writers > 0 || self.is_written_back || is_unsynced {
+            return Some(List::Dirty);
+        }
+        self.descriptor.is_some().then_some(List::Clean)
     }
 }
 
@@ -175,7 +177,11 @@ impl<D: Clone> Table<D> {
     /// If too many files are dirty, selects one to sync. Returns it with the number of its changes.
     pub fn begin_write_back(&mut self) -> Option<(Id, D, u64)> {
         let is_idle = |id: &Id| self.get(*id).is_some_and(|slot| slot.writers == 0 && !slot.is_written_back);
-        let id = self.oldest(List::Dirty).find(is_idle).filter(|_| self.is_full_of_dirty())?;
+        let id = self.oldest(List::Dirty).find(is_idle)?;
+        if !self.is_full_of_dirty() {
+            return None;
+        }
+
         let slot = self.slots.get_mut(&id)?;
         let descriptor = slot.descriptor.clone()?;
         slot.is_written_back = true;
@@ -218,7 +224,10 @@ impl<D: Clone> Table<D> {
 
     /// Closes a file without a name for good, if more than `max` are open.
     pub fn limit_unnamed(&mut self, max: usize) -> Option<D> {
-        let oldest = self.oldest(List::Unnamed).next().filter(|_| self.unnamed_count() > max)?;
+        if self.unnamed_count() <= max {
+            return None;
+        }
+        let oldest = self.oldest(List::Unnamed).next()?;
         self.change(oldest, |slot| slot.descriptor.take())?
     }
 

@@ -313,7 +313,8 @@ impl DiskCtl {
         let find = |node: &mut Node| {
             let volumes = node.volumes.iter_mut();
             let mut matching = volumes.filter_map(|(root, volume)| {
-                let below = path.strip_prefix(root.as_str())?.strip_prefix('/')?;
+                let rest = path.strip_prefix(root.as_str())?;
+                let below = rest.strip_prefix('/')?;
                 volume.tree.find(below).ok()
             });
             matching.next().map(f)

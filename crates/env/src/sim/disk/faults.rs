@@ -87,7 +87,7 @@ pub struct Failure {
 #[derive(Clone, Debug)]
 struct Stall {
     prefix: String,
-    /// `None` stands for all.
+    /// The affected operation; `None` stands for all.
     op: Option<DiskOp>,
     until: Instant,
 }

@@ -416,7 +416,8 @@ impl Tree {
         self.change(DirChange::Link { at, ino });
     }
 
-    fn set_name(&mut self, (dir, name): &Place, ino: Option<Ino>) {
+    fn set_name(&mut self, at: &Place, ino: Option<Ino>) {
+        let (dir, name) = at;
         let Some(dir) = self.dirs.get_mut(dir) else { return };
         let former = match ino {
             Some(ino) => {

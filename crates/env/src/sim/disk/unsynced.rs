@@ -68,9 +68,13 @@ impl Node {
     }
 
     /// The absolute path of the changed name, if a power loss could still undo the change.
-    pub(super) fn unsynced_path(&self, NameChange { root, change, .. }: &NameChange) -> Option<String> {
+    pub(super) fn unsynced_path(&self, name_change: &NameChange) -> Option<String> {
+        let NameChange { root, change, .. } = name_change;
         let tree = &self.volumes.get(root)?.tree;
-        let (dir, name) = tree.unsynced().contains(change).then(|| change.target())?;
+        if !tree.unsynced().contains(change) {
+            return None;
+        }
+        let (dir, name) = change.target();
         Some(format!("{root}{}/{name}", tree.path_of(*dir)?))
     }
 

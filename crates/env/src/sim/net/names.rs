@@ -32,7 +32,13 @@ pub(crate) async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     let Some(named) = world.names.resolve(asking, host) else { return Ok(vec![]) };
     Ok(world.net.with(|state| {
         let has_dead_address = state.hosts[&named].dead_address_until.is_some_and(|until| state.now < until);
-        let ips = has_dead_address.then_some(DEAD_ADDRESS.into()).into_iter().chain(state.ip_of(named));
-        ips.map(|ip| SocketAddr::new(ip, 0)).collect()
+        let mut addresses = Vec::new();
+        if has_dead_address {
+            addresses.push(SocketAddr::new(DEAD_ADDRESS.into(), 0));
+        }
+        if let Some(ip) = state.ip_of(named) {
+            addresses.push(SocketAddr::new(ip, 0));
+        }
+        addresses
     }))
 }

@@ -221,7 +221,8 @@ impl State {
     fn arrival(&mut self, id: u64, side: Side, len: usize) -> Instant {
         let (src, dst) = self.conns[&id].route(side);
         let mut delay = self.delay(src, dst);
-        let bandwidth = self.links.throttled_to(src, dst).or(self.config.bandwidth).filter(|_| src != dst);
+        let bandwidth =
+            if src == dst { None } else { self.links.throttled_to(src, dst).or(self.config.bandwidth) };
         let pipe = &mut self.conns.get_mut(&id).expect("looked up above").pipes[side];
         if let Some(bandwidth) = bandwidth {
             let on_wire = Duration::from_secs_f64(len as f64 / bandwidth.max(1) as f64);
