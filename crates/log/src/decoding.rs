@@ -58,12 +58,15 @@ impl Decoding {
     {
         let len = batch.bytes.len();
         let codec = batch.header.compression().unwrap_or_default();
-        let here = match codec {
+        let mut here = match codec {
             Compression::None if len <= PLAIN_HERE_MAX => Some(len as u64),
             Compression::None => None,
-            _ => Some(UNPACKED_HERE_MAX).filter(|_| len <= BEGUN_HERE_MAX),
+            _ if len <= BEGUN_HERE_MAX => Some(UNPACKED_HERE_MAX),
+            _ => None,
         };
-        let here = here.filter(|_| !norn_env::buggify!("a small batch is decoded off the executor", 0.2));
+        if here.is_some() && norn_env::buggify!("a small batch is decoded off the executor", 0.2) {
+            here = None;
+        }
         if let Some(done) = here.and_then(&work) {
             return Some(done);
         }

@@ -82,7 +82,8 @@ impl CleanerCheckpoint {
         for line in lines {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["cleaned", cleaned, reach] => {
-                    (found.cleaned, found.reach) = (offset(cleaned)?, offset(reach)?)
+                    found.cleaned = offset(cleaned)?;
+                    found.reach = offset(reach)?;
                 }
                 ["replicas", sparse_end, everywhere, epoch] => {
                     let sparse_end = Offset(sparse_end.parse().ok()?);
@@ -98,7 +99,8 @@ impl CleanerCheckpoint {
             }
         }
         let rises = found.passed.is_sorted_by(|earlier, later| earlier.0 < later.0);
-        (rises && found.cleaned <= found.reach).then_some(found)
+        let is_valid = rises && found.cleaned <= found.reach;
+        is_valid.then_some(found)
     }
 }
 
@@ -122,8 +124,8 @@ mod tests {
                     generation 0 3\ngeneration 7 1\n";
         assert_eq!(full.encode(), text.as_bytes());
 
-        let replaced =
-            [(4, 2), (4, 3), (7, 0), (7, 1), (10, 0)].map(|(base, it)| full.has_replaced(Offset(base), it));
+        let replaced = [(4, 2), (4, 3), (7, 0), (7, 1), (10, 0)]
+            .map(|(base, generation)| full.has_replaced(Offset(base), generation));
         assert_eq!(replaced, [true, false, true, false, false]);
         for checkpoint in [full, CleanerCheckpoint::default()] {
             assert_eq!(CleanerCheckpoint::decode(&checkpoint.encode()), Some(checkpoint));

@@ -42,16 +42,16 @@ impl CleanedSegment {
     /// Adds the next closed segment to the inputs, if the result can be one segment. Returns whether it can.
     pub fn merge(&mut self, input: &Arc<Segment>, config: &LogConfig) -> bool {
         // Retention removes whole segments by their newest record. Without a limit, merges would keep old records for ever.
-        let span_max = match config.retention_ms.filter(|_| config.cleanup.deletes()) {
-            Some(retention_ms) => retention_ms.min(config.segment_ms),
-            None => i64::MAX,
+        let span_max = match config.retention_ms {
+            Some(retention_ms) if config.cleanup.deletes() => retention_ms.min(config.segment_ms),
+            _ => i64::MAX,
         };
         let fits = |first_ts: i64| {
             self.written.size() + input.size() <= config.segment_bytes
                 && (input.is_ageless() || input.newest_time().saturating_sub(first_ts) <= span_max)
         };
-        let merges =
-            input.next_offset().0 - self.written.base().0 <= OFFSETS_MAX && self.first_ts.is_none_or(fits);
+        let offsets = input.next_offset().0 - self.written.base().0;
+        let merges = offsets <= OFFSETS_MAX && self.first_ts.is_none_or(fits);
         if merges {
             self.inputs.push(input.clone());
         }
@@ -92,7 +92,7 @@ impl CleanedSegment {
         assert_eq!(Some(written.next_offset()), end, "a cleaned segment ends where its inputs do");
         temporary.sync().await?;
         let temporary = temporary.file().path().to_owned();
-        let untimed = Arrivals::of_all(&inputs).filter(|_| written.has_untimed_batches());
+        let untimed = if written.has_untimed_batches() { Arrivals::of_all(&inputs) } else { None };
         let swap = Swap { temporary, inputs, opened: written.into_opened(), untimed, is_complete: true };
         Ok(CleaningStep::new(basis, Change::Swap(swap)))
     }

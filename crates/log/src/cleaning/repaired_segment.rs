@@ -43,7 +43,8 @@ impl LogView {
         };
         // This log may have copied its records from one that had removed tombstones and markers up to there.
         let everywhere = self.cleaning.notes.everywhere;
-        own.max(if range.first < everywhere { everywhere } else { Offset::ZERO })
+        let floor = if range.first < everywhere { everywhere } else { Offset::ZERO };
+        own.max(floor)
     }
 
     /// Whether the range's segment is closed and committed. A rewritten segment is never appended to or truncated.
@@ -97,8 +98,10 @@ impl RepairedSegment {
         for (header, batch) in BatchIter::new(batches).map_while(Result::ok) {
             let epoch = header.leader_epoch;
             let until = header.next_offset().min(end);
-            let has_epoch = || self.log.epoch_at(until.plus(-1)).is_none_or(|recorded| recorded == epoch);
-            if until <= next || verify_crc(batch).is_err() || !has_epoch() {
+            if until <= next || verify_crc(batch).is_err() {
+                break;
+            }
+            if self.log.epoch_at(until.plus(-1)).is_some_and(|recorded| recorded != epoch) {
                 break;
             }
             if next < header.base_offset && header.base_offset <= self.log.start.min(until) {
@@ -140,11 +143,10 @@ impl RepairedSegment {
             Opened { size, next: end, max_ts, has_empty, verified_from: u64::MAX, entries: Some(entries) };
         let temporary = file.path().to_owned();
         let is_complete = corrupt.is_empty();
-        let untimed = Arrivals::of_all(std::slice::from_ref(&input)).filter(|_| input.has_untimed_batches());
-        Ok(CleaningStep::new(
-            &log,
-            Change::Repair(Swap { temporary, inputs: vec![input], opened, untimed, is_complete }),
-        ))
+        let untimed =
+            if input.has_untimed_batches() { Arrivals::of_all(std::slice::from_ref(&input)) } else { None };
+        let swap = Swap { temporary, inputs: vec![input], opened, untimed, is_complete };
+        Ok(CleaningStep::new(&log, Change::Repair(swap)))
     }
 
     /// Removes what has been written. It may be as large as the segment, and no later rewrite may come to remove it.

@@ -72,7 +72,8 @@ impl JournalFrames {
         decoded
     }
 
-    fn add(&mut self, Entry { log, change }: Entry) {
+    fn add(&mut self, entry: Entry) {
+        let Entry { log, change } = entry;
         match change {
             Change::Range { segment, position, bytes } => {
                 self.ranges.push((log, FilePosition { segment, byte: position }, bytes.concat().into()));

@@ -30,9 +30,11 @@ impl LogDir {
         let disk = self.disk();
         let mut found = FoundLogs::default();
         for entry in disk.list("").await.map_err(self.files.error("listing", "."))? {
-            let Some((topic, partition)) = LogId::parse_dir_name(&entry.name).filter(|_| entry.is_dir) else {
+            if !entry.is_dir {
                 continue;
-            };
+            }
+            let Some((topic, partition)) = LogId::parse_dir_name(&entry.name) else { continue };
+
             let log = |topic_id| LogId { topic: topic.into(), partition, topic_id };
             let topic_id = partition::read_topic_id(disk, &entry.name).await;
             match topic_id.map_err(self.files.error("reading", &entry.name))? {

@@ -50,7 +50,7 @@ impl LogState {
 
     /// The high watermark, if it lies above the flushed offset. Only a loss of power explains a log that ends before it.
     pub fn unflushed_high_watermark(&self) -> Option<Offset> {
-        Some(self.high_watermark).filter(|at| *at > self.flushed.end)
+        (self.high_watermark > self.flushed.end).then_some(self.high_watermark)
     }
 
     /// Takes over a newer high watermark.
@@ -110,9 +110,9 @@ pub(super) fn get_recovery_point(bytes: &mut Bytes) -> Option<RecoveryPoint> {
     Some(RecoveryPoint { segment, position, end: Offset(bytes.try_get_i64_le().ok()?) })
 }
 
-pub(super) fn put_epoch(out: &mut BytesMut, EpochStart { epoch, start }: &EpochStart) {
-    out.put_i32_le(epoch.0);
-    out.put_i64_le(start.0);
+pub(super) fn put_epoch(out: &mut BytesMut, entry: &EpochStart) {
+    out.put_i32_le(entry.epoch.0);
+    out.put_i64_le(entry.start.0);
 }
 
 pub(super) fn get_epoch(bytes: &mut Bytes) -> Option<EpochStart> {

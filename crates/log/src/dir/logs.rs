@@ -53,8 +53,11 @@ impl LogDir {
             self.current_state(key).await?
         };
         let recorded = self.recorded(&name, &known, first);
-        let written = self.written.get(&name).copied().filter(|_| first).unwrap_or(Offset::ZERO);
-        let moved = self.moved_here().get(&id).copied().filter(|_| known == LogState::default());
+        let written = match self.written.get(&name) {
+            Some(written) if first => *written,
+            _ => Offset::ZERO,
+        };
+        let moved = if known == LogState::default() { self.moved_here().get(&id).copied() } else { None };
         let MovedLog { last_shutdown, high_watermark } = moved.unwrap_or(recorded);
 
         let open = OpenLog {

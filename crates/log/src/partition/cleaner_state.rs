@@ -35,7 +35,7 @@ impl CleanerState {
     /// Begins a pass that may rewrite the records below `reach`.
     pub async fn begin_pass(&mut self, files: &LogFiles, reach: Offset) -> Result<(), LogError> {
         self.is_pass_undone = false;
-        self.change(files, |it| it.reach = it.reach.max(reach)).await
+        self.change(files, |checkpoint| checkpoint.reach = checkpoint.reach.max(reach)).await
     }
 
     /// Begins a repair that rewrites a segment up to `end`, which undoes the present pass.

@@ -25,7 +25,7 @@ impl PartitionLog {
     /// Saves the replica's notes, durably. After an error for a full disk, the log is still online.
     pub async fn save_replica_notes(&mut self, notes: ReplicaNotes) -> Result<(), LogError> {
         self.begin_operation()?;
-        let saved = self.cleaner.change(&self.files, |it| it.notes = notes).await;
+        let saved = self.cleaner.change(&self.files, |checkpoint| checkpoint.notes = notes).await;
         self.in_operation = false;
         saved
     }
@@ -49,8 +49,10 @@ impl PartitionLog {
             Err(error) if error.is_full() && self.fault().is_none() => Applied::Full,
             applied => applied?,
         };
-        if let Some(temporary) = temporary.filter(|_| !applied.is_done()) {
-            let _left_to_the_next_rewrite = self.files.disk.remove(&temporary).await;
+        if !applied.is_done() {
+            if let Some(temporary) = temporary {
+                let _left_to_the_next_rewrite = self.files.disk.remove(&temporary).await;
+            }
         }
         self.in_operation = false;
         Ok(applied)
@@ -69,16 +71,19 @@ impl PartitionLog {
             Change::Finish { cleaned, first_removable } => {
                 assert!(cleaned <= self.cleaning().reach, "a pass over {} ends within its reach", self.id());
                 let left = self.segments.iter().take_while(|segment| segment.base() < cleaned);
-                let mut generations: Vec<_> = left.map(|it| (it.base(), it.name().generation())).collect();
+                let mut generations: Vec<_> =
+                    left.map(|segment| (segment.base(), segment.name().generation())).collect();
                 generations.dedup_by_key(|(_, generation)| *generation);
-                let finish = |it: &mut CleanerCheckpoint| {
-                    it.cleaned = cleaned;
-                    it.first_removable = first_removable;
-                    it.generations = generations;
+                let finish = |checkpoint: &mut CleanerCheckpoint| {
+                    checkpoint.cleaned = cleaned;
+                    checkpoint.first_removable = first_removable;
+                    checkpoint.generations = generations;
                 };
                 self.cleaner.change(&self.files, finish).await?;
             }
-            Change::Note { passed } => self.cleaner.change(&self.files, |it| it.passed = passed).await?,
+            Change::Note { passed } => {
+                self.cleaner.change(&self.files, |checkpoint| checkpoint.passed = passed).await?
+            }
         }
         Ok(Applied::Done)
     }
@@ -160,16 +165,18 @@ impl PartitionLog {
         let appended = segments.iter().filter(|segment| segment.name().rewritten.is_none());
         let deleted = appended
             .map(|segment| self.files.record_file_change(FileChange::Deleted { segment: segment.base() }));
-        futures::future::join_all(deleted.into_iter().collect::<Vec<_>>()).await.into_iter().collect()
+        futures::future::join_all(deleted.collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     /// [`PartitionLog::restart`] for a log with a checkpoint. A part of a cleaned log lacks records without having those that
     /// replaced them. So the checkpoint decides the restart first, and a start completes it.
     pub(super) async fn restart_cleaned(&mut self, start: Offset) -> Result<(), LogError> {
-        let decided = self.cleaner.change(&self.files, |it| it.restart_at = Some(start)).await;
-        decided.inspect_err(|error| {
-            let _ = self.files.fault.set(&error.to_string());
-        })?;
+        let decided =
+            self.cleaner.change(&self.files, |checkpoint| checkpoint.restart_at = Some(start)).await;
+        if let Err(error) = decided {
+            self.files.fault.set(&error.to_string());
+            return Err(error);
+        }
         norn_env::sometimes!("cleaned log is being emptied");
 
         self.truncations.begin();

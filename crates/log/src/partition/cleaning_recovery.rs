@@ -41,12 +41,14 @@ impl FoundCleaning {
             open.written = Offset::ZERO;
             return Ok(Vec::new());
         }
+
         let mut names: Vec<_> = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).collect();
         names.sort_by_key(|name| (name.base, std::cmp::Reverse(name.generation())));
         names.dedup_by(|later, earlier| later.is_replaced_by(earlier) || later.base == earlier.base);
         let current: BTreeMap<_, _> = names.iter().map(|name| (name.base, *name)).collect();
-        let is_replaced =
-            |name: &str| SegmentName::parse(name).is_some_and(|it| current.get(&it.base) != Some(&it));
+        let is_replaced = |name: &str| {
+            SegmentName::parse(name).is_some_and(|segment| current.get(&segment.base) != Some(&segment))
+        };
         if entries.iter().any(|entry| is_replaced(&entry.name)) {
             norn_env::sometimes!("replaced segments removed at a start");
             remove_files(open, entries, is_replaced).await?;
@@ -55,7 +57,7 @@ impl FoundCleaning {
         self.rewritten.retain(|_, name| name.rewritten.is_some());
 
         // The journal may lag behind: it records the high watermark and the flushed offset with a delay.
-        let ends = self.rewritten.values().filter_map(|name| name.rewritten).map(|it| it.end);
+        let ends = self.rewritten.values().filter_map(|name| name.rewritten).map(|rewritten| rewritten.end);
         self.checkpoint.reach = ends.fold(self.checkpoint.reach, Offset::max);
         open.high_watermark = open.high_watermark.max(self.checkpoint.reach);
         if let LastShutdown::Unclean { flushed } = &mut open.last_shutdown {

@@ -67,8 +67,8 @@ impl OpenLog {
         // The index of a deleted segment is removed before the segment.
         let has_index = entries
             .iter()
-            .filter_map(|e| SegmentName::parse_with(&e.name, INDEX_SUFFIX))
-            .any(|it| it.base < end);
+            .filter_map(|entry| SegmentName::parse_with(&entry.name, INDEX_SUFFIX))
+            .any(|index| index.base < end);
         if self.is_replicated && !fits {
             return Err(self.lost("more of its first segments are missing than one can replace"));
         }
@@ -140,9 +140,15 @@ impl OpenLog {
         let filled = || segments.iter().filter(|recovered| recovered.segment.size() > 0);
         let suspects = filled().filter(|recovered| recovered.was_scanned).chain(filled().next_back());
         let mut samples: Vec<_> = suspects.map(|recovered| (recovered, Offset(i64::MAX))).collect();
-        if let Some(next) = self.epochs.started().first().filter(|_| !self.epochs.replaces_file()) {
-            samples.extend(filled().rfind(|it| it.segment.base() < next.start).map(|it| (it, next.start)));
+        if !self.epochs.replaces_file() {
+            if let Some(next) = self.epochs.started().first() {
+                let last_covered = filled().rfind(|recovered| recovered.segment.base() < next.start);
+                if let Some(recovered) = last_covered {
+                    samples.push((recovered, next.start));
+                }
+            }
         }
+
         for (recovered, end) in samples {
             let Some(batch) = last_batch_before(&recovered.segment, end).await? else { continue };
             // The CRC was not checked, so only the base offset is sure. But the log may start within the batch.

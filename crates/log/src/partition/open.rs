@@ -239,7 +239,7 @@ impl LogOpener {
         Ok(entries)
     }
 
-    /// After a power loss, an old index must not reappear beside the next segment with its name.
+    /// Removes orphaned indexes: after a power loss, an old one must not reappear beside the next segment with its name.
     async fn remove_indexes_without_segment(
         &self,
         entries: &[DirEntry],

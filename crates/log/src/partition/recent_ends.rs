@@ -23,12 +23,14 @@ impl RecentEnds {
     }
 
     pub fn position_of(&self, offset: Offset) -> Option<FilePosition> {
-        self.since(offset).next().filter(|(end, _)| *end == offset).map(|(_, position)| position)
+        let (end, position) = self.since(offset).next()?;
+        (end == offset).then_some(position)
     }
 
     /// The ends at or above `offset`.
     pub fn since(&self, offset: Offset) -> impl Iterator<Item = (Offset, FilePosition)> + '_ {
-        self.0.range(self.0.partition_point(|(end, _)| *end < offset)..).copied()
+        let first = self.0.partition_point(|(end, _)| *end < offset);
+        self.0.range(first..).copied()
     }
 
     pub fn last(&self) -> Option<Offset> {

@@ -41,9 +41,11 @@ impl Replacement {
 
     /// The part of `range` that is still corrupt once this replacement is written.
     pub fn rest_of(&self, range: &CorruptRange) -> Option<CorruptRange> {
+        if self.is_rebased || self.next >= range.next {
+            return None;
+        }
         let position = self.position + self.batches.len() as u64;
-        let rest = CorruptRange { position, end: range.end.max(position), first: self.next, ..range.clone() };
-        (!self.is_rebased && self.next < range.next).then_some(rest)
+        Some(CorruptRange { position, end: range.end.max(position), first: self.next, ..range.clone() })
     }
 
     /// The headers of its batches.
@@ -57,20 +59,21 @@ impl LogView {
     /// The log start may lie within the range, so that its first offset, by which readers report it, is a deleted one.
     pub async fn corrupt_range(&self, offset: Offset) -> Result<Option<CorruptRange>, ReadError> {
         let kept = offset.max(self.start);
-        match self.segment_of(kept).filter(|segment| segment.base() <= offset && kept < self.end) {
-            Some(segment) => {
-                Ok(segment.corrupt_range(kept, &self.epochs).await?.filter(|range| range.first <= offset))
-            }
-            None => Ok(None),
+        let Some(segment) = self.segment_of(kept) else { return Ok(None) };
+        if segment.base() > offset || kept >= self.end {
+            return Ok(None);
         }
+
+        let range = segment.corrupt_range(kept, &self.epochs).await?;
+        Ok(range.filter(|range| range.first <= offset))
     }
 
     /// Takes from the batches of another replica, which begin at the range's first offset, those that belong in the range.
     /// `None` if there is none: offsets, leader epochs and lengths must be those of the lost batches, and the cleaner
     /// must not have reached them.
     pub fn replacement(&self, range: &CorruptRange, batches: &Bytes) -> Option<Replacement> {
-        let segment = self.segment_of(range.first).filter(|it| it.base() >= self.cleaning.reach)?;
-        let (first, _) = BatchIter::new(batches).next()?.ok()?;
+        let segment = self.segment_of(range.first).filter(|segment| segment.base() >= self.cleaning.reach)?;
+        let Some(Ok((first, _))) = BatchIter::new(batches).next() else { return None };
 
         let is_lost_tail = self.segments.get(1).is_some_and(|second| second.base() == range.next);
         if is_lost_tail && range.first < first.base_offset && first.base_offset <= self.start {
@@ -107,13 +110,20 @@ impl LogView {
         let is_whole = next == range.next;
         // A closed segment that has lost its end may have less or more space than the batches need.
         let is_closed = self.segments.last().is_some_and(|last| last.base() != segment.base());
-        let resized = match is_closed && range.end == size {
-            true => Some((size, if is_whole { end } else { end.max(size) })),
-            false if (is_whole && end != range.end) || end > range.end => return None,
-            false => None,
+        let fits = if is_whole { end == range.end } else { end <= range.end };
+        let resized = if is_closed && range.end == size {
+            let new_size = if is_whole { end } else { end.max(size) };
+            Some((size, new_size))
+        } else if fits {
+            None
+        } else {
+            return None;
         };
+        if len == 0 || end > SEGMENT_BYTES_MAX {
+            return None;
+        }
 
-        (len > 0 && end <= SEGMENT_BYTES_MAX).then(|| Replacement {
+        Some(Replacement {
             segment: segment.base(),
             position: range.position,
             batches: batches.slice(..len),
@@ -132,9 +142,10 @@ impl PartitionLog {
     /// log was truncated or has deleted or cleaned the segment since the corrupt range was found, or if another replacement was first.
     pub async fn repair(&mut self, replacement: Replacement) -> Result<bool, LogError> {
         let found = self.segments.iter().find(|known| known.base() == replacement.segment).cloned();
-        let Some(segment) = found.filter(|_| replacement.truncations == self.truncations.begun()) else {
+        let Some(segment) = found else { return Ok(false) };
+        if replacement.truncations != self.truncations.begun() {
             return Ok(false);
-        };
+        }
         if replacement.segment < self.cleaning().reach {
             return Ok(false);
         }
@@ -153,8 +164,7 @@ impl PartitionLog {
         }
 
         let Replacement { position, batches, resized, max_ts, first, .. } = replacement;
-        let replaced =
-            segment.replace(position, batches, resized.map(|(_, size)| size), (first, max_ts)).await;
+        let replaced = segment.replace(position, batches, resized.map(|(_, size)| size), first, max_ts).await;
         replaced.map_err(|e| self.files.failed("repair", segment.file().path(), e))?;
         self.in_operation = false;
         Ok(true)

@@ -32,7 +32,7 @@ pub(super) struct RecoveredSegment {
     pub index_kept: (usize, u64),
     /// Durable records at its end are missing.
     pub lost_tail: bool,
-    /// They are, or other replicas may have records that are corrupt here.
+    /// The segment has lost its tail, or other replicas may have records that are corrupt here.
     pub is_incomplete: bool,
     /// Whether the segment was scanned, since its index did not describe it.
     pub was_scanned: bool,
@@ -111,14 +111,17 @@ impl SegmentRecovery<'_> {
         }
 
         let decoded = index::decode(&self.stored_index().await?);
-        let begins = decoded.entries.first().is_some_and(|e| e.delta == 0 && e.position == 0);
-        Ok(decoded.seal.filter(fits).filter(|_| begins).map(|Seal { size, next, max_ts, has_empty }| {
-            let kept = (decoded.entries.len(), decoded.blocks_len);
-            (
-                Opened { size, next, max_ts, has_empty, verified_from: size, entries: Some(decoded.entries) },
-                kept,
-            )
-        }))
+        let has_first_entry =
+            decoded.entries.first().is_some_and(|first| first.delta == 0 && first.position == 0);
+        if !has_first_entry {
+            return Ok(None);
+        }
+        let Some(Seal { size, next, max_ts, has_empty }) = decoded.seal.filter(fits) else { return Ok(None) };
+
+        let kept = (decoded.entries.len(), decoded.blocks_len);
+        let opened =
+            Opened { size, next, max_ts, has_empty, verified_from: size, entries: Some(decoded.entries) };
+        Ok(Some((opened, kept)))
     }
 
     async fn stored_seal(&self) -> io::Result<Option<Seal>> {

@@ -270,8 +270,8 @@ impl PartitionLog {
         // One group commit records them all, since appends wait meanwhile.
         let deleted = removed
             .iter()
-            .map(|it| self.files.record_file_change(FileChange::Deleted { segment: it.base() }));
-        futures::future::join_all(deleted.into_iter().collect::<Vec<_>>()).await.into_iter().collect()
+            .map(|segment| self.files.record_file_change(FileChange::Deleted { segment: segment.base() }));
+        futures::future::join_all(deleted.collect::<Vec<_>>()).await.into_iter().collect()
     }
 
     /// Begins a new segment if the last one must not be continued: it has lost durable records at its end, or the

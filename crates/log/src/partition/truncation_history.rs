@@ -16,7 +16,7 @@ pub(super) struct TruncationHistory {
 }
 
 impl TruncationHistory {
-    /// Must be called before the files change.
+    /// Counts a truncation as begun. Must be called before the files change.
     pub fn begin(&self) {
         self.begun.fetch_add(1, Relaxed);
     }

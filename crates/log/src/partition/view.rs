@@ -75,7 +75,10 @@ impl LogView {
         if offset < self.start || offset > self.end {
             return Err(ReadError::OutOfRange { offset, start: self.start, end: self.end });
         }
-        let Some(segment) = self.segment_of(offset).filter(|_| offset < self.end) else { return Ok(None) };
+        if offset == self.end {
+            return Ok(None);
+        }
+        let Some(segment) = self.segment_of(offset) else { return Ok(None) };
         if segment.base() > limit.segment {
             return Ok(None);
         }

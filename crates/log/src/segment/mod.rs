@@ -249,8 +249,11 @@ impl Segment {
             index.entries.retain(|e| u64::from(e.position) < size);
             let len = index.entries.len();
             index.verified.truncate(len.div_ceil(64));
-            if let Some(last) = index.verified.last_mut().filter(|_| len % 64 > 0) {
-                *last &= (1 << (len % 64)) - 1;
+            let bits_in_last_word = len % 64;
+            if bits_in_last_word > 0 {
+                if let Some(last) = index.verified.last_mut() {
+                    *last &= (1 << bits_in_last_word) - 1;
+                }
             }
         }
     }
@@ -309,7 +312,8 @@ impl Segment {
             None => size == 0,
         };
         let inside = decoded.entries.last().is_none_or(|last| u64::from(last.position) < size);
-        Ok((sealed && covers && inside).then_some(decoded.entries))
+        let is_usable = sealed && covers && inside;
+        Ok(is_usable.then_some(decoded.entries))
     }
 
     /// The interval whose index entry `find` picks. `None` if there is none, or the index is not in memory.

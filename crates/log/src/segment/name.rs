@@ -73,7 +73,7 @@ impl SegmentName {
 
     /// Whether `other` was made from this segment, directly or not.
     pub fn is_replaced_by(&self, other: &SegmentName) -> bool {
-        let contains = |it: Rewritten| (other.base..it.end).contains(&self.base);
+        let contains = |rewritten: Rewritten| (other.base..rewritten.end).contains(&self.base);
         other.rewritten.is_some_and(contains) && other.generation() > self.generation()
     }
 }

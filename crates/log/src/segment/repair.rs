@@ -79,7 +79,8 @@ impl Segment {
         position: u64,
         batches: Bytes,
         size: Option<u64>,
-        (first, max_ts): (Offset, i64),
+        first: Offset,
+        max_ts: i64,
     ) -> io::Result<()> {
         // A mirror has empty batches that no cleaner has made.
         let has_empty = BatchIter::new(&batches).map_while(Result::ok).any(|(header, _)| header.is_empty());
@@ -95,17 +96,19 @@ impl Segment {
         if let Some(size) = size {
             state.size = size;
             // No entry leads to records at the end, if they were lost when the index was made.
-            let entries = state.index.as_mut().map(|index| &mut index.entries);
-            if let Some(entries) =
-                entries.filter(|entry| entry.last().is_none_or(|last| u64::from(last.position) < position))
-            {
-                entries.push(entry(self.base(), first, position, state.max_ts));
+            if let Some(index) = &mut state.index {
+                let is_after_last =
+                    index.entries.last().is_none_or(|last| u64::from(last.position) < position);
+                if is_after_last {
+                    index.entries.push(entry(self.base(), first, position, state.max_ts));
+                }
             }
         }
 
-        let entries = state.index.as_mut().into_iter().flat_map(|index| &mut index.entries);
-        for later in entries.filter(|entry| u64::from(entry.position) > position) {
-            later.max_ts_before = later.max_ts_before.max(max_ts);
+        if let Some(index) = &mut state.index {
+            for later in index.entries.iter_mut().filter(|entry| u64::from(entry.position) > position) {
+                later.max_ts_before = later.max_ts_before.max(max_ts);
+            }
         }
         state.max_ts = state.max_ts.max(max_ts);
         Ok(())

@@ -232,7 +232,8 @@ mod tests {
         let intact: Vec<u8> = batches.concat();
         for chunk in [HEADER_LEN, intact.len()] {
             let boundary = |bytes: &[u8]| {
-                let read = |at: u64| Some(Bytes::from_iter(bytes[at as usize..].iter().copied().take(chunk)));
+                let read =
+                    |at: u64| Some(bytes[at as usize..].iter().copied().take(chunk).collect::<Bytes>());
                 confirmed_boundary(0..bytes.len() as u64, Offset(0), Offset(4), read)
             };
             assert_eq!(boundary(&intact), starts[2]);

@@ -137,7 +137,7 @@ impl Writer {
             return Ok(());
         }
 
-        // Not kept open: blocks are megabytes of records apart.
+        // The index file is not kept open: blocks are megabytes of records apart.
         let file = self.disk.open_cached(&self.segment.index_path(), Open::Create).await?;
         let mut bytes = Vec::with_capacity(2);
         if !new.is_empty() {

@@ -46,8 +46,8 @@ impl InFlight {
             Action::WriteJournal { file, position, buffers, synced } => {
                 norn_env::observe!(self.writes_journal(&file, position, &buffers));
                 let write = write_journal(file, position, buffers, synced);
-                self.journal =
-                    Some(if synced { self.times.clone().measure(write).boxed() } else { write.boxed() });
+                let write = if synced { self.times.clone().measure(write).boxed() } else { write.boxed() };
+                self.journal = Some(write);
             }
             Action::Background(work) => {
                 self.background.push(ready_next_file(work, self.disk.clone()).boxed())

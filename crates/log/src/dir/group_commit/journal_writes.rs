@@ -81,7 +81,7 @@ impl Planner {
                 commit.pending_io += 1;
                 commit.records_flushed = commit.is_all_copied();
                 let copied = commit.files.iter().filter(|file| file.is_copied);
-                files.extend(copied.map(|it| ((commit.log.clone(), it.segment), it.file.clone())));
+                files.extend(copied.map(|dirty| ((commit.log.clone(), dirty.segment), dirty.file.clone())));
             }
         }
         self.begin_write(JournalWrite { write, entries: all, files, logs, synced: true }, now, actions);

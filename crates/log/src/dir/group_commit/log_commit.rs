@@ -50,7 +50,7 @@ pub(super) struct LogCommit {
     replies: Vec<Reply>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
-    /// One of them has failed, and with it all tickets.
+    /// An I/O operation has failed, and with it all tickets.
     pub failed: bool,
     /// The log was opened since its last group commit.
     pub opened: bool,

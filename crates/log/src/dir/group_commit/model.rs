@@ -323,8 +323,10 @@ impl World {
             self.step(Event::Submitted(taken));
         }
 
-        let deadline = self.planner.next_deadline().filter(|_| !self.is_offline);
-        assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
+        if !self.is_offline {
+            let deadline = self.planner.next_deadline();
+            assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
+        }
         let submit = Submit(self.queue.clone());
         for log in &mut self.logs {
             log.resume(&submit, self.is_offline);

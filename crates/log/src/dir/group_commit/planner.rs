@@ -69,7 +69,14 @@ pub(super) enum Action {
     Background(BackgroundTask),
 }
 
-/// The planner's state; see the module.
+/// The sync of a segment, which waits until fewer syncs are in flight.
+struct WaitingSync {
+    log: LogKey,
+    key: SegmentKey,
+    file: File,
+}
+
+/// Plans the group commits of one data directory. Pure.
 pub(super) struct Planner {
     /// The data directory, as log lines name it.
     pub(super) dir: String,
@@ -92,7 +99,7 @@ pub(super) struct Planner {
     /// Failed logs by directory name: opening the files again does not undo the failure.
     failed: BTreeMap<Arc<str>, SyncError>,
     syncs_in_flight: usize,
-    waiting_syncs: VecDeque<(LogKey, SegmentKey, File)>,
+    waiting_syncs: VecDeque<WaitingSync>,
     pub(super) journal: Option<JournalWrite>,
     pub(super) background: Background,
     /// When the next group commit stops waiting for the current one.
@@ -203,8 +210,8 @@ impl Planner {
     /// The time at which the planner needs a [`Event::Tick`] if no other event comes before.
     pub fn next_deadline(&self) -> Option<Instant> {
         let records = !self.is_closing && self.journal.is_none() && !self.is_full;
-        let record = self.unrecorded.next_deadline().filter(|_| records);
-        let copies = self.copies_wait_until.filter(|_| self.gathers() && self.has_waiting());
+        let record = if records { self.unrecorded.next_deadline() } else { None };
+        let copies = if self.gathers() && self.has_waiting() { self.copies_wait_until } else { None };
         [self.timeout, record, copies].into_iter().flatten().min()
     }
 
@@ -231,9 +238,9 @@ impl Planner {
     fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>) {
         for (log, name, submissions) in taken {
             let mut commit = LogCommit::new(name, submissions);
-            match self.failed.get(&commit.log).filter(|_| !commit.deletes) {
-                Some(error) => commit.fail(error),
-                None => {
+            match self.failed.get(&commit.log) {
+                Some(error) if !commit.deletes => commit.fail(error),
+                _ => {
                     self.pending.insert(log, commit);
                 }
             }
@@ -266,7 +273,10 @@ impl Planner {
         let mut copied = 0;
         for (log, mut commit) in ready {
             if (commit.must_record || commit.has_epochs()) && commit.pending_io == 0 {
-                has_space = has_space.and(self.postpone(log, commit));
+                let postponed = self.postpone(log, commit);
+                if has_space.is_ok() {
+                    has_space = postponed;
+                }
                 continue;
             }
             for dirty in &commit.files {
@@ -274,11 +284,8 @@ impl Planner {
                     copied += 1;
                 } else {
                     commit.pending_io += 1;
-                    self.waiting_syncs.push_back((
-                        log,
-                        (commit.log.clone(), dirty.segment),
-                        dirty.file.clone(),
-                    ));
+                    let key = (commit.log.clone(), dirty.segment);
+                    self.waiting_syncs.push_back(WaitingSync { log, key, file: dirty.file.clone() });
                 }
             }
             match commit.pending_io {
@@ -378,13 +385,14 @@ impl Planner {
 
     fn begin_syncs(&mut self, actions: &mut Vec<Action>) {
         while self.syncs_in_flight < SYNCS_MAX {
-            let Some((log, key, file)) = self.waiting_syncs.pop_front() else { return };
+            let Some(WaitingSync { log, key, file }) = self.waiting_syncs.pop_front() else { return };
             self.syncs_in_flight += 1;
             actions.push(Action::Sync { log, key, file, before: self.ring.next_sequence() });
         }
     }
 
-    fn synced(&mut self, Synced { log, key, before, result }: Synced, now: Instant) {
+    fn synced(&mut self, synced: Synced, now: Instant) {
+        let Synced { log, key, before, result } = synced;
         self.syncs_in_flight -= 1;
         match result {
             Ok(()) => self.ring.synced(&key, before),

@@ -1,6 +1,6 @@
 //! Whether the planner may prepare more files of the journal. Pure.
 
-/// After a failure the ring does not grow until it must, and then there is one more attempt.
+/// Whether the ring may grow. After a failure it does not grow until it must, and then there is one more attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RingGrowth {
     #[default]

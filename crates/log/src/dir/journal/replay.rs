@@ -121,10 +121,13 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
         }
     }
 
-    let lost = (0..config.files)
-        .map(ring_files::path)
-        .filter(|path| content.newest.is_some() && !paths.contains(path));
-    content.corruptions.extend(lost.map(|file| CorruptFrames { file, at: 0, before: u64::MAX }));
+    if content.newest.is_some() {
+        for file in (0..config.files).map(ring_files::path) {
+            if !paths.contains(&file) {
+                content.corruptions.push(CorruptFrames { file, at: 0, before: u64::MAX });
+            }
+        }
+    }
     content.frames.sort_by_key(|(sequence, _)| *sequence);
     Ok(content)
 }
@@ -147,8 +150,8 @@ impl JournalContent {
             if let (Some(at), Some(next)) = (corrupt_from.take(), scan.frames.first()) {
                 self.corruptions.push(CorruptFrames { file: path.to_owned(), at, before: next.sequence });
             }
-            self.newest =
-                self.newest.take().max(scan.frames.last().map(|last| (last.sequence, path.to_owned())));
+            let last = scan.frames.last().map(|last| (last.sequence, path.to_owned()));
+            self.newest = self.newest.take().max(last);
 
             // Behind corrupt bytes, what looks like a frame may be a part of a producer's record.
             let is_from_start = at == 0;
@@ -186,10 +189,11 @@ impl JournalContent {
 /// Performs the operations on a segment's file.
 pub(in crate::dir) async fn write_segment(
     files: &Files,
-    (log, base): &SegmentKey,
+    key: &SegmentKey,
     operations: &[FileOperation],
     report: &mut ReplayReport,
 ) -> Result<(), DirError> {
+    let (log, base) = key;
     let path = segment::path(log, *base, segment::LOG_SUFFIX);
     // The file's creation was durable before the journal had a range of it: a missing file was removed.
     if !files.disk.exists(&path).await.map_err(files.error("looking up", &path))? {

@@ -82,7 +82,8 @@ impl ReplayPlan {
         }
     }
 
-    fn entry(&mut self, Entry { log, change }: Entry) {
+    fn entry(&mut self, entry: Entry) {
+        let Entry { log, change } = entry;
         self.note_written(&log, &change);
         match change {
             Change::Range { segment, position, bytes } => {

@@ -136,9 +136,10 @@ impl Ring {
     }
 
     /// As [`Ring::is_live`], for this segment and all later ones of its log.
-    pub fn is_live_from(&self, (log, segment): SegmentKey) -> bool {
-        let segments = self.live.range((log.clone(), segment)..=(log, Offset(i64::MAX)));
-        segments.into_iter().any(|(_, sequence)| *sequence >= self.live_from)
+    pub fn is_live_from(&self, first: SegmentKey) -> bool {
+        let (log, _) = &first;
+        let last = (log.clone(), Offset(i64::MAX));
+        self.live.range(first..=last).any(|(_, sequence)| *sequence >= self.live_from)
     }
 
     /// Whether the journal has any frame.

@@ -54,8 +54,10 @@ pub(in crate::dir) async fn open_ring(
     // The last process may have newest valid frames that it never synced and that this start has not seen. Their
     // sequences are skipped, so that such a frame is never taken for a new one.
     let mut ring = Ring::new(config, vec![None; config.files], first, next_sequence + SEQUENCES_UNSURE);
-    for (index, (file, len)) in found.into_iter().enumerate().filter_map(|(index, it)| Some((index, it?))) {
-        ring.prepared(index, file, len);
+    for (index, slot) in found.into_iter().enumerate() {
+        if let Some((file, len)) = slot {
+            ring.prepared(index, file, len);
+        }
     }
     if let Some(write) = ring.plan_rotation(None, logs) {
         let path = write.file.path().to_owned();

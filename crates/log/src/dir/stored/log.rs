@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::io;
 use std::ops::ControlFlow;
 
-use norn_env::disk::{Disk, Open};
+use norn_env::disk::{DirEntry, Disk, Open};
 use norn_protocol::types::Offset;
 
 use super::content::{replayed_len, Content};
@@ -62,31 +62,30 @@ impl<'a> StoredLog<'a> {
         } else {
             small.read(EPOCHS_FILE, EpochCache::decode).await?
         };
-        let mut epochs = epochs.filter(|_| has_epochs);
-        for epochs in &mut epochs {
-            state.epochs.apply(epochs);
-        }
+        let epochs = match epochs {
+            Some(mut epochs) if has_epochs => {
+                state.epochs.apply(&mut epochs);
+                epochs
+            }
+            _ => EpochCache::default(),
+        };
 
-        let named = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.len)));
-        let mut named: Vec<_> = named.filter(|_| cleaner.restart_at.is_none()).collect();
-        named.sort_by_key(|(segment, _)| (segment.base, Reverse(segment.generation())));
-        named
-            .dedup_by(|(later, _), (earlier, _)| later.is_replaced_by(earlier) || later.base == earlier.base);
-        let deleted = named.iter().skip(1).take_while(|(next, _)| next.base <= start).count();
-        named.drain(..deleted);
-        let rewritten = named.iter().filter_map(|(segment, _)| segment.rewritten).map(|it| it.end);
-        let flushed = rewritten.fold(state.flushed.end.max(cleaner.reach), Offset::max);
+        let named = if cleaner.restart_at.is_some() { Vec::new() } else { kept_segments(&entries, start) };
+        let ends = named.iter().filter_map(|(segment, _)| segment.rewritten).map(|rewritten| rewritten.end);
+        let flushed = ends.fold(state.flushed.end.max(cleaner.reach), Offset::max);
+
         let segment = |(segment, file_len): (SegmentName, u64)| {
-            let replayed =
-                plan.segments.get(&(name.into(), segment.base)).filter(|_| segment.rewritten.is_none());
-            let operations = replayed.map_or(&[][..], Vec::as_slice);
+            let operations = match plan.segments.get(&(name.into(), segment.base)) {
+                Some(operations) if segment.rewritten.is_none() => operations.as_slice(),
+                _ => &[],
+            };
             StoredSegment { base: segment.base, path: segment.path(name, LOG_SUFFIX), file_len, operations }
         };
         Ok(StoredLog {
             files,
             name: name.to_owned(),
             segments: named.into_iter().map(segment).collect(),
-            epochs: epochs.unwrap_or_default(),
+            epochs,
             start,
             flushed: cleaner.restart_at.unwrap_or(flushed),
             corrupt_files: small.corrupt,
@@ -152,6 +151,18 @@ impl<'a> StoredLog<'a> {
         };
         scan.run(segment.base, visit).await
     }
+}
+
+/// The names and lengths of the segments that are neither replaced nor wholly before `start`, in order.
+fn kept_segments(entries: &[DirEntry], start: Offset) -> Vec<(SegmentName, u64)> {
+    let mut named: Vec<_> =
+        entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.len))).collect();
+    named.sort_by_key(|(segment, _)| (segment.base, Reverse(segment.generation())));
+    named.dedup_by(|(later, _), (earlier, _)| later.is_replaced_by(earlier) || later.base == earlier.base);
+
+    let deleted = named.iter().skip(1).take_while(|(next, _)| next.base <= start).count();
+    named.drain(..deleted);
+    named
 }
 
 /// Reads the checkpoints of a log, and notes those that are corrupt.

@@ -62,9 +62,13 @@ impl StoredDir {
         let listed = files.disk.list("").await.map_err(files.error("listing", "."))?;
         let has_epochs =
             corrupt_journal.is_empty() && !listed.iter().any(|entry| entry.name == epochs_lost::FILE);
-        let is_log = |name: &String| LogId::parse_dir_name(name).is_some();
-        let mut logs: Vec<String> =
-            listed.into_iter().filter(|entry| entry.is_dir).map(|entry| entry.name).filter(is_log).collect();
+
+        let mut logs: Vec<String> = Vec::new();
+        for entry in listed {
+            if entry.is_dir && LogId::parse_dir_name(&entry.name).is_some() {
+                logs.push(entry.name);
+            }
+        }
         logs.sort_by(|a, b| LogId::parse_dir_name(a).cmp(&LogId::parse_dir_name(b)));
         Ok(Some(StoredDir { files, plan, has_epochs, meta, is_clean, corrupt_journal, logs }))
     }

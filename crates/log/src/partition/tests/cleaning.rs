@@ -127,7 +127,7 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
     run(|root| async move {
         let random = Stream::detached(1, "crashes");
         let (mut log, _) = open(&root, &small(), None).await;
-        let mut model = BTreeSet::new();
+        let mut model: BTreeSet<i64> = BTreeSet::new();
         for round in 0..25 {
             for _ in 0..3 + random.below(6) {
                 let first = log.end().0;
@@ -138,7 +138,12 @@ fn a_crash_within_a_swap_leaves_the_old_records_or_the_new_ones() {
 
             let view = begin(&mut log).await;
             let end = log.end();
-            let removed: BTreeSet<_> = model.iter().copied().filter(|_| random.chance(0.6)).collect();
+            let mut removed = BTreeSet::new();
+            for offset in &model {
+                if random.chance(0.6) {
+                    removed.insert(*offset);
+                }
+            }
             let first = random.below(view.segments.len() as u64 - 1) as usize;
             let (step, next) = rewrite(&view, first, &|offset| !removed.contains(&offset)).await.unwrap();
             let mut left = image(&root).await;
@@ -300,7 +305,7 @@ fn lost_and_corrupt_cleaned_segments_get_the_batches_of_a_replica_that_differs()
 
         let (mut log, recovered) = open(&root, &small(), None).await;
         assert_eq!(
-            recovered.corrupt.iter().map(|it| (it.first.0, it.next.0)).collect::<Vec<_>>(),
+            recovered.corrupt.iter().map(|range| (range.first.0, range.next.0)).collect::<Vec<_>>(),
             [(15, 30)]
         );
         assert_eq!(log.cleaning().cleaned, Offset(15));

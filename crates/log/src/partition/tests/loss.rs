@@ -144,8 +144,9 @@ fn no_change_of_one_file_goes_unnoticed_unless_it_costs_nothing() {
                         files.remove(&name);
                     }
                     (1 | 2, _) => {
-                        let _ =
-                            files.entry(name.clone()).and_modify(|it| it.truncate(it.len() * (harm - 1) / 2));
+                        if let Some(bytes) = files.get_mut(&name) {
+                            bytes.truncate(bytes.len() * (harm - 1) / 2);
+                        }
                     }
                     (_, older) => files.extend(older.map(|bytes| (name.clone(), bytes.clone()))),
                 };

@@ -378,7 +378,7 @@ fn the_visitor_gets_the_latest_producer_snapshot_and_the_batches_after_it() {
                 Visit::Corrupt { .. } | Visit::Marker(..) => panic!("nothing is corrupt, or a marker"),
             };
             let (log, report) = PartitionLog::open(options(&root, &small(), None), &mut visit).await.unwrap();
-            let expected = snapshots.iter().rev().nth(lost).copied().filter(|_| lost < 2);
+            let expected = if lost < 2 { snapshots.iter().rev().nth(lost).copied() } else { None };
             assert_eq!((at, report.producer_snapshot), (expected, expected));
 
             let from = expected.map_or(0, |at| at.0);
