@@ -10,7 +10,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::pending::PendingWork;
 use crate::task;
 
-/// A limit; see the module. Cheap to clone; all clones share one limit. First come, first served.
+/// A limit on the amount in flight. Cheap to clone; all clones share one limit. First come, first served.
 #[derive(Clone, Debug)]
 pub struct Budget(Arc<Shared>);
 

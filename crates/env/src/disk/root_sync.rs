@@ -19,7 +19,7 @@ struct State {
     next: Option<WeakShared<Sync>>,
 }
 
-/// The shared syncs of one root; see the module.
+/// The shared syncs of one root.
 #[derive(Default)]
 pub(super) struct RootSync(Arc<Mutex<State>>);
 

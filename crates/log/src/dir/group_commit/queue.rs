@@ -71,7 +71,7 @@ impl State {
     }
 }
 
-/// The queue of submissions; see the module.
+/// The queue of submissions.
 #[derive(Debug, Default)]
 pub(in crate::dir) struct Queue {
     state: Mutex<State>,

@@ -25,7 +25,7 @@ use crate::durability::SyncError;
 /// time.
 const GATHERING: Duration = Duration::from_millis(20);
 
-/// The task's state; see the module.
+/// The state of the group commit task.
 pub(in crate::dir) struct GroupCommitTask {
     queue: Arc<Queue>,
     planner: Planner,

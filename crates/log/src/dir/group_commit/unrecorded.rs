@@ -33,7 +33,7 @@ pub(super) enum Record {
     Sync,
 }
 
-/// Logs with unrecorded offsets; see the module.
+/// Logs with unrecorded offsets.
 #[derive(Debug, Default)]
 pub(super) struct Unrecorded {
     /// Logs whose offsets have moved since a synced frame recorded them.

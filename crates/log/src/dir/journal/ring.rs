@@ -46,7 +46,7 @@ pub(in crate::dir) struct RingFile {
     dirty: BTreeMap<SegmentKey, File>,
 }
 
-/// The journal's ring; see the module.
+/// The journal's ring.
 #[derive(Debug)]
 pub(in crate::dir) struct Ring {
     config: JournalConfig,
