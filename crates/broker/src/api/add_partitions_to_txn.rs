@@ -25,10 +25,12 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
-    access::Need,
-    group::COORDINATOR_TIMEOUT,
-    strings::shared_str,
-    txn::{ask_coordinator, code_of, producer},
+    common::{
+        access::Need,
+        group::COORDINATOR_TIMEOUT,
+        strings::shared_str,
+        txn::{ask_coordinator, code_of, producer},
+    },
     Call, Yielder,
 };
 use crate::{server::Reply, transactions::TxnCoordinators};

@@ -10,7 +10,10 @@ use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 use norn_quorum::Change;
 
-use super::{strings::str_bytes, voter_key::VoterKey, Call};
+use super::{
+    common::{strings::str_bytes, voter_key::VoterKey},
+    Call,
+};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

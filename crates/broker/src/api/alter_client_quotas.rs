@@ -13,8 +13,10 @@ use norn_core::{
 use norn_env::clock::Instant;
 
 use super::{
-    item_results::{duplicates, ItemResults},
-    strings::str_bytes,
+    common::{
+        item_results::{duplicates, ItemResults},
+        strings::str_bytes,
+    },
     Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{

@@ -9,10 +9,11 @@ use kafka_protocol::protocol::StrBytes;
 use norn_core::controller::Wanted;
 
 use super::{
-    alter_resources::{alter_resources, Resource},
-    error_code,
-    strings::str_bytes,
-    Call,
+    common::{
+        alter_resources::{alter_resources, Resource},
+        strings::str_bytes,
+    },
+    error_code, Call,
 };
 use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
 

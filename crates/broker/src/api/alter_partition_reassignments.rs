@@ -13,7 +13,10 @@ use norn_core::{
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Change, Yielder};
+use super::{
+    common::{item_results::ItemResults, listing::Messages, strings::str_bytes},
+    Call, Change, Yielder,
+};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

@@ -25,8 +25,10 @@ use norn_protocol::{
 };
 
 use super::{
-    share_group::{change_offsets, denial, error_fields, prepare_state_topic, require_level},
-    strings::shared_str,
+    common::{
+        share_group::{change_offsets, denial, error_fields, prepare_state_topic, require_level},
+        strings::shared_str,
+    },
     Call, Responder, TopicCreator, Yielder,
 };
 use crate::{

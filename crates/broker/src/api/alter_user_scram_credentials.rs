@@ -13,7 +13,10 @@ use norn_core::{
     metadata::{ScramCredential, ScramMechanism},
 };
 
-use super::{item_results::ItemResults, strings::str_bytes, Call, Yielder, REQUEST_TIMEOUT};
+use super::{
+    common::{item_results::ItemResults, strings::str_bytes},
+    Call, Yielder, REQUEST_TIMEOUT,
+};
 use crate::{
     controller::Controller,
     security::{audit::Audit, sasl::scram},

@@ -16,9 +16,11 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{response_full_message, Listing, RESPONSE_FULL},
-    strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
+    common::{
+        group::{query_group, COORDINATOR_TIMEOUT},
+        listing::{response_full_message, Listing, RESPONSE_FULL},
+        strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
+    },
     Access, Call, Yielder,
 };
 use crate::{budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply};

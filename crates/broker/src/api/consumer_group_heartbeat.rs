@@ -18,9 +18,11 @@ use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::{
-    access::failure,
-    group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
-    strings::{nullable_shared_str, shared_str, str_bytes},
+    common::{
+        access::failure,
+        group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
+        strings::{nullable_shared_str, shared_str, str_bytes},
+    },
     Call, Responder, Yielder,
 };
 use crate::{

@@ -10,8 +10,10 @@ use norn_core::{
 };
 
 use super::{
-    acl_fields::{invalid, known, no_authorizer},
-    strings::str_bytes,
+    common::{
+        acl_fields::{invalid, known, no_authorizer},
+        strings::str_bytes,
+    },
     Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{security::authorizer::Authorizer, server::Reply};

@@ -12,11 +12,13 @@ use norn_core::{
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
-    access::{failure, Need},
-    change::{end_next, word},
-    item_results::{duplicates, ItemResults},
-    strings::str_bytes,
-    topics::{open_deadline, warn_if_limited},
+    common::{
+        access::{failure, Need},
+        change::{end_next, word},
+        item_results::{duplicates, ItemResults},
+        strings::str_bytes,
+        topics::{open_deadline, warn_if_limited},
+    },
     Call, Change, TopicCreator, Yielder,
 };
 use crate::{controller::Controller, security::quotas::mutate, server::Reply};

@@ -16,12 +16,14 @@ use norn_protocol::{
 };
 
 use super::{
-    access::{Alternative, Need},
-    change::{end_next, word},
-    item_results::{duplicates, ItemResults},
-    listing::{Listing, RESPONSE_FULL},
-    strings::str_bytes,
-    topics::{new_topic_id, open_deadline, CreateOptions},
+    common::{
+        access::{Alternative, Need},
+        change::{end_next, word},
+        item_results::{duplicates, ItemResults},
+        listing::{Listing, RESPONSE_FULL},
+        strings::str_bytes,
+        topics::{new_topic_id, open_deadline, CreateOptions},
+    },
     Call, Change, TopicCreator, Yielder,
 };
 use crate::{

@@ -15,9 +15,11 @@ use norn_env::clock::{self, Instant};
 use norn_protocol::ErrorCode;
 
 use super::{
-    acl_fields::{invalid, no_authorizer, FilterFields},
-    item_results::ItemResults,
-    strings::str_bytes,
+    common::{
+        acl_fields::{invalid, no_authorizer, FilterFields},
+        item_results::ItemResults,
+        strings::str_bytes,
+    },
     Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{controller::RequestError, security::authorizer::Authorizer, server::Reply};

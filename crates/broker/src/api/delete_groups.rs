@@ -10,7 +10,8 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    change::word, error_code, group::COORDINATOR_TIMEOUT, strings::shared_str, Call, Change, Yielder,
+    common::{change::word, group::COORDINATOR_TIMEOUT, strings::shared_str},
+    error_code, Call, Change, Yielder,
 };
 use crate::{
     coordinator::{await_response, Coordinators},

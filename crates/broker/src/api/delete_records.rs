@@ -11,7 +11,10 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{access::Need, partition_lookup::PartitionLookup, Call, Change, Replicas};
+use super::{
+    common::{access::Need, partition_lookup::PartitionLookup},
+    Call, Change, Replicas,
+};
 use crate::server::Reply;
 
 /// How long a request waits for the high watermarks of all new leaders. Not every client repeats it after an error.

@@ -19,8 +19,10 @@ use norn_protocol::{
 };
 
 use super::{
-    share_group::{change_offsets, denial, error_fields, require_level},
-    strings::{shared_str, str_bytes},
+    common::{
+        share_group::{change_offsets, denial, error_fields, require_level},
+        strings::{shared_str, str_bytes},
+    },
     Call, Responder, Yielder,
 };
 use crate::{

@@ -17,10 +17,12 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
-    access::{failure, Alternative, Need},
-    change::end_next,
-    item_results::ItemResults,
-    strings::str_bytes,
+    common::{
+        access::{failure, Alternative, Need},
+        change::end_next,
+        item_results::ItemResults,
+        strings::str_bytes,
+    },
     Call, Change, Yielder,
 };
 use crate::{config::Config, controller::Controller, security::quotas::mutate, server::Reply};

@@ -10,7 +10,10 @@ use norn_core::acl::{Acls, Filter};
 use norn_env::task;
 use norn_protocol::ErrorCode;
 
-use super::{acl_fields::FilterFields, strings::str_bytes, Call};
+use super::{
+    common::{acl_fields::FilterFields, strings::str_bytes},
+    Call,
+};
 use crate::{security::authorizer::Authorizer, server::Reply};
 
 /// The number of ACLs that are handled in one step, which takes well below a millisecond.

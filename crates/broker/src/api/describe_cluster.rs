@@ -10,7 +10,10 @@ use kafka_protocol::messages::{
 use norn_core::acl::{Operation, Resource};
 use norn_protocol::ErrorCode;
 
-use super::{access::failure, strings::str_bytes, Call};
+use super::{
+    common::{access::failure, strings::str_bytes},
+    Call,
+};
 use crate::{controller::Controller, health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.

@@ -17,11 +17,13 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    access::failure,
-    alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
-    listing::{response_full_message, Listing, RESPONSE_FULL},
-    loggers::check_broker,
-    strings::str_bytes,
+    common::{
+        access::failure,
+        alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
+        listing::{response_full_message, Listing, RESPONSE_FULL},
+        loggers::check_broker,
+        strings::str_bytes,
+    },
     Call, Loggers,
 };
 use crate::{

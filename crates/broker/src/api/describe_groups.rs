@@ -13,9 +13,11 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{response_full_message, Listing, RESPONSE_FULL},
-    strings::{nullable_str_bytes, str_bytes},
+    common::{
+        group::{query_group, COORDINATOR_TIMEOUT},
+        listing::{response_full_message, Listing, RESPONSE_FULL},
+        strings::{nullable_str_bytes, str_bytes},
+    },
     Call,
 };
 use crate::{budgets::Budgets, coordinator::Coordinators, server::Reply};

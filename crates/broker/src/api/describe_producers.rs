@@ -13,9 +13,11 @@ use norn_env::clock::{self, Instant};
 use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
 use super::{
-    access::{failure, Denied, Need},
-    listing::Messages,
-    partition_lookup::PartitionLookup,
+    common::{
+        access::{failure, Denied, Need},
+        listing::Messages,
+        partition_lookup::PartitionLookup,
+    },
     Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{partition::Partition, server::Reply};

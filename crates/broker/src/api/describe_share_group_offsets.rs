@@ -25,10 +25,12 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
-    group::{query_group, COORDINATOR_TIMEOUT},
-    listing::{response_full_message, Listing, RESPONSE_FULL},
-    share_group::{denial, error_fields, require_level},
-    strings::{shared_str, str_bytes},
+    common::{
+        group::{query_group, COORDINATOR_TIMEOUT},
+        listing::{response_full_message, Listing, RESPONSE_FULL},
+        share_group::{denial, error_fields, require_level},
+        strings::{shared_str, str_bytes},
+    },
     Access, Call, Yielder,
 };
 use crate::{

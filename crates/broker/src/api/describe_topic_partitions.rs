@@ -16,7 +16,10 @@ use norn_core::{
 };
 use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
-use super::{listener_view::ListenerView, strings::str_bytes, Call, Yielder};
+use super::{
+    common::{listener_view::ListenerView, strings::str_bytes},
+    Call, Yielder,
+};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

@@ -14,9 +14,11 @@ use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::COORDINATOR_TIMEOUT,
-    listing::{Listing, RESPONSE_FULL},
-    strings::{shared_str, str_bytes},
+    common::{
+        group::COORDINATOR_TIMEOUT,
+        listing::{Listing, RESPONSE_FULL},
+        strings::{shared_str, str_bytes},
+    },
     Access, Call,
 };
 use crate::{

@@ -15,7 +15,8 @@ use norn_protocol::{
 };
 
 use super::{
-    change::end_next, item_results::ItemResults, listing::Messages, strings::str_bytes, Call, Change, Yielder,
+    common::{change::end_next, item_results::ItemResults, listing::Messages, strings::str_bytes},
+    Call, Change, Yielder,
 };
 use crate::{controller::Controller, handover, server::Reply};
 

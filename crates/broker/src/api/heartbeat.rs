@@ -4,7 +4,10 @@ use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 use norn_core::group::{self as core, Event, Response};
 use norn_protocol::ErrorCode;
 
-use super::{error_code, group, strings, Call};
+use super::{
+    common::{group, strings},
+    error_code, Call,
+};
 use crate::{coordinator::Coordinators, server::Reply};
 
 pub(super) async fn handle(call: Call, request: HeartbeatRequest, coordinators: &Coordinators) -> Reply {

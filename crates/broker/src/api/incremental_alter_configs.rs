@@ -8,10 +8,11 @@ use kafka_protocol::messages::{
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure, Wanted};
 
 use super::{
-    alter_resources::{alter_resources, Resource},
-    error_code,
-    strings::str_bytes,
-    Call, Loggers,
+    common::{
+        alter_resources::{alter_resources, Resource},
+        strings::str_bytes,
+    },
+    error_code, Call, Loggers,
 };
 use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
 

@@ -10,8 +10,10 @@ use norn_env::clock::Duration;
 use norn_protocol::{types::ProducerEpoch, ErrorCode};
 
 use super::{
-    access::{Alternative, Need},
-    txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+    common::{
+        access::{Alternative, Need},
+        txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+    },
     Call,
 };
 use crate::{

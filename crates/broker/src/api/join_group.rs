@@ -8,7 +8,10 @@ use norn_env::{clock::Duration, rand};
 use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
-use super::{error_code, group, strings, Call, Responder};
+use super::{
+    common::{group, strings},
+    error_code, Call, Responder,
+};
 use crate::{
     config::Config,
     coordinator::Coordinators,

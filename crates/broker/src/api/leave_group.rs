@@ -4,7 +4,10 @@ use kafka_protocol::messages::{leave_group_response::MemberResponse, LeaveGroupR
 use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
-use super::{change::word, error_code, group, strings, Call, Change};
+use super::{
+    common::{change::word, group, strings},
+    error_code, Call, Change,
+};
 use crate::{coordinator::Coordinators, server::Reply};
 
 /// The reason that Kafka's admin client gives by default (KIP-800).

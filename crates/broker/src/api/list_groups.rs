@@ -13,8 +13,10 @@ use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::COORDINATOR_TIMEOUT,
-    strings::{borrowed_str_bytes, str_bytes},
+    common::{
+        group::COORDINATOR_TIMEOUT,
+        strings::{borrowed_str_bytes, str_bytes},
+    },
     Call, Yielder,
 };
 use crate::{

@@ -24,8 +24,10 @@ use norn_protocol::{
 };
 
 use super::{
-    access::{Denied, Need},
-    partition_lookup::PartitionLookup,
+    common::{
+        access::{Denied, Need},
+        partition_lookup::PartitionLookup,
+    },
     Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT,
 };
 use crate::{

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use norn_core::metadata::Partition;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{strings::str_bytes, Call, Yielder};
+use super::{common::strings::str_bytes, Call, Yielder};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

@@ -18,12 +18,13 @@ use norn_env::clock::Duration;
 use norn_protocol::{topic, types::TopicId, ErrorCode};
 
 use super::{
-    access::{Alternative, Need},
-    error_code,
-    listener_view::ListenerView,
-    listing::Listing,
-    strings::str_bytes,
-    Call, Replicas, TopicCreator, Yielder,
+    common::{
+        access::{Alternative, Need},
+        listener_view::ListenerView,
+        listing::Listing,
+        strings::str_bytes,
+    },
+    error_code, Call, Replicas, TopicCreator, Yielder,
 };
 use crate::{config::Config, controller::Controller, server::Reply};
 

@@ -1,20 +1,18 @@
-//! One file per Kafka API, named after the API.
+//! One file per Kafka API, named after the API. The helpers that handlers share are in [`common`].
 //!
 //! [`dispatch`] parses a request's header, checks its version, and calls the handler. The table below is the only list of
 //! handlers, so ApiVersions advertises exactly the APIs that are served. A handler receives only the components that the table
 //! names for it. The table also says what each API needs of the ACLs, so that none can be added without a rule.
 //!
 //! No handler has to guard against a request that multiplies: [`large`] bounds its entries and names, and [`repeats`] merges what it
-//! names twice. A handler whose entries grow with the broker's state builds its response in a [`listing`].
+//! names twice. A handler whose entries grow with the broker's state builds its response in a [`common::listing`].
 //!
-//! A handler that makes an administrative change tells the audit log through a [`change`].
+//! A handler that makes an administrative change tells the audit log through a [`Change`].
 //!
 //! A handler runs on its connection's task until the request is in the queues of its owners: partitions, group
 //! coordinators, or the controller. The returned [`Reply`] only waits for their responses. A handler never holds a lock
 //! across an await and never accesses the disk.
 
-mod access;
-mod acl_fields;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod add_raft_voter;
@@ -22,17 +20,12 @@ mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
 mod alter_replica_log_dirs;
-mod alter_resources;
 mod alter_share_group_offsets;
 mod alter_user_scram_credentials;
 mod api_versions;
-mod call;
-mod change;
-mod charged;
-mod client;
+mod common;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
-mod context;
 mod create_acls;
 mod create_partitions;
 mod create_topics;
@@ -58,58 +51,38 @@ mod elect_leaders;
 mod end_txn;
 mod fetch;
 mod find_coordinator;
-mod group;
 mod heartbeat;
 mod incremental_alter_configs;
 mod init_producer_id;
-mod item_results;
 mod join_group;
-mod large;
 mod leave_group;
 mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_partition_reassignments;
 mod list_transactions;
-mod listener_view;
-mod listing;
-mod loggers;
 mod metadata;
-mod new_leader;
 mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
-mod partition_lookup;
 mod private;
 mod private_mirror;
 mod private_tier;
 mod produce;
-mod recheck;
 mod remove_raft_voter;
-mod repeats;
-mod replicas;
-mod rules;
 mod sasl_authenticate;
 mod sasl_handshake;
-mod sessions;
-mod share;
 mod share_acknowledge;
 mod share_fetch;
-mod share_group;
 mod share_group_describe;
 mod share_group_heartbeat;
-mod strings;
 mod sync_group;
-mod topics;
-mod txn;
 mod txn_offset_commit;
 mod unregister_broker;
 mod unsupported;
 mod update_features;
-mod voter_key;
 mod write_txn_markers;
-mod yielder;
 
 use std::sync::Arc;
 
@@ -126,16 +99,17 @@ use norn_protocol::{
     ErrorCode,
 };
 
-pub(crate) use access::Access;
-pub(crate) use call::{Call, FrameMemory, Responder};
-use change::Change;
-pub(crate) use client::Client;
-pub(crate) use context::Context;
-pub use loggers::Loggers;
-pub(crate) use replicas::Replicas;
-pub(crate) use sessions::Sessions;
-pub(crate) use topics::TopicCreator;
-use yielder::Yielder;
+pub use common::loggers::Loggers;
+pub(crate) use common::{
+    access::Access,
+    call::{Call, FrameMemory, Responder},
+    client::Client,
+    context::Context,
+    replicas::Replicas,
+    sessions::Sessions,
+    topics::TopicCreator,
+};
+use common::{change::Change, charged, large, recheck, repeats, rules, yielder::Yielder};
 
 use crate::{budgets::Budgets, partition::PartitionTable, security::quotas::Account, server::Reply};
 

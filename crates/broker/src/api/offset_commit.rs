@@ -21,9 +21,12 @@ use norn_protocol::{
 use tokio::sync::oneshot;
 
 use super::{
-    access::{Denied, Need},
-    change::word,
-    group, strings, Call, Change, Responder, Yielder,
+    common::{
+        access::{Denied, Need},
+        change::word,
+        group, strings,
+    },
+    Call, Change, Responder, Yielder,
 };
 use crate::{
     controller::Controller,

@@ -14,9 +14,12 @@ use norn_core::{
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
-    access::{Denied, Need},
-    change::word,
-    group, strings, Call, Change, Responder, Yielder,
+    common::{
+        access::{Denied, Need},
+        change::word,
+        group, strings,
+    },
+    Call, Change, Responder, Yielder,
 };
 use crate::{
     controller::Controller,

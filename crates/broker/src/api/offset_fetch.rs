@@ -28,11 +28,12 @@ use norn_protocol::{
 use tokio::sync::oneshot;
 
 use super::{
-    error_code,
-    group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
-    listing::{Listing, RESPONSE_FULL},
-    strings::{borrowed_str_bytes, shared_str, str_bytes},
-    Access, Call, Responder, Yielder,
+    common::{
+        group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
+        listing::{Listing, RESPONSE_FULL},
+        strings::{borrowed_str_bytes, shared_str, str_bytes},
+    },
+    error_code, Access, Call, Responder, Yielder,
 };
 use crate::{
     budgets::Budgets,

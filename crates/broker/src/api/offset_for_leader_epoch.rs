@@ -16,8 +16,10 @@ use norn_protocol::{
 };
 
 use super::{
-    access::{Alternative, Denied, Need},
-    partition_lookup::PartitionLookup,
+    common::{
+        access::{Alternative, Denied, Need},
+        partition_lookup::PartitionLookup,
+    },
     Call, Replicas, Yielder,
 };
 use crate::server::Reply;

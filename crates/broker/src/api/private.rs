@@ -16,7 +16,8 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
 
 use super::{
-    access::failure, change::end_next, private_mirror, private_tier, recheck, Access, Change, Client, Context,
+    common::{access::failure, change::end_next, recheck},
+    private_mirror, private_tier, Access, Change, Client, Context,
 };
 use crate::{
     config::Config,

@@ -6,7 +6,10 @@ use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
 use norn_quorum::Change;
 
-use super::{strings::str_bytes, voter_key::VoterKey, Call, REQUEST_TIMEOUT};
+use super::{
+    common::{strings::str_bytes, voter_key::VoterKey},
+    Call, REQUEST_TIMEOUT,
+};
 use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(

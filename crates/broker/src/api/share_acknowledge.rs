@@ -19,15 +19,14 @@ use norn_protocol::{
 };
 
 use super::{
-    error_code,
-    share::{
+    common::share::{
         acknowledge::{acknowledge_all, parse, PartitionAcks},
         answers::{Answer, Answers, Unconfirmed},
         request::ShareRequest,
         session::ShareSessions,
         sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
-    Call, Replicas, Yielder,
+    error_code, Call, Replicas, Yielder,
 };
 use crate::{server::Reply, share::Shares};
 

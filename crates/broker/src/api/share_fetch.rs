@@ -17,14 +17,16 @@ use norn_protocol::{
 };
 
 use super::{
-    sessions::Lease,
-    share::{
-        acknowledge::{acknowledge_all, parse, PartitionAcks},
-        acquire::LongPoll,
-        answers::{Answer, Answers, Unconfirmed},
-        request::{invalid, ShareRequest},
-        session::{Session, ShareSessions},
-        sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
+    common::{
+        sessions::Lease,
+        share::{
+            acknowledge::{acknowledge_all, parse, PartitionAcks},
+            acquire::LongPoll,
+            answers::{Answer, Answers, Unconfirmed},
+            request::{invalid, ShareRequest},
+            session::{Session, ShareSessions},
+            sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
+        },
     },
     Call, Replicas, Responder, Yielder,
 };

@@ -18,9 +18,11 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
-    group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
-    share_group::{denial, error_fields, prepare_state_topic, require_level},
-    strings::{nullable_shared_str, shared_str, str_bytes},
+    common::{
+        group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
+        share_group::{denial, error_fields, prepare_state_topic, require_level},
+        strings::{nullable_shared_str, shared_str, str_bytes},
+    },
     Call, Responder, TopicCreator, Yielder,
 };
 use crate::{

@@ -4,7 +4,10 @@ use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 use norn_core::group::{Event, Response, SyncRequest, SyncResponse};
 use norn_protocol::ErrorCode;
 
-use super::{error_code, group, strings, Call};
+use super::{
+    common::{group, strings},
+    error_code, Call,
+};
 use crate::{config::Config, coordinator::Coordinators, server::Reply};
 
 /// From this version on, requests name the group's protocol (KIP-559, Kafka's `areMandatoryProtocolTypeAndNamePresent`).

@@ -22,7 +22,10 @@ use norn_protocol::{
     ErrorCode,
 };
 
-use super::{access::Need, group, offset_commit, strings, Call, Replicas, Responder, Yielder};
+use super::{
+    common::{access::Need, group, strings},
+    offset_commit, Call, Replicas, Responder, Yielder,
+};
 use crate::{
     controller::Controller,
     coordinator::{CoordinatorHandle, Coordinators},

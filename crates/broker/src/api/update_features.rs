@@ -18,7 +18,10 @@ use norn_env::clock::Instant;
 use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::info;
 
-use super::{change::end_next, strings::str_bytes, Call, Change, Client};
+use super::{
+    common::{change::end_next, strings::str_bytes},
+    Call, Change, Client,
+};
 use crate::{config::Config, controller::Controller, server::Reply, EXEMPT_TAG};
 
 /// From this version on, the response has one result for all features.

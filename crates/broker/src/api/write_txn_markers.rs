@@ -25,11 +25,12 @@ use norn_protocol::{
 use tracing::warn;
 
 use super::{
-    access::{Alternative, Need},
-    error_code,
-    partition_lookup::PartitionLookup,
-    rules::refuse_without,
-    Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
+    common::{
+        access::{Alternative, Need},
+        partition_lookup::PartitionLookup,
+        rules::refuse_without,
+    },
+    error_code, Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::{coordinator::Coordinators, server::Reply, transactions::end_locally};
 

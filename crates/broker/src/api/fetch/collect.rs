@@ -31,7 +31,10 @@ use super::{
     ActiveSession, Limits, READS_TIMEOUT,
 };
 use crate::{
-    api::{new_leader::new_leader, partition_lookup::missing_here, Replicas, Yielder},
+    api::{
+        common::{new_leader::new_leader, partition_lookup::missing_here},
+        Replicas, Yielder,
+    },
     partition::Partition,
 };
 

@@ -46,8 +46,8 @@ use self::{
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{
-    new_leader::client_endpoint, sessions::Lease, Access, Call, Client, Replicas, Responder, Yielder,
-    READ_COMMITTED,
+    common::{new_leader::client_endpoint, sessions::Lease},
+    Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
 };
 use crate::{
     budgets::Budgets,

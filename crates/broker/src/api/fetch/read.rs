@@ -17,7 +17,7 @@ use super::{
     tiered::{Loads, TierReader, Tiered},
 };
 use crate::{
-    api::{new_leader::new_leader, Replicas},
+    api::{common::new_leader::new_leader, Replicas},
     partition::{Partition, View},
     remote::{is_remote, RemoteLog},
 };

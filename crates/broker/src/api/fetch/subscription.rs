@@ -17,7 +17,7 @@ use norn_protocol::{
 };
 
 use crate::{
-    api::access::Rules,
+    api::common::access::Rules,
     partition::{Partition, PartitionTable, ReadySet},
 };
 

@@ -22,8 +22,10 @@ use norn_protocol::ErrorCode;
 
 use self::pattern::Pattern;
 use super::{
-    group::COORDINATOR_TIMEOUT,
-    strings::{borrowed_str_bytes, str_bytes},
+    common::{
+        group::COORDINATOR_TIMEOUT,
+        strings::{borrowed_str_bytes, str_bytes},
+    },
     Access, Call, Yielder,
 };
 use crate::{

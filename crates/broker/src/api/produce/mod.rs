@@ -33,7 +33,7 @@ use norn_protocol::{
 use rejection::Rejection;
 use tokio::sync::oneshot;
 
-use super::{partition_lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT};
+use super::{common::partition_lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT};
 use crate::{
     budgets::Budgets,
     config::Config,

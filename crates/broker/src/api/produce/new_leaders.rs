@@ -12,8 +12,10 @@ use norn_protocol::{
 };
 
 use crate::api::{
-    new_leader::{client_endpoint, new_leader},
-    strings::str_bytes,
+    common::{
+        new_leader::{client_endpoint, new_leader},
+        strings::str_bytes,
+    },
     Replicas,
 };
 

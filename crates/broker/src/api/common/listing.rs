@@ -1,0 +1,153 @@
+//! Builds a response within its budget, for APIs whose entries are much longer than the names that request them.
+
+use std::future::Future;
+
+use kafka_protocol::protocol::{Encodable, StrBytes};
+use norn_protocol::{fetch::Part, response::Entries, ErrorCode};
+use tracing::info;
+
+use super::strings::str_bytes;
+use crate::{
+    api::{Responder, Yielder},
+    budgets::{Budgets, Reservation},
+    server::Response,
+};
+
+/// The name of this module's logger, which operators' filters may contain.
+const LOG_TARGET: &str = "norn_broker::api::listing";
+
+/// The error of an entry that the response has no space for.
+pub(in crate::api) const RESPONSE_FULL: ErrorCode = ErrorCode::PolicyViolation;
+
+/// The message of [`RESPONSE_FULL`], for responses that have one.
+pub(in crate::api) fn response_full_message() -> Option<StrBytes> {
+    Some(StrBytes::from_static_str("The response is full: request fewer at once."))
+}
+
+/// Entries of this length take about a millisecond.
+const BYTES_BETWEEN_YIELDS: usize = 64 << 10;
+
+/// The main array of a response. It keeps only the encoding of each entry.
+pub(in crate::api) struct Listing<T> {
+    responder: Responder,
+    entries: Entries<T>,
+    reservation: Reservation,
+    /// The entries that there was no space for.
+    refused: usize,
+    yielder: Yielder,
+    yielded_at_bytes: usize,
+}
+
+impl<T: Encodable + Default> Listing<T> {
+    pub fn new(responder: Responder, budgets: &Budgets) -> Self {
+        let entries = Entries::new(responder.key, responder.version);
+        let reservation = budgets.long_responses().reservation();
+        Listing {
+            responder,
+            entries,
+            reservation,
+            refused: 0,
+            yielder: Yielder::default(),
+            yielded_at_bytes: 0,
+        }
+    }
+
+    /// Adds the entry that `describe` makes, or else the `refusal`, which has the error [`RESPONSE_FULL`]. After the first refusal nothing
+    /// more is described, so the budget bounds the work too.
+    pub async fn add(&mut self, describe: impl Future<Output = T>, refusal: impl FnOnce() -> T) {
+        if self.refused > 0 || !self.push(describe.await).await {
+            self.refused += 1;
+            self.entries.push_within(&refusal(), usize::MAX);
+        }
+        self.tick().await;
+    }
+
+    /// Returns whether there was space.
+    async fn push(&mut self, entry: T) -> bool {
+        let Responder { version, bytes_max, .. } = self.responder;
+        if self.entries.push_within(&entry, bytes_max.min(self.reservation.bytes())) {
+            return true;
+        }
+        let bytes = self.entries.bytes() + entry.compute_size(version).unwrap_or(0);
+        bytes <= bytes_max
+            && self.reservation.grow_to(bytes).await
+            && self.entries.push_within(&entry, bytes_max)
+    }
+
+    /// Adds an entry beyond the budget, in a response that has another bound.
+    pub async fn add_beyond(&mut self, entry: T) {
+        self.entries.push_within(&entry, usize::MAX);
+        self.tick().await;
+    }
+
+    async fn tick(&mut self) {
+        self.yielder.tick().await;
+        if self.entries.bytes() - self.yielded_at_bytes >= BYTES_BETWEEN_YIELDS {
+            self.yielded_at_bytes = self.entries.bytes();
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// `envelope` has the other fields of the response, and `with_entries` sets its array.
+    pub fn respond<R: Encodable>(self, envelope: R, with_entries: fn(R, Vec<T>) -> R) -> Response {
+        let Responder { key, correlation, .. } = self.responder;
+        if self.refused > 0 {
+            info!(
+                target: LOG_TARGET,
+                "a {key:?} response has no more memory after {} bytes (queued.max.request.bytes): its last {} entries have an error",
+                self.entries.bytes(),
+                self.refused
+            );
+        }
+        match self.entries.finish(correlation, envelope, with_entries) {
+            Ok(parts) => {
+                Response::parts(parts.into_iter().map(Part::Bytes).collect()).holding(self.reservation)
+            }
+            Err(error) => Response::broken(error.to_string()),
+        }
+    }
+}
+
+/// The error messages of the partitions in one response. A partition takes four bytes of a request, and its message hundreds.
+#[derive(Default)]
+pub(in crate::api) struct Messages {
+    bytes: usize,
+}
+
+impl Messages {
+    /// Enough for 10,000 usual messages.
+    const BYTES_MAX: usize = 1 << 20;
+
+    /// The message for the next error. Once the budget is spent, errors have only their code.
+    pub fn admit(&mut self, message: &str) -> Option<StrBytes> {
+        self.bytes += message.len();
+        (self.bytes <= Self::BYTES_MAX).then(|| str_bytes(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
+
+    use super::*;
+    use crate::config::Threads;
+
+    #[test]
+    fn nothing_is_described_after_the_first_entry_without_space() {
+        norn_env::testing::run(|| async {
+            let responder =
+                Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
+            let budgets = Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, []);
+            let mut listing = Listing::new(responder, &budgets);
+            let mut described = 0;
+            for _ in 0..10 {
+                let describe = async {
+                    described += 1;
+                    DescribedGroup::default().with_protocol_data(str_bytes(&"p".repeat(1000)))
+                };
+                listing.add(describe, DescribedGroup::default).await;
+            }
+            assert_eq!((described, listing.refused), (3, 8));
+        });
+    }
+}

@@ -1,0 +1,415 @@
+//! A broker's table of fetch sessions, or of share sessions.
+//!
+//! As in Kafka, any connection may continue a session. Each principal has its own sessions, and cannot see or end those of others.
+//! One request at a time has a session, as a [`Lease`]. The next request recalls it, which ends a long poll.
+//!
+//! A session ends when its client closes or replaces it, when it is idle, or soon after all its connections have ended. Until then
+//! it is an *orphan*, and makes way for a new session if the table is full. Each session has a small task that waits for that end.
+
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+    sync::{Arc, Weak},
+};
+
+use norn_core::acl::Principal;
+use norn_env::{
+    budget::{Budget, Permit},
+    clock::{self, Duration, Instant},
+    sync::{Mutex, MutexGuard},
+    task::{self, Handle, Shutdown, ShutdownTrigger},
+};
+
+use crate::api::Client;
+
+/// How long a session lasts without a request. Its client then opens another.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+/// How long a request waits for the one before it, which may be storing acknowledgements.
+const RECALL_TIMEOUT: Duration = Duration::from_secs(13);
+/// The open connections that a session remembers. Clients use one or two.
+const CONNECTIONS_MAX: usize = 4;
+
+/// What a table needs to know of its kind of sessions.
+pub(crate) trait Kind: Send + Sync + 'static {
+    type Id: Ord + Clone + Send + Sync + 'static;
+
+    /// How long an orphan waits for a new connection.
+    const ORPHAN_TIMEOUT: Duration;
+    /// The partitions of all orphans together. No limit on connections bounds their memory.
+    const ORPHAN_PARTITIONS_MAX: u64;
+
+    fn partitions(&self) -> usize;
+
+    /// Until when the session is not idle, although no request comes.
+    fn needed_until(&self) -> Option<Instant> {
+        None
+    }
+
+    /// The next request comes from another connection. The last one may have been dropped with its connection at any await.
+    fn change_connection(&mut self);
+}
+
+type Key<S> = (Principal, <S as Kind>::Id);
+
+pub(crate) struct Sessions<S: Kind> {
+    slots: Budget,
+    orphan_partitions: Budget,
+    // Never locked across an await.
+    entries: Mutex<BTreeMap<Key<S>, Entry<S>>>,
+}
+
+struct Entry<S> {
+    state: State<S>,
+    /// Each with the signal of its end.
+    connections: Vec<(Weak<Client>, Shutdown)>,
+    /// The client that sent the last request.
+    latest: Weak<Client>,
+    used_at: Instant,
+    orphan: Option<Orphan>,
+    /// Tells this session from a later one with its key.
+    identity: Arc<()>,
+    _slot: Permit,
+    _expiry: Handle<()>,
+}
+
+struct Orphan {
+    until: Instant,
+    /// Dropped when a connection continues the session, which wakes the session's task.
+    adopted: ShutdownTrigger,
+    _partitions: Permit,
+}
+
+enum State<S> {
+    Idle(S),
+    /// Dropping this recalls the lease too.
+    Lent {
+        recall: ShutdownTrigger,
+        returned: Shutdown,
+    },
+}
+
+impl<S> State<S> {
+    /// Also returns the other ends of both signals.
+    fn lent() -> (Self, Shutdown, ShutdownTrigger) {
+        let (recall, recalled) = task::shutdown();
+        let (returning, returned) = task::shutdown();
+        (State::Lent { recall, returned }, recalled, returning)
+    }
+}
+
+/// A session in the hands of one request. Dropping it returns the session.
+pub(crate) struct Lease<S: Kind> {
+    table: Arc<Sessions<S>>,
+    key: Key<S>,
+    identity: Arc<()>,
+    session: Option<S>,
+    recalled: Shutdown,
+    _returning: ShutdownTrigger,
+}
+
+impl<S: Kind> Sessions<S> {
+    /// Each session takes one of the `slots`.
+    pub fn new(slots: Budget) -> Arc<Self> {
+        let orphan_partitions = Budget::new("partitions of orphaned sessions", S::ORPHAN_PARTITIONS_MAX);
+        Arc::new(Sessions { slots, orphan_partitions, entries: Mutex::new(BTreeMap::new()) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key<S>, Entry<S>>> {
+        self.entries.lock()
+    }
+
+    pub fn limit(&self) -> u64 {
+        self.slots.limit()
+    }
+
+    pub fn contains(&self, client: &Client, id: S::Id) -> bool {
+        self.lock().contains_key(&(client.principal().clone(), id))
+    }
+
+    pub fn close(&self, client: &Client, id: S::Id) {
+        // A large session is dropped after the lock.
+        let _closed = self.lock().remove(&(client.principal().clone(), id));
+    }
+
+    /// Replaces an earlier session with this id. Returns the new one if the table is full.
+    pub fn open(self: &Arc<Self>, client: &Arc<Client>, id: S::Id, session: S) -> Result<Lease<S>, S> {
+        self.close(client, id.clone());
+        let Some(slot) = self.slots.try_acquire(1).or_else(|| self.evict_orphan()) else {
+            return Err(session);
+        };
+        let key = (client.principal().clone(), id);
+        let identity = Arc::new(());
+        let (state, recalled, returning) = State::lent();
+        let expiry = Self::expire(Arc::downgrade(self), key.clone(), identity.clone());
+
+        // The task must not look for its entry before that exists.
+        let mut entries = self.lock();
+        let entry = Entry {
+            state,
+            connections: vec![(Arc::downgrade(client), client.closing())],
+            latest: Arc::downgrade(client),
+            used_at: clock::now(),
+            orphan: None,
+            identity: identity.clone(),
+            _slot: slot,
+            _expiry: task::spawn("the expiry of a session", expiry),
+        };
+        entries.insert(key.clone(), entry);
+        Ok(Lease {
+            table: self.clone(),
+            key,
+            identity,
+            session: Some(session),
+            recalled,
+            _returning: returning,
+        })
+    }
+
+    /// Ends the oldest orphan, and returns its slot.
+    fn evict_orphan(&self) -> Option<Permit> {
+        let evicted = {
+            let mut entries = self.lock();
+            let orphans = entries.iter().filter_map(|(key, entry)| Some((entry.orphan.as_ref()?.until, key)));
+            let key = orphans.min()?.1.clone();
+            entries.remove(&key)?
+        };
+        Some(evicted._slot)
+    }
+
+    /// `None` if the client's principal has no such session, or if an earlier request does not return it in time.
+    pub async fn take(self: &Arc<Self>, client: &Arc<Client>, id: S::Id) -> Option<Lease<S>> {
+        let key = (client.principal().clone(), id);
+        let deadline = clock::now() + RECALL_TIMEOUT;
+        loop {
+            match self.try_take(client, &key)? {
+                Ok(lease) => return Some(lease),
+                Err(mut returned) => {
+                    let returned = clock::timeout_at(deadline, returned.signaled());
+                    task::wait(|| "the earlier request of a session".into(), returned).await.ok()?;
+                }
+            }
+        }
+    }
+
+    /// If another request has the session, recalls it and returns the signal of its return.
+    fn try_take(self: &Arc<Self>, client: &Arc<Client>, key: &Key<S>) -> Option<Result<Lease<S>, Shutdown>> {
+        let mut entries = self.lock();
+        let entry = entries.get_mut(key)?;
+        let has_moved = entry.attach(client);
+        if let State::Lent { recall, returned } = &entry.state {
+            recall.signal();
+            return Some(Err(returned.clone()));
+        }
+
+        let (lent, recalled, returning) = State::lent();
+        let State::Idle(mut session) = std::mem::replace(&mut entry.state, lent) else {
+            unreachable!("the session is not lent")
+        };
+        entry.latest = Arc::downgrade(client);
+        let table = self.clone();
+        let key = key.clone();
+        let identity = entry.identity.clone();
+        drop(entries);
+        if has_moved {
+            session.change_connection();
+        }
+        Some(Ok(Lease { table, key, identity, session: Some(session), recalled, _returning: returning }))
+    }
+
+    async fn expire(table: Weak<Self>, key: Key<S>, identity: Arc<()>) {
+        loop {
+            let next = table.upgrade().and_then(|table| table.review(&key, &identity));
+            let Some((mut signal, until)) = next else { return };
+            let _ = task::idle(|| "the end of a session".into(), clock::timeout_at(until, signal.signaled()))
+                .await;
+        }
+    }
+
+    /// Removes the session if it is over. Otherwise returns the signal and the time at which to look again.
+    fn review(&self, key: &Key<S>, identity: &Arc<()>) -> Option<(Shutdown, Instant)> {
+        let mut entries = self.lock();
+        let entry = entries.get_mut(key).filter(|entry| Arc::ptr_eq(&entry.identity, identity))?;
+        let next = entry.review(&self.orphan_partitions, clock::now());
+        let _ended = next.is_none().then(|| entries.remove(key));
+        drop(entries);
+        next
+    }
+}
+
+impl<S: Kind> Entry<S> {
+    /// Notes the connection of a request. Returns whether the last request had another.
+    fn attach(&mut self, client: &Arc<Client>) -> bool {
+        let is_its = |known: &Weak<Client>| known.as_ptr() == Arc::as_ptr(client);
+        if !self.connections.iter().any(|(known, _)| is_its(known)) {
+            self.connections.retain(|(_, closing)| !closing.is_signaled());
+            self.connections.truncate(CONNECTIONS_MAX - 1);
+            self.connections.push((Arc::downgrade(client), client.closing()));
+        }
+        self.orphan = None;
+        !is_its(&self.latest)
+    }
+
+    /// `None` if the session is over.
+    fn review(&mut self, orphan_partitions: &Budget, now: Instant) -> Option<(Shutdown, Instant)> {
+        self.connections.retain(|(_, closing)| !closing.is_signaled());
+        let closing = self.connections.first().map(|(_, closing)| closing.clone());
+        let session = match &self.state {
+            State::Idle(session) => session,
+            State::Lent { returned, .. } => {
+                return Some((closing.unwrap_or_else(|| returned.clone()), now + IDLE_MAX))
+            }
+        };
+        if let Some(closing) = closing {
+            let until = session.needed_until().into_iter().fold(self.used_at + IDLE_MAX, Instant::max);
+            return (now < until).then_some((closing, until));
+        }
+        if self.orphan.is_none() {
+            let _partitions = orphan_partitions.try_acquire(session.partitions().max(1))?;
+            self.orphan =
+                Some(Orphan { until: now + S::ORPHAN_TIMEOUT, adopted: task::shutdown().0, _partitions });
+        }
+        let orphan = self.orphan.as_ref().filter(|orphan| now < orphan.until)?;
+        Some((orphan.adopted.subscribe(), orphan.until))
+    }
+}
+
+impl<S: Kind> Lease<S> {
+    /// Signaled when another request waits for the session, or has ended it.
+    pub fn recalled(&self) -> Shutdown {
+        self.recalled.clone()
+    }
+
+    /// Ends the session.
+    pub fn close(self) {
+        let mut entries = self.table.lock();
+        if entries.get(&self.key).is_some_and(|entry| Arc::ptr_eq(&entry.identity, &self.identity)) {
+            entries.remove(&self.key);
+        }
+    }
+}
+
+impl<S: Kind> Deref for Lease<S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        self.session.as_ref().expect("a lease has its session until it is dropped")
+    }
+}
+
+impl<S: Kind> DerefMut for Lease<S> {
+    fn deref_mut(&mut self) -> &mut S {
+        self.session.as_mut().expect("a lease has its session until it is dropped")
+    }
+}
+
+impl<S: Kind> Drop for Lease<S> {
+    fn drop(&mut self) {
+        let mut entries = self.table.lock();
+        let entry = entries.get_mut(&self.key).filter(|entry| Arc::ptr_eq(&entry.identity, &self.identity));
+        if let Some(entry) = entry {
+            entry.state = State::Idle(self.session.take().expect("a lease is dropped once"));
+            entry.used_at = clock::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Moves(usize);
+
+    impl Kind for Moves {
+        type Id = u8;
+        const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
+        const ORPHAN_PARTITIONS_MAX: u64 = 10;
+
+        fn partitions(&self) -> usize {
+            6
+        }
+
+        fn change_connection(&mut self) {
+            self.0 += 1;
+        }
+    }
+
+    fn client(user: &str) -> Arc<Client> {
+        let client = Client::new(([127, 0, 0, 1], 1).into(), "L".into(), Arc::default());
+        client.set_principal(Principal::user(user));
+        Arc::new(client)
+    }
+
+    /// Opens a session, and says whether there was a slot.
+    fn open(table: &Arc<Sessions<Moves>>, client: &Arc<Client>, id: u8) -> bool {
+        table.open(client, id, Moves::default()).is_ok()
+    }
+
+    /// What the session's task would do once `seconds` have passed. Returns whether the session lasts.
+    fn lasts(table: &Sessions<Moves>, user: &str, id: u8, seconds: u64) -> bool {
+        let mut entries = table.lock();
+        let then = clock::now() + Duration::from_secs(seconds);
+        let entry = entries.get_mut(&(Principal::user(user), id));
+        entry.is_some_and(|entry| entry.review(&table.orphan_partitions, then).is_some())
+    }
+
+    #[test]
+    fn another_connection_of_the_principal_recalls_a_session() {
+        norn_env::testing::run(|| async {
+            let table = Sessions::new(Budget::new("sessions", 2));
+            let first = client("a");
+            let second = client("a");
+            let stranger = client("b");
+            let lease = table.open(&first, 1, Moves::default()).ok().unwrap();
+            assert!(table.take(&stranger, 1).await.is_none() && open(&table, &stranger, 1));
+            table.close(&stranger, 1);
+            assert!(!lease.recalled().is_signaled());
+            let mut next = Box::pin(table.take(&second, 1));
+            assert!(poll!(&mut next).is_pending() && lease.recalled().is_signaled());
+            drop(lease);
+            assert_eq!(next.await.unwrap().0, 1);
+            assert_eq!(table.take(&second, 1).await.unwrap().0, 1);
+        });
+    }
+
+    #[test]
+    fn a_replaced_session_does_not_return() {
+        norn_env::testing::run(|| async {
+            let table = Sessions::new(Budget::new("sessions", 1));
+            let client = client("a");
+            let replaced = table.open(&client, 1, Moves(7)).ok().unwrap();
+            assert!(open(&table, &client, 1) && replaced.recalled().is_signaled());
+            replaced.close();
+            assert_eq!(table.take(&client, 1).await.unwrap().0, 0);
+        });
+    }
+
+    #[test]
+    fn a_session_ends_when_it_is_idle_or_soon_after_its_last_connection() {
+        norn_env::testing::run(|| async {
+            let table = Sessions::new(Budget::new("sessions", 1));
+            let first = client("a");
+            let second = client("a");
+            assert!(open(&table, &first, 1) && table.take(&second, 1).await.is_some());
+            drop(second);
+            assert_eq!([0, 200, 400].map(|seconds| lasts(&table, "a", 1, seconds)), [true, true, false]);
+            first.begin_closing();
+            assert_eq!([0, 30, 200].map(|seconds| lasts(&table, "a", 1, seconds)), [true, true, false]);
+        });
+    }
+
+    #[test]
+    fn orphans_are_bounded_and_make_way_for_new_sessions() {
+        norn_env::testing::run(|| async {
+            let table = Sessions::new(Budget::new("sessions", 2));
+            let gone = client("a");
+            let next = client("b");
+            assert!(open(&table, &gone, 1) && open(&table, &gone, 2) && !open(&table, &next, 1));
+            drop(gone);
+            assert_eq!([1, 2].into_iter().filter(|id| lasts(&table, "a", *id, 0)).count(), 1);
+            assert!(open(&table, &next, 1));
+        });
+    }
+}

@@ -1,0 +1,286 @@
+//! The long poll of a ShareFetch: asks the session's partitions in turn, until one has records or the time is over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_core::{
+    acl::{Operation, Resource},
+    share::count,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    select,
+    task::{self, Shutdown},
+};
+use norn_protocol::{fetch::Part, ErrorCode};
+
+use super::{
+    answers::Answers,
+    request::ShareRequest,
+    session::{Session, Slot},
+};
+use crate::{
+    api::{common::sessions::Lease, Yielder},
+    remote::WAITING_MAX,
+    security::quotas::Account,
+    share::{LinkError, Offer, Waker, Want},
+};
+
+/// The time for all reads of a request, in addition to its `max_wait_ms`.
+const READS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for one read while the locks of other partitions run.
+const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// How much longer a request without records waits for a share-partition's state. A short `max_wait_ms` would otherwise end before
+/// each slow write.
+const POSTPONED_MAX: Duration = Duration::from_secs(3);
+/// The wait of a request that would only repeat an error. Share consumers send the next one at once.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// A task may end just when a session asks it.
+const LINK_ATTEMPTS: usize = 3;
+
+/// Why a slot is not asked again in this request unless it is woken, but is in the next.
+#[derive(Clone, Copy, PartialEq)]
+enum Asked {
+    Delivered,
+    Failed,
+    Postponed,
+    Short(u64),
+    Uncached,
+    Apart,
+}
+
+pub(in crate::api) struct LongPoll<'a> {
+    request: &'a ShareRequest,
+    answers: &'a mut Answers,
+    /// What the response still has space for.
+    want: Want,
+    deadline: Instant,
+    asked: BTreeMap<u32, Asked>,
+    /// The slots whose tiered records are being loaded, and those whose loads wait until all of these have ended.
+    loading: BTreeSet<u32>,
+    deferred: BTreeSet<u32>,
+    /// The response has records, or an error that is news to the client.
+    is_due: bool,
+    /// Once the connection reads no more requests, records would probably reach nobody, and lose a delivery.
+    closing: Shutdown,
+    /// Another request waits for the session.
+    recalled: Shutdown,
+}
+
+impl<'a> LongPoll<'a> {
+    pub fn new(
+        request: &'a ShareRequest,
+        answers: &'a mut Answers,
+        session: &Lease<Session>,
+        want: Want,
+        deadline: Instant,
+    ) -> Self {
+        let closing = request.client.closing();
+        let recalled = session.recalled();
+        LongPoll {
+            request,
+            answers,
+            want,
+            deadline,
+            asked: BTreeMap::new(),
+            loading: BTreeSet::new(),
+            deferred: BTreeSet::new(),
+            is_due: false,
+            closing,
+            recalled,
+        }
+    }
+
+    pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
+        if let Some(account) = quota {
+            let may_acquire =
+                if self.has_space() { self.wait_for_quota(session, account).await } else { true };
+            if !may_acquire {
+                return;
+            }
+        }
+
+        let request = self.request;
+        let ready = session.ready();
+        session.begin_poll(self.want.settings);
+
+        // The permission may have been revoked since the request has arrived.
+        let is_permitted = || request.access.permits(Operation::Read, Resource::group(&request.id.group));
+        while !session.fetches_nothing() && self.has_space() && is_permitted() {
+            session.add_pending(ready.take());
+            self.ask_pending(session).await;
+            if self.is_due {
+                break;
+            }
+
+            let short = self.short_slots();
+            if !short.is_empty() {
+                self.want.bytes_min = 0;
+                session.add_pending(short);
+                continue;
+            }
+
+            // The loads have brought this member nothing, as when another one has taken their records.
+            if self.loading.is_empty() && !self.deferred.is_empty() {
+                session.add_pending(std::mem::take(&mut self.deferred));
+                continue;
+            }
+
+            let is_postponed = self.asked.values().any(|asked| *asked == Asked::Postponed);
+            let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
+            let changed =
+                task::idle(|| "records for a share group".into(), clock::timeout_at(until, ready.changed()));
+            select! {
+                () = self.interrupted() => break,
+                changed = changed => if changed.is_err() || clock::now() >= until {
+                    // The partitions with less than `min_bytes` get a last turn.
+                    if self.short_slots().is_empty() {
+                        break;
+                    }
+                },
+            }
+        }
+        if !self.want.at_least_one_batch {
+            session.turn = None;
+        }
+        session.end_poll(self.want.settings, self.asked.into_keys());
+    }
+
+    /// Whether the member may get records. It waits for its quota before it gets any, since a pause afterwards would keep it from
+    /// acknowledging them. It waits only for the debt that it has met first, so that other clients of the quota cannot starve it.
+    async fn wait_for_quota(&mut self, session: &mut Session, account: &Account) -> bool {
+        let Some(balance) = account.fetch_balance() else { return true };
+        if !balance.delay().is_zero() {
+            let paid_at = clock::now() + balance.delay();
+            let turn = *session.turn.insert(session.turn.map_or(paid_at, |turn| turn.min(paid_at)));
+            if turn > clock::now() {
+                let waited = clock::timeout_at(turn.min(self.deadline), self.interrupted());
+                if task::idle(|| "its turn within a quota".into(), waited).await.is_ok()
+                    || turn > self.deadline
+                {
+                    return false;
+                }
+            }
+        }
+        self.want.bytes_max = self.want.bytes_max.min(balance.share());
+        self.want.bytes_min = self.want.bytes_min.min(balance.share());
+        true
+    }
+
+    async fn interrupted(&self) {
+        let mut stopping = self.request.replicas.stopping.clone();
+        let mut closing = self.closing.clone();
+        let mut recalled = self.recalled.clone();
+        select! {
+            () = stopping.signaled() => {}
+            () = closing.signaled() => {}
+            () = recalled.signaled() => {}
+        }
+    }
+
+    fn has_space(&self) -> bool {
+        let is_over = self.closing.is_signaled() || self.recalled.is_signaled();
+        self.want.records_max > 0 && (self.want.bytes_max > 0 || self.want.at_least_one_batch) && !is_over
+    }
+
+    /// The slots with less than `min_bytes`, if they have enough together or the time is over.
+    fn short_slots(&self) -> Vec<u32> {
+        let mut slots = vec![];
+        let mut bytes = 0;
+        for (slot, asked) in &self.asked {
+            if let Asked::Short(its) = asked {
+                slots.push(*slot);
+                bytes += its;
+            }
+        }
+        if self.want.bytes_min > 0 && (bytes >= self.want.bytes_min || clock::now() >= self.deadline) {
+            slots
+        } else {
+            vec![]
+        }
+    }
+
+    async fn ask_pending(&mut self, session: &mut Session) {
+        let mut yielder = Yielder::default();
+        while self.has_space() {
+            let Some((waker, slot)) = session.next_pending() else { break };
+            yielder.tick().await;
+            self.loading.remove(&waker.slot);
+            self.deferred.remove(&waker.slot);
+            self.want.may_load = self.loading.len() < WAITING_MAX;
+            let offer = self.ask(slot, &waker).await;
+            let asked = self.take(slot, offer);
+            if asked == Some(Asked::Uncached) {
+                let slots = if self.want.may_load { &mut self.loading } else { &mut self.deferred };
+                slots.insert(waker.slot);
+            }
+            if asked == Some(Asked::Apart) {
+                // Otherwise a busy partition could come first in each response.
+                session.begin_with(waker.slot);
+                self.want.records_max = 0;
+            }
+            match asked {
+                Some(asked) => self.asked.insert(waker.slot, asked),
+                None => self.asked.remove(&waker.slot),
+            };
+        }
+    }
+
+    async fn ask(&self, slot: &mut Slot, waker: &Waker) -> Result<Offer, ErrorCode> {
+        let soon = clock::now() + READ_TIMEOUT_MIN;
+        let deadline =
+            if self.want.at_least_one_batch { soon.max(self.deadline + READS_TIMEOUT) } else { soon };
+        self.request.authorize(slot.id).await?;
+        for _ in 0..LINK_ATTEMPTS {
+            match self.ask_task(slot, waker, deadline).await {
+                Ok(offer) => return Ok(offer),
+                Err(LinkError::Failed(error)) => return Err(error),
+                Err(LinkError::Closed) => slot.link = None,
+            }
+        }
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
+
+    async fn ask_task(&self, slot: &mut Slot, waker: &Waker, deadline: Instant) -> Result<Offer, LinkError> {
+        let link = match slot.link.take() {
+            Some(link) => link,
+            None => {
+                let led = self.request.led(slot.id).map_err(LinkError::Failed)?;
+                self.request.shares.link(&self.request.id.group, led, waker.clone(), deadline).await?
+            }
+        };
+        slot.link.insert(link).acquire(self.want, deadline).await
+    }
+
+    /// Puts an offer into the response.
+    fn take(&mut self, slot: &mut Slot, offer: Result<Offer, ErrorCode>) -> Option<Asked> {
+        let reported = std::mem::replace(&mut slot.reported, offer.as_ref().err().copied());
+        self.answers.clear_error(slot.id);
+        match offer {
+            Ok(Offer::Nothing) => None,
+            Ok(Offer::Postponed) => Some(Asked::Postponed),
+            Ok(Offer::Short(bytes)) => Some(Asked::Short(bytes)),
+            Ok(Offer::Uncached) => Some(Asked::Uncached),
+            Ok(Offer::Apart) => Some(Asked::Apart),
+            Ok(Offer::Records(delivery)) => {
+                let records: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
+                let bytes: u64 = delivery.batches.iter().map(Part::len).sum();
+                self.want.records_max =
+                    if delivery.is_apart { 0 } else { self.want.records_max.saturating_sub(records) };
+                self.want.bytes_max = self.want.bytes_max.saturating_sub(bytes);
+                self.want.bytes_min = 0;
+                self.want.at_least_one_batch = false;
+                self.is_due = true;
+                let until = clock::now() + self.want.settings.share_record_lock_duration;
+                slot.locked_until = slot.locked_until.max(Some(until));
+                self.answers.of(slot.id).delivery = delivery;
+                Some(Asked::Delivered)
+            }
+            Err(error) => {
+                self.answers.of(slot.id).error = Some(error);
+                self.is_due |= reported != Some(error);
+                self.deadline = self.deadline.min(clock::now() + ERROR_PAUSE);
+                Some(Asked::Failed)
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The results of one request for its partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_core::{metadata::Endpoint, share::AckError};
+use norn_protocol::{
+    fetch::NodeEndpoint,
+    types::{LeaderEpoch, NodeId, PartitionId, TopicId},
+    ErrorCode,
+};
+
+use super::request::ShareRequest;
+use crate::{
+    api::common::new_leader::{client_endpoint, new_leader},
+    share::Delivery,
+};
+
+/// Why acknowledgements are not confirmed.
+#[derive(Clone, Copy)]
+pub(in crate::api) enum Unconfirmed {
+    Rejected(AckError),
+    RenewalsDisabled,
+    Failed(ErrorCode),
+}
+
+impl Unconfirmed {
+    pub fn code(self) -> ErrorCode {
+        match self {
+            Unconfirmed::Rejected(error) => error.code(),
+            Unconfirmed::RenewalsDisabled => ErrorCode::InvalidRecordState,
+            Unconfirmed::Failed(code) => code,
+        }
+    }
+
+    pub fn message(self) -> Option<String> {
+        match self {
+            Unconfirmed::Rejected(error) => Some(error.to_string()),
+            Unconfirmed::RenewalsDisabled => Some(
+                "The group forbids renewing locks: set its share.renew.acknowledge.enable to true."
+                    .to_owned(),
+            ),
+            Unconfirmed::Failed(_) => None,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(in crate::api) struct Answer {
+    pub unconfirmed: Option<Unconfirmed>,
+    /// The error of the fetch.
+    pub error: Option<ErrorCode>,
+    pub delivery: Delivery,
+    /// [`NodeId::NONE`] unless an error names another leader (KIP-951).
+    pub leader: (NodeId, LeaderEpoch),
+}
+
+#[derive(Default)]
+pub(in crate::api) struct Answers(BTreeMap<PartitionId, Answer>);
+
+/// The answers of one topic, each with the index of its partition.
+pub(in crate::api) type TopicAnswers = (TopicId, Vec<(i32, Answer)>);
+
+impl Answers {
+    /// Makes the partition a part of the response.
+    pub fn of(&mut self, id: PartitionId) -> &mut Answer {
+        self.0.entry(id).or_default()
+    }
+
+    pub(super) fn clear_error(&mut self, id: PartitionId) {
+        if let Some(answer) = self.0.get_mut(&id) {
+            answer.error = None;
+        }
+    }
+
+    /// Adds the leaders, and returns their addresses too.
+    pub fn finish(self, request: &ShareRequest) -> (Vec<TopicAnswers>, Vec<NodeEndpoint>) {
+        let controller = &request.replicas.controller;
+        let mut topics = Vec::<TopicAnswers>::new();
+        let mut leaders = BTreeSet::new();
+        for ((topic_id, index), mut answer) in self.0 {
+            let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
+            let leader = errors.find_map(|error| new_leader(&request.replicas, error, None, topic_id, index));
+            leaders.extend(leader.map(|(node, _)| node));
+            answer.leader = leader.unwrap_or((NodeId::NONE, LeaderEpoch::NONE));
+            match topics.last_mut().filter(|(id, _)| *id == topic_id) {
+                Some((_, partitions)) => partitions.push((index.0, answer)),
+                None => topics.push((topic_id, vec![(index.0, answer)])),
+            }
+        }
+
+        let endpoint = |node| {
+            let (Endpoint { host, port }, rack) =
+                client_endpoint(controller, &request.client.listener, node)?;
+            Some(NodeEndpoint { node, host, port: port.into(), rack })
+        };
+        (topics, leaders.into_iter().filter_map(endpoint).collect())
+    }
+}

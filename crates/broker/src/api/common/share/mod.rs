@@ -1,0 +1,8 @@
+//! What ShareFetch and ShareAcknowledge have in common: share sessions, acknowledgements, and the results for partitions.
+
+pub(in crate::api) mod acknowledge;
+pub(in crate::api) mod acquire;
+pub(in crate::api) mod answers;
+pub(in crate::api) mod request;
+pub(in crate::api) mod session;
+pub(in crate::api) mod sessions;

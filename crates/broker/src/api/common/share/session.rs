@@ -1,0 +1,213 @@
+//! One share session: the partitions from which a member fetches here, and its links to their tasks.
+//!
+//! A request asks only the partitions that may have records. The others wake the session.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use norn_core::{controller::Failure, metadata::GroupSettings};
+use norn_env::{
+    budget::{Budget, Permit},
+    clock::{Duration, Instant},
+};
+use norn_protocol::{types::PartitionId, ErrorCode};
+
+use super::sessions::SessionId;
+use crate::{
+    api::common::sessions::{Kind, Sessions},
+    partition::ReadySet,
+    share::{Link, Waker},
+};
+
+/// The partitions of one session.
+const PARTITIONS_MAX: usize = 100_000;
+
+pub(super) struct Slot {
+    pub id: PartitionId,
+    pub link: Option<Link>,
+    /// When the last lock of the link expires.
+    pub locked_until: Option<Instant>,
+    /// The error in the last response.
+    pub reported: Option<ErrorCode>,
+    _permit: Permit,
+}
+
+pub(crate) type ShareSessions = Sessions<Session>;
+
+pub(crate) struct Session {
+    pub(super) next_epoch: i32,
+    /// When the quota has paid the debt that the member has met since its last records.
+    pub(super) turn: Option<Instant>,
+    slots: BTreeMap<u32, Slot>,
+    by_id: BTreeMap<PartitionId, u32>,
+    next_slot: u32,
+    /// The slots from which the member no longer fetches. It may still acknowledge their records.
+    forgotten: BTreeSet<u32>,
+    /// The slots to ask for records.
+    pending: BTreeSet<u32>,
+    /// The slot that is asked first, so that all get their turn.
+    cursor: u32,
+    ready: Arc<ReadySet>,
+    /// The group's settings during the last long poll that ran to its end.
+    settings: Option<GroupSettings>,
+}
+
+impl Kind for Session {
+    type Id = SessionId;
+
+    /// A client that closes may drop the connection of its long poll first, and open another for its last acknowledgements. The records
+    /// of a member that has crashed wait as long.
+    const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3);
+    const ORPHAN_PARTITIONS_MAX: u64 = 10 * PARTITIONS_MAX as u64;
+
+    fn partitions(&self) -> usize {
+        self.slots.len()
+    }
+
+    fn needed_until(&self) -> Option<Instant> {
+        self.slots.values().filter_map(|slot| slot.locked_until).max()
+    }
+
+    /// Only a long poll that is dropped loses anything, and [`begin_poll`](Self::begin_poll) sees to that.
+    fn change_connection(&mut self) {}
+}
+
+impl Session {
+    pub(super) fn new() -> Self {
+        Session {
+            next_epoch: 1,
+            turn: None,
+            slots: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            next_slot: 0,
+            forgotten: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            cursor: 0,
+            ready: Arc::default(),
+            settings: None,
+        }
+    }
+
+    /// `partitions` counts those of all sessions.
+    pub fn add(&mut self, id: PartitionId, partitions: &Budget) -> Result<(), Failure> {
+        if let Some(slot) = self.by_id.get(&id) {
+            if self.forgotten.remove(slot) {
+                self.pending.insert(*slot);
+            }
+            return Ok(());
+        }
+        if self.slots.len() >= PARTITIONS_MAX {
+            let message = format!("A share session has at most {PARTITIONS_MAX} partitions.");
+            return Err(Failure { code: ErrorCode::InvalidRequest, message });
+        }
+
+        let Some(permit) = partitions.try_acquire(1) else {
+            let limit = partitions.limit();
+            let message = format!("The share sessions of this broker have {limit} partitions: add brokers.");
+            return Err(Failure { code: ErrorCode::ShareSessionLimitReached, message });
+        };
+        while self.slots.contains_key(&self.next_slot) {
+            self.next_slot = self.next_slot.wrapping_add(1);
+        }
+
+        let slot = Slot { id, link: None, locked_until: None, reported: None, _permit: permit };
+        self.slots.insert(self.next_slot, slot);
+        self.by_id.insert(id, self.next_slot);
+        self.pending.insert(self.next_slot);
+        Ok(())
+    }
+
+    pub fn forget(&mut self, id: PartitionId) {
+        if let Some(slot) = self.by_id.get(&id) {
+            self.pending.remove(slot);
+            self.forgotten.insert(*slot);
+        }
+    }
+
+    /// Removes the forgotten partitions whose locks have expired.
+    pub fn remove_forgotten(&mut self, now: Instant) {
+        let slots = &mut self.slots;
+        let by_id = &mut self.by_id;
+        self.forgotten.retain(|slot| {
+            let is_locked = slots[slot].locked_until.is_some_and(|until| now < until);
+            if !is_locked {
+                by_id.remove(&slots[slot].id);
+                slots.remove(slot);
+            }
+            is_locked
+        });
+    }
+
+    pub(super) fn fetches_nothing(&self) -> bool {
+        self.slots.len() == self.forgotten.len()
+    }
+
+    /// With other settings, a partition may have records although nothing has happened to it. And a long poll that was dropped with its
+    /// connection has not said which partitions are still to be asked.
+    pub(super) fn begin_poll(&mut self, settings: GroupSettings) {
+        if self.settings.take() != Some(settings) {
+            self.add_pending(self.slots.keys().copied().collect::<Vec<_>>());
+        }
+    }
+
+    pub(super) fn end_poll(&mut self, settings: GroupSettings, to_ask: impl IntoIterator<Item = u32>) {
+        self.settings = Some(settings);
+        self.add_pending(to_ask);
+    }
+
+    /// The next request asks this slot first, if it is pending.
+    pub(super) fn begin_with(&mut self, slot: u32) {
+        self.cursor = slot;
+    }
+
+    pub(super) fn ready(&self) -> Arc<ReadySet> {
+        self.ready.clone()
+    }
+
+    pub(super) fn add_pending(&mut self, slots: impl IntoIterator<Item = u32>) {
+        let is_fetched = |slot: &u32| self.slots.contains_key(slot) && !self.forgotten.contains(slot);
+        self.pending.extend(slots.into_iter().filter(is_fetched));
+    }
+
+    /// Takes the pending slot whose turn it is.
+    pub(super) fn next_pending(&mut self) -> Option<(Waker, &mut Slot)> {
+        let slot = *self.pending.range(self.cursor..).next().or(self.pending.first())?;
+        self.pending.remove(&slot);
+        self.cursor = slot.wrapping_add(1);
+        Some((Waker { ready: self.ready.clone(), slot }, self.slots.get_mut(&slot)?))
+    }
+
+    /// Keeps the session and this partition while renewed locks last, even if the member has forgotten the partition.
+    pub(super) fn keep_until(&mut self, id: PartitionId, until: Instant) {
+        if let Some(slot) = self.by_id.get(&id).and_then(|slot| self.slots.get_mut(slot)) {
+            slot.locked_until = slot.locked_until.map(|before| before.max(until));
+        }
+    }
+
+    pub(super) fn link(&self, id: PartitionId) -> Option<&Link> {
+        self.slots.get(self.by_id.get(&id)?)?.link.as_ref().filter(|link| !link.is_closed())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_protocol::types::{PartitionIndex, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn sessions_share_one_limit_on_their_partitions() {
+        let partitions = Budget::new("partitions", 2);
+        let add = |session: &mut Session, index: i32| {
+            session.add((TopicId::NONE, PartitionIndex(index)), &partitions).err().map(|failure| failure.code)
+        };
+        let mut first = Session::new();
+        let mut second = Session::new();
+        assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);
+        assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
+        drop(first);
+        assert_eq!(add(&mut second, 1), None);
+    }
+}

@@ -1,0 +1,49 @@
+//! How a request finds its share session. The end of a session releases its records.
+
+use std::sync::Arc;
+
+use norn_core::controller::Failure;
+use norn_protocol::ErrorCode;
+
+use super::{request::ShareRequest, session::Session};
+use crate::api::common::sessions::Lease;
+
+/// The epoch of a request that opens a session, and of one that closes it.
+pub(in crate::api) const INITIAL_EPOCH: i32 = 0;
+pub(in crate::api) const FINAL_EPOCH: i32 = -1;
+
+/// The ids of a group and of its member.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SessionId {
+    pub group: Arc<str>,
+    pub member: Arc<str>,
+}
+
+/// Replaces an earlier session of the member.
+pub(in crate::api) fn open(request: &ShareRequest) -> Result<Lease<Session>, Failure> {
+    let ShareRequest { id, client, sessions, .. } = request;
+    sessions.open(client, id.clone(), Session::new()).map_err(|_| Failure {
+        code: ErrorCode::ShareSessionLimitReached,
+        message: format!(
+            "This broker has {} share sessions (group.share.max.share.sessions).",
+            sessions.limit()
+        ),
+    })
+}
+
+/// Continues the member's session with the request of this epoch.
+pub(in crate::api) async fn take(request: &ShareRequest, epoch: i32) -> Result<Lease<Session>, Failure> {
+    let Some(mut session) = request.sessions.take(&request.client, request.id.clone()).await else {
+        let message = format!(
+            "This broker has no share session of the member for this user: open one with epoch {INITIAL_EPOCH}."
+        );
+        return Err(Failure { code: ErrorCode::ShareSessionNotFound, message });
+    };
+    let expected = session.next_epoch;
+    if epoch != expected && epoch != FINAL_EPOCH {
+        let message = format!("The share session expects epoch {expected}, not {epoch}.");
+        return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
+    }
+    session.next_epoch = expected.checked_add(1).unwrap_or(1);
+    Ok(session)
+}
