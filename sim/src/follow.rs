@@ -137,7 +137,7 @@ impl Follower {
         }
     }
 
-    /// For a line about the record's partition.
+    /// Whether a line about the record's partition concerns the record at `offset`.
     fn concerns_record(&mut self, line: &LogLine, offset: i64) -> bool {
         if line.level <= Level::INFO {
             return true;

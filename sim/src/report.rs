@@ -146,7 +146,7 @@ impl fmt::Display for RunId {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
-    /// Only in the reports of a guided sweep.
+    /// The fork that ran. Present only in the reports of a guided sweep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<Fork>,
     /// The commit that the simulator was built from.

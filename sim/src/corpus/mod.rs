@@ -105,14 +105,14 @@ impl Case {
         Self { name: stem(path), about, expect, probe, job: Job { mutant: None, ..job.of_tape(seed, path) } }
     }
 
-    /// The same run with a reintroduced bug, which may have removed the probe with the fix.
+    /// This run with a reintroduced bug, which may have removed the probe with the fix.
     fn with(self, finds: &Finds, exe: &Path) -> Self {
         let job = Job { mutant: Some(finds.mutant.clone()), exe: exe.to_owned(), ..self.job };
         let name = format!("{} with {}", self.name, finds.mutant);
         Self { name, expect: finds.by.clone(), probe: None, job, ..self }
     }
 
-    /// The same tape with other schedules. Any change of the broker shifts a tape's own, and may hide a race from it.
+    /// This run's tape with other schedules. Any change of the broker shifts a tape's own, and may hide a race from it.
     fn other_schedules(&self) -> impl Iterator<Item = Self> + '_ {
         (1..SCHEDULES_MAX).map(|salt| {
             let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });

@@ -40,13 +40,13 @@ pub const FAIL_POINTS: [FailPoint; 11] = [
     FailPoint { name: "snapshot is lost", percents: SOME, count: 3, delay_ms: 300 },
 ];
 
-/// Those that only worlds with transactions reach, and so draw.
+/// The fail points that only worlds with transactions reach, and so draw.
 pub const OF_TRANSACTIONS: [FailPoint; 2] = [
     FailPoint { name: "marker is late", percents: SOME, count: 20, delay_ms: 1_500 },
     FailPoint { name: "verification is late", percents: &[90], count: 50, delay_ms: 400 },
 ];
 
-/// The same for worlds with a mirror. They delay no client.
+/// The fail points that only worlds with a mirror reach. They delay no client.
 pub const OF_MIRRORS: [FailPoint; 2] = [
     FailPoint { name: "mirror append is late", percents: SOME, count: 50, delay_ms: 2_500 },
     FailPoint { name: "mirror round is late", percents: &[50, 90], count: 10, delay_ms: 4_000 },

@@ -55,13 +55,13 @@ pub struct FaultLog {
     pub aftermath: crate::world::Aftermath,
     /// What they have touched.
     pub troubles: crate::world::TroubleLog,
-    /// Which records the replicas have left to the store.
+    /// The records that the replicas have left to the store.
     pub tiers: crate::world::tier::TierLog,
     /// The cluster as it is now, also in a copy of this record.
     pub newest: Newest,
     /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.
     pub needs_all_voters: bool,
-    /// The same record for the source of a mirror.
+    /// The fault log of the source cluster of a mirror.
     pub source: Option<Arc<Mutex<FaultLog>>>,
     /// The log start of each mirrored partition at its last read.
     pub mirrored_starts: BTreeMap<(String, i32), i64>,
@@ -222,7 +222,7 @@ impl FaultInjector {
         members.all(|host| host.monitor().is_some()) && self.log(|log| log.troubles.is_calm)
     }
 
-    /// Whether the host may lose its metadata log, as far as the changes of the cluster go. One that leaves would join anew.
+    /// Whether the host may lose its metadata log, as far as the changes of the cluster go. A leaving node would rejoin.
     pub(super) fn may_forget_votes(&self, host: &BrokerHost) -> bool {
         host.presence() == Presence::Member && !self.log(|log| log.needs_all_voters)
     }

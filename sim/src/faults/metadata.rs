@@ -21,7 +21,7 @@ use crate::world::{metadata_logs, BrokerHost};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a bit stays flipped in the snapshot of a running node, in which time the follower asks for it.
 const FLIPPED_FOR_MS: u64 = 3_000;
-/// So many entries may wait in the leader's queue for a follower that is down, which then needs no snapshot for them.
+/// The number of entries that may wait in the leader's queue for a follower that is down, which then needs no snapshot for them.
 const QUEUED_ENTRIES_MAX: u64 = 32;
 
 /// What happens to a metadata log.

@@ -95,7 +95,7 @@ pub enum Fault {
         log: Option<String>,
         #[serde(default)]
         in_epoch: bool,
-        /// It waits so long for any broker to have a batch that the replicas do not hold alike, and prefers that.
+        /// How long the fault waits for any broker to have a batch that the replicas do not hold alike. It prefers such a batch.
         #[serde(default)]
         within_ms: u64,
     },
@@ -134,7 +134,7 @@ pub enum Fault {
     PeerLoss { broker: usize, other: usize, percent: u32, for_ms: u64 },
     /// No bytes arrive from one broker at another, in one direction or both.
     PeerCut { broker: usize, other: usize, cut: Direction, for_ms: u64 },
-    /// Each connection from the other broker to this one carries only so many bytes a second.
+    /// Each connection from the other broker to this one carries only `bytes_per_s` bytes a second.
     PeerThrottle { broker: usize, other: usize, bytes_per_s: u32, for_ms: u64 },
     /// The broker's lookups of names take this long.
     SlowResolver { broker: usize, delay_ms: u64, for_ms: u64 },
@@ -190,7 +190,7 @@ pub enum Fault {
     Remove { broker: usize, is_dead: bool, cancel_after_ms: u64 },
     /// The feature level is raised as far as the builds of all nodes permit.
     Upgrade,
-    /// Some partitions of the topic move to so many brokers. `choice` selects both.
+    /// Some partitions of the topic move to `replicas` brokers. `choice` selects both.
     Reassign { topic: String, replicas: usize, choice: u64, cancel_after_ms: u64 },
     /// The controller evens out the replicas.
     Balance { cancel_after_ms: u64 },
@@ -198,7 +198,7 @@ pub enum Fault {
     Throttle { is_kafkas: bool, bytes_per_s: u64, for_ms: u64 },
     /// A topic has another setting for some time.
     Configure { topic: String, name: String, value: String, for_ms: u64 },
-    /// All but so many records of the partition are deleted.
+    /// All but `kept` records of the partition are deleted.
     Trim { topic: String, partition: i32, kept: i64 },
     /// The topic is deleted, and created again.
     Recreate { topic: String },
@@ -208,7 +208,7 @@ pub enum Fault {
     UncleanElection { topic: String, partition: i32, lag_ms: u64, down_ms: u64 },
     /// All nodes are killed, and one is recovered as the only voter. The others return with their records or with empty disks.
     LostMajority { broker: usize, is_wiped: bool },
-    /// So many nodes from `broker` on are copied, while all run or are stopped. The copies run on other hosts, and get records.
+    /// `count` nodes from `broker` on are copied, while all run or are stopped. The copies run on other hosts, and get records.
     Copies { broker: usize, count: usize, is_stopped: bool, for_ms: u64 },
     /// All brokers and clients get new certificates, from the same authority or from its successor.
     TlsRotation { is_new_authority: bool },
@@ -216,7 +216,7 @@ pub enum Fault {
     TlsExpiry { broker: usize, for_ms: u64 },
     /// The broker's key files are half written. `choice` selects how far.
     TlsFileDamage { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
-    /// Another host begins so many handshakes, and continues none.
+    /// Another host begins `count` handshakes, and continues none.
     TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
     /// Another host tries a port with wrong credentials.
     TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
@@ -224,7 +224,7 @@ pub enum Fault {
     SecureCluster,
     /// Each request of the broker to the object store takes up to so much longer.
     StoreSlow { broker: usize, delay_ms: u64, for_ms: u64 },
-    /// Its requests hang.
+    /// The broker's requests to the store hang.
     StoreStall { broker: usize, for_ms: u64 },
     /// Some of its requests fail, before or after they take effect.
     StoreError { broker: usize, percent: u32, takes_effect: bool, for_ms: u64 },
@@ -242,7 +242,7 @@ pub enum Unclean {
     #[default]
     Never,
     OnRequest,
-    /// Also while the former leader runs.
+    /// A setting permits unclean elections, even while the former leader runs.
     BySetting,
 }
 

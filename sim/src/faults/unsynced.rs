@@ -10,7 +10,7 @@ use super::injector::FaultInjector;
 use super::Fault;
 use crate::tape::BrokerNode;
 
-/// A fault waits for one in so many kinds of changes. Otherwise the most frequent kind would always come first.
+/// A fault waits for each kind of change with odds of one in this number. Otherwise the most frequent kind would always come first.
 const KINDS_ONE_IN: u64 = 3;
 const WITHIN_MS: u64 = 8_000;
 const DOWN_MS_MAX: u64 = 2_000;

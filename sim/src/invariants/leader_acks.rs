@@ -37,7 +37,7 @@ pub(super) struct Moment<'a> {
 /// The acknowledgements and leaders of one partition.
 #[derive(Default)]
 pub(super) struct LeaderAckCheck {
-    /// In the newest image.
+    /// The partition's state in the newest image.
     assignment: Option<Arc<Partition>>,
     /// The epochs that began with a handover.
     planned: BTreeSet<LeaderEpoch>,

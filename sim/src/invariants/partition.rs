@@ -23,7 +23,7 @@ use super::{ensure, Checked, Process};
 /// What has happened to one partition.
 #[derive(Default)]
 pub(super) struct PartitionCheck {
-    /// In the newest image.
+    /// The partition's state in the newest image.
     pub(super) assignment: Option<Arc<Partition>>,
     epochs: BTreeMap<LeaderEpoch, Epoch>,
     replicas: BTreeMap<NodeId, Replica>,

@@ -15,7 +15,7 @@ use norn_protocol::types::TopicId;
 use super::{of, Checked};
 use crate::report::Finding;
 
-/// All but so many records are compacted for good, which bounds the cost of a load.
+/// The number of newest records that stay as they are. Older ones are compacted for good, which bounds the cost of a load.
 const RECENT_RECORDS: usize = 60;
 /// The records that may be loaded for each appended one.
 const LOADS_PER_RECORD: usize = 8;

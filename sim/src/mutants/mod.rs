@@ -33,7 +33,7 @@ use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
 use crate::sweep::{self, jobs, pool};
 
-/// `--quick` tests one in so many mutants.
+/// The number of shares into which `--quick` divides the mutants. It tests one share.
 const ROTATION: usize = 10;
 /// The largest budget that `--quick` spends. Of a rarer mutant it runs only the stored seed.
 const QUICK_BUDGET_MAX: u64 = 40;
@@ -50,7 +50,7 @@ pub struct MutantsArgs {
     /// Search from this seed on, and ignore a mutant's stored seed. Several, with commas, make as many searches.
     #[arg(long, value_name = "SEED", value_delimiter = ',')]
     first_seed: Vec<u64>,
-    /// Go on until so many seeds have detected each mutant. Its stored seed does not count.
+    /// Go on until K seeds have detected each mutant. Its stored seed does not count.
     #[arg(long, value_name = "K", default_value_t = 0)]
     detections: usize,
     /// Start no more seeds after this many minutes. The mutants share the time evenly.

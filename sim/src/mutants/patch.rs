@@ -39,7 +39,7 @@ pub struct Mutant {
     pub symptom: String,
     /// The checkers and verdicts that detect the bug.
     pub fires: Vec<String>,
-    /// Those that may fail too, but do not suffice.
+    /// The checkers and verdicts that may fail too, but do not suffice.
     pub also: Vec<String>,
     /// Whether the bug may appear in every world, also without faults.
     pub at_boot: bool,

@@ -10,9 +10,9 @@ use super::ledger::{Outcome, Trial};
 use super::patch::Mutant;
 use crate::report::RunId;
 
-/// A mutant that is not found yet gets so many times the time of the others.
+/// The time that a mutant gets until it is found, as a multiple of the time of the others.
 const UNFOUND_WEIGHT: f64 = 12.0;
-/// The same for one that only its stored seed has detected.
+/// The weight of a mutant that only its stored seed has detected.
 const UNCOUNTED_WEIGHT: f64 = 3.0;
 
 /// The state of a search.

@@ -184,7 +184,7 @@ impl Narrator<'_> {
         }
     }
 
-    /// The same about its absence.
+    /// What the event says about the record's absence.
     fn gone(&self, event: &Event) -> Option<(Duration, String)> {
         let is_here =
             |tp: &TopicPartition, offset: &i64| self.target.is_of(tp) && *offset == self.target.offset;

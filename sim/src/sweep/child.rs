@@ -66,7 +66,7 @@ impl Job {
         Ok(Self::new(std::env::current_exe().map_err(unknown)?, seed, wall_s, stall_s))
     }
 
-    /// The same by another binary.
+    /// A job that runs the seed with the binary `exe`.
     pub fn new(exe: PathBuf, seed: u64, wall_s: u64, stall_s: u64) -> Self {
         let wall_limit = Duration::from_secs(wall_s);
         let stall_limit = Duration::from_secs(stall_s);

@@ -32,7 +32,7 @@ pub fn run(job: &Job) -> Report {
 /// The result of comparing two runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Compared {
-    /// Also if the first run failed and the other one hung: real time ends a hang, so its trace has no definite
+    /// The traces agree, or the first run failed and the other one hung: real time ends a hang, so its trace has no definite
     /// length.
     Same,
     Different,

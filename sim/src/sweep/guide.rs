@@ -23,7 +23,7 @@ enum Way {
     Dense,
     /// A passed seed with other random choices from just before a rare probe.
     Reseeded,
-    /// The same, with faults aimed at that probe.
+    /// A fork at a probe, with faults aimed at that probe.
     Aimed,
 }
 

@@ -36,7 +36,7 @@ pub fn each<T: Send>(jobs: usize, count: usize, work: impl Fn(usize) -> T + Sync
     done.into_inner().into_values().collect()
 }
 
-/// Runs `work` on so many threads, and returns one of their errors.
+/// Runs `work` on `jobs` threads, and returns one of their errors.
 pub fn workers(jobs: usize, work: impl Fn() -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
     each(jobs, jobs, |_| work()).into_iter().collect()
 }

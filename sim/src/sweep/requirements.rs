@@ -10,15 +10,15 @@ use super::summary::FaultCount;
 
 /// The probability at most that chance alone fails one requirement, if its share is only just met. Most are met by far.
 const SIGNIFICANCE: f64 = 1e-4;
-/// Half of all seeds must acknowledge so many records.
+/// The number of records that half of all seeds must acknowledge.
 pub(super) const ACKED_MEDIAN_MIN: u64 = 250;
-/// Half of all seeds must be judged for so many percent of their faults' time.
+/// The percentage of their faults' time for which half of all seeds must be judged.
 pub(super) const JUDGED_MEDIAN_MIN: u64 = 50;
-/// Half of all seeds must apply so many faults.
+/// The number of faults that half of all seeds must apply.
 pub(super) const FAULTS_MEDIAN_MIN: u64 = 5;
 /// The least share of seeds that apply a kind of fault, or meet a probe.
 const RARE_SHARE: f64 = 0.005;
-/// The same for what is common.
+/// The least share of seeds for a fault or probe that is common.
 const COMMON_SHARE: f64 = 0.05;
 /// The kinds that a tenth of the tapes have, and that need no special state of the world. Any other kind, also a new one, counts as rare.
 const COMMON_KINDS: [&str; 12] = [
@@ -35,7 +35,7 @@ const COMMON_KINDS: [&str; 12] = [
     "fail-point",
     "at-probe",
 ];
-/// One probe in so many may be rare. Probes on one path are missed together, so their misses are not independent.
+/// One probe in this number may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;
 
 /// Whether so few `hits` in `seeds` are no longer chance, if each seed hits with the probability `share`.

@@ -102,9 +102,9 @@ pub struct Summary {
     pub terms: TermsSpent,
     pub virtual_s: f64,
     pub cpu_s: f64,
-    /// Of all seeds.
+    /// Virtual time per CPU time, over all seeds.
     pub virtual_per_cpu: f64,
-    /// Of the median seed.
+    /// Virtual time per CPU time of the median seed.
     pub virtual_per_cpu_median: f64,
     pub worlds: BTreeMap<&'static str, Cost>,
     pub idle: Idle,

@@ -39,7 +39,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The shape of a world that begins with so many brokers.
+    /// The shape of a world that begins with this number of `brokers`.
     pub fn draw(rng: &Stream, brokers: usize, features: &[Feature]) -> Self {
         if !features.contains(&Feature::Changes) {
             return Self::default();
@@ -67,7 +67,7 @@ impl Shape {
         let founders = hosts.len();
         let all = hosts.len() + self.spares;
         for index in founders..all {
-            // Its rack is that of a founder.
+            // A spare shares the rack of a founder.
             let like = self.controllers + (index - founders) % (founders - self.controllers);
             let mut config = of_newcomer(hosts[like].config.clone(), index, all);
             if self.controllers > 0 && index > founders && rng.chance(0.7) {

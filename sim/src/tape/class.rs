@@ -13,7 +13,7 @@ use super::Tape;
 pub struct Class {
     pub name: &'static str,
     percent: u64,
-    /// One of these is the number of brokers with which a world begins.
+    /// The numbers of brokers with which a world may begin.
     brokers: &'static [usize],
     pub(super) steady_ms: Range<u64>,
     pub(super) chaos_ms: Range<u64>,

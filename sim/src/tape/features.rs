@@ -54,7 +54,7 @@ pub fn is_tiered(seed: u64) -> bool {
     Stream::detached(seed, "tape/tier").chance(TIERED)
 }
 
-/// At least two features for a world that begins with so many brokers.
+/// At least two features for a world that begins with this number of `brokers`.
 pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> {
     let is_permitted = |feature: &Feature| match feature {
         Changes => (2..=FOUNDERS_MAX).contains(&brokers),

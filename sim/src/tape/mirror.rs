@@ -59,7 +59,7 @@ pub struct MirroredTopic {
     pub think_ms: u64,
     /// The settings that the operator gives the copy.
     pub local_configs: BTreeMap<String, String>,
-    /// Without a time, it is promoted after the faults.
+    /// When the topic is promoted. `None` means after the faults.
     pub promote_ms: Option<u64>,
     pub is_forced: bool,
     /// Whether the operator deletes the copy after its first halt, instead of promoting it by force.

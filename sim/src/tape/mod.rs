@@ -137,7 +137,7 @@ pub struct BrokerNode {
     pub disk: DiskSpeed,
 }
 
-/// The number of replicas of each partition in a world with so many brokers.
+/// The number of replicas of each partition in a world with this number of `brokers`.
 fn replication_factor(brokers: usize) -> usize {
     brokers.min(3)
 }

@@ -56,7 +56,7 @@ const STORM_EVERY_MS: u64 = 2_000;
 /// How hard the faults of a seed are.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Weather {
-    /// They only delay.
+    /// The faults only delay.
     Delays,
     /// The cluster is calm for most of the time, so that a slow recovery shows.
     Showers,
@@ -67,7 +67,7 @@ pub(super) enum Weather {
 /// The nodes that a step strikes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Target {
-    /// That of the subject, in each step and repetition.
+    /// The subject's node, in each step and repetition.
     Node,
     Leader,
     Follower,
@@ -190,10 +190,10 @@ impl Step {
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
             "fail-point" => rng.range(1_000..5_000),
-            // These excuse so little that they need not be brief.
+            // These faults excuse so little that they need not be brief.
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => rng.range(200..4_000),
             _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
-            // That of a session in a group, a transaction or a lock.
+            // The timeout of a session in a group, a transaction or a lock.
             kind if kind.starts_with("client-") || kind.starts_with("link-") => rng.range(2_000..8_000),
             kind if kind.ends_with("-stall") => *rng.pick(&[setting("log.dir.stall.timeout.ms", 0), lag_ms]),
             _ => *rng.pick(&[session_ms, session_ms, lag_ms, rng.range(3_000..8_000)]),

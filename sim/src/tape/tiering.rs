@@ -176,7 +176,7 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
         ("internal.remote.log.object.bytes", 1 << rng.range(11..16)),
         ("internal.remote.log.chunk.bytes", 1 << rng.range(8..13)),
         ("internal.remote.log.sweep.interval.ms", rng.range(4_000..10_000)),
-        // As the default does, it outlasts each fault after which a former leader may still put an object.
+        // Like the default, this grace outlasts each fault after which a former leader may still put an object.
         ("internal.remote.log.deletion.grace.ms", chaos_ms / 2 + LATE_PUTS_MS),
     ];
     let rates =

@@ -9,7 +9,7 @@ use super::{Tape, Timed, World};
 use crate::faults::tls::{self, KeyHarm, Stranger};
 use crate::faults::Fault;
 
-/// The share of these worlds that begin without it, if they have so many founders at most. More are not restarted twice in time.
+/// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.35;
 const FOUNDERS_MAX: usize = 5;
 /// How long a broker may need to read and decode its files.

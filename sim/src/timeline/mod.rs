@@ -248,7 +248,7 @@ fn us(time: Duration) -> u64 {
 /// The order of the nodes on the page.
 struct Lanes {
     names: Vec<String>,
-    /// By the number of the node in `norn_env::sim`.
+    /// The lane of each node, by its number in `norn_env::sim`.
     of: BTreeMap<u64, usize>,
 }
 
@@ -304,7 +304,7 @@ mod tests {
         let options = RunOptions { records: true, ..RunOptions::default() };
         let timeline = run(crate::tape::Tape::idle(5), options).timeline.unwrap();
         assert_eq!(timeline.lanes[0], "broker-1");
-        // Its log lines are missing if another test of this process has installed the subscriber before.
+        // The run's log lines are missing if another test of this process has installed the subscriber before.
         assert!(!timeline.disks.is_empty());
     }
 }

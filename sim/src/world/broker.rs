@@ -91,7 +91,7 @@ struct State {
 /// A host with its broker. Clones refer to the same host.
 #[derive(Clone)]
 pub struct BrokerHost {
-    /// Its position among the hosts of the world.
+    /// This host's position among the hosts of the world.
     pub index: usize,
     pub id: NodeId,
     /// The node's number in `norn_env::sim`.
@@ -375,7 +375,7 @@ impl BrokerHost {
         self.duration("broker.session.timeout.ms", Self::SILENCE_MS)
     }
 
-    /// That time unless a session timeout is set.
+    /// The silence timeout of a broker whose session timeout is not set.
     pub const SILENCE_MS: u64 = 2_000;
 
     /// The data directories, in configured order.

@@ -37,7 +37,7 @@ const RESPONSES: u32 = 2;
 /// How long a partition may be without an acknowledgement when a process ends. A client that is sent to the former
 /// leader waits for a second, and must exceed this.
 const GAP_MAX: Duration = Duration::from_millis(1_000);
-/// The same when a process loses power and its successor starts at once. That ends the session before its timeout.
+/// The longest gap when a process loses power and its successor starts at once. That ends the session before its timeout.
 const SUCCEEDED_GAP_MAX: Duration = Duration::from_secs(7);
 const SUCCEEDED_GAP_WITH_HARD_DISKS_MAX: Duration = Duration::from_secs(14);
 /// How much later than a suspended process counts as silent clients may have its successors: after two requests that it does not answer.

@@ -27,7 +27,7 @@ struct StoredLog {
     /// Index of the last entry that the broker knew to be committed.
     committed: u64,
     last: u64,
-    /// Those that are left, by index.
+    /// The entries that are left, by index.
     entries: BTreeMap<u64, StoredBatch>,
     /// The checksum of the metadata after the last entry.
     digest: u32,

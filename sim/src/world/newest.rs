@@ -28,7 +28,7 @@ impl Newest {
         }
     }
 
-    /// The quorum begins anew.
+    /// Forgets the members, because the quorum is bootstrapped again.
     pub fn forget_members(&self) {
         self.0.lock().1 = Arc::default();
     }

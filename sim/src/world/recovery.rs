@@ -36,7 +36,7 @@ pub(super) const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an appe
 /// What was observed beside the faults of the tape.
 #[derive(Clone, Debug, Default)]
 pub struct Aftermath {
-    /// In order. The cluster has recovered at the end of each from all that had ended at its start.
+    /// The recoveries, in order. The cluster has recovered at the end of each from all that had ended at its start.
     recoveries: Vec<RangeInclusive<Duration>>,
     /// Whether it has yet to recover from anything.
     pub is_recovering: bool,

@@ -1,4 +1,4 @@
-//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has so many bytes, and segments beyond
+//! `retention`, on the disks: a log from which `retention.bytes` has removed segments still has that size, and segments beyond
 //! `retention.bytes` or `retention.ms` go. What clients see does not tell it: they take whatever is gone for expired.
 //!
 //! The leader of a tiered partition applies the local limits in the same way. `tier-tidy` judges its followers and its store.

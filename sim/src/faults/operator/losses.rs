@@ -16,7 +16,7 @@ use super::{pause, Operator};
 use crate::faults::{Fault, Unclean};
 use crate::world::{members, BrokerHost, Presence};
 
-/// Shown to the invariants: the quorum begins anew, with this node as its only voter.
+/// Shown to the invariants: the quorum is bootstrapped again, with this node as its only voter.
 pub struct Refounded(pub u64);
 
 impl Operator {

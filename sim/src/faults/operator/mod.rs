@@ -64,7 +64,7 @@ struct Operator {
     tools: Tools,
     newest: Newest,
     plan: Plan,
-    /// That of the clients, whose checkers must know of changes to their topics.
+    /// The history of the clients, whose checkers must know of changes to their topics.
     history: History,
     /// The number of brokers that the clients' topics need.
     brokers_min: usize,
@@ -87,7 +87,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
         );
     }
 
-    // These would start work that the final checks do not expect.
+    // These faults would start work that the final checks do not expect.
     let may_be_late = tape.faults.iter().any(|fault| {
         ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"]
             .contains(&fault.fault.kind())
@@ -143,7 +143,7 @@ impl Operator {
                 self.remove(&hosts[broker], is_dead, cancel_after_ms).await;
             }
             Fault::Upgrade => self.upgrade(change).await,
-            // These are about the load, and end with it.
+            // The remaining changes concern the load, and end with it.
             _ if !self.has_faults() => {}
             Fault::Reassign { .. } => self.reassign(change).await,
             Fault::Configure { .. } => self.configure(change).await,

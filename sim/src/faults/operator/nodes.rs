@@ -59,7 +59,7 @@ impl Operator {
         }
     }
 
-    /// Before a change from or to so many voters: if they need each other, ends the faults that take a metadata log.
+    /// Before a change from or to this number of `voters`: if they need each other, ends the faults that take a metadata log.
     async fn prepare_quorum_of(&self, voters: usize) {
         if voters >= TOLERANT_QUORUM {
             return;
@@ -85,7 +85,7 @@ impl Operator {
             self.prepare_quorum_of(others).await;
         }
 
-        // A node that has lost its metadata log would join anew after its removal.
+        // A node that has lost its metadata log would rejoin after its removal.
         while host.monitor().is_none() {
             pause().await;
         }
@@ -175,7 +175,7 @@ impl Operator {
         let image = self.newest.image();
         let level = image.feature_level().0;
         let highest = FeatureLevel::HIGHEST.0;
-        // Only a registered node that has never run the new build is certain to prevent it.
+        // Only a registered node that has never run the new build is certain to prevent a higher level.
         let objects = |host: &&BrokerHost| {
             host.largest_setting(LEVEL_MAX, highest.into()) == u64::from(level)
                 && image.broker(host.node()).is_some()

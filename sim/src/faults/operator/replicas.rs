@@ -46,7 +46,7 @@ impl Operator {
         }
     }
 
-    /// Targets with about so many replicas for some partitions of the topic. Their brokers may be down.
+    /// Targets with about this number of `replicas` for some partitions of the topic. Their brokers may be down.
     fn plan(&self, name: &str, replicas: usize, rng: &Stream) -> Vec<Move> {
         let image = self.newest.image();
         let Some(topic) = image.topic_by_name(name) else { return vec![] };

@@ -37,7 +37,7 @@ impl Operator {
         }
     }
 
-    /// For the checkers, the change may take effect at any time.
+    /// Changes a setting of the topic. For the checkers, the change may take effect at any time.
     async fn set(&mut self, topic: &str, name: &str, value: Option<&str>) {
         if !name.starts_with("internal.") {
             self.history.set_setting(topic, name, value.map(str::to_owned));

@@ -3,7 +3,7 @@
 //! - `tier-complete`: the objects of each committed manifest exist, and have what the leaders wrote. No replica deletes records that
 //!   they lack, or forgets their producers, and each later leader continues them. No name gets other bytes.
 //! - `tier-restore`: the newest manifest in the store, committed or not, yields all these records without the metadata.
-//! - `retention`: `retention.bytes` leaves so many bytes, with each offset counted once.
+//! - `retention`: retention leaves at least `retention.bytes`, with each offset counted once.
 //! - `feature-level`: the metadata has no store below the level of tiered storage.
 
 mod objects;
@@ -177,7 +177,7 @@ impl PartitionTier {
         let name = prefix.manifest(tier.manifest.unwrap_or_default());
         self.committed = Some(covering(COMPLETE, &name, tier.start)?);
         if let Some(newest) = newest_manifest(prefix).filter(|newest| *newest != name) {
-            // Its writer may have applied retention.
+            // The manifest's writer may have applied retention.
             let expires = topic.configs.keys().any(|name| name.starts_with("retention."));
             covering(RESTORE, &newest, if expires { Offset(i64::MAX) } else { tier.start })?;
         }
@@ -212,7 +212,7 @@ impl PartitionTier {
             DerivedObservation::Expired(end) | DerivedObservation::Incomplete(end) => {
                 self.forgotten_below = self.forgotten_below.max(*end)
             }
-            // A log that has just begun anew has yet to ask its leader.
+            // A log that has just been reset has yet to ask its leader.
             DerivedObservation::State { start, producers, .. } if producers.end() >= *start => {
                 return self.check_producers(*start, producers).or_else(|it| {
                     if may_forget() {

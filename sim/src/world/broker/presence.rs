@@ -14,16 +14,16 @@ use crate::tape::{broker_ip, BrokerNode};
 /// A host's part in the cluster, as the operator sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
-    /// It has never run.
+    /// The node has never run.
     #[default]
     Spare,
     Member,
-    /// Its removal has begun.
+    /// The node's removal has begun.
     Leaving,
-    /// It is dead, and its removal has begun.
+    /// The node is dead, and its removal has begun.
     Lost,
     Removed,
-    /// It was removed, and is started with its data all the same.
+    /// The node was removed, and is started with its data all the same.
     Returning,
 }
 
@@ -103,7 +103,7 @@ pub fn members(hosts: &[BrokerHost]) -> Vec<BrokerHost> {
     hosts.iter().filter(|host| host.is_member()).cloned().collect()
 }
 
-/// Those of them that serve clients.
+/// The members that serve clients.
 pub fn brokers(hosts: &[BrokerHost]) -> Vec<BrokerHost> {
     hosts.iter().filter(|host| host.is_broker()).cloned().collect()
 }

@@ -40,7 +40,7 @@ pub(super) struct Ledger {
 /// A partition of the mirror.
 #[derive(Default)]
 pub(super) struct Copied {
-    /// Its last leader epoch before the promotion, and its first one after it.
+    /// The copy's last leader epoch before the promotion, and its first one after it.
     mirrored_in: Option<LeaderEpoch>,
     promoted_in: Option<LeaderEpoch>,
     /// The lowest offset at which a client has written.

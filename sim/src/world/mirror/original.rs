@@ -23,7 +23,7 @@ struct Branch {
 
 #[derive(Default)]
 pub(super) struct Original {
-    /// By the epoch of their last entries. After an unclean election, two may have committed different records.
+    /// The branches of the log, by the epoch of their last entries. After an unclean election, two may have committed different records.
     branches: BTreeMap<LeaderEpoch, Branch>,
     /// The newest leader's epoch, its host, and its branch.
     leader: Option<(LeaderEpoch, u64, Option<LeaderEpoch>)>,

@@ -26,7 +26,7 @@ pub(super) const CHANGING: [(&str, [&str; 2]); 3] = [
 pub(super) struct Written {
     /// The last acknowledged offset of the staying group in each partition.
     pub acked: BTreeMap<i32, i64>,
-    /// Its other commits, which may take effect at any time.
+    /// The commits that were not acknowledged, which may take effect at any time.
     pub uncertain: BTreeSet<(i32, i64)>,
     pub has_ended: bool,
 }

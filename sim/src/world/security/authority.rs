@@ -36,7 +36,7 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(params, new_key()).expect("the parameters are valid"))
     }
 
-    /// Its own certificate, in PEM.
+    /// The CA's own certificate, in PEM.
     pub fn certificate(&self) -> String {
         self.0.pem()
     }

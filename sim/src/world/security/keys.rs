@@ -85,7 +85,7 @@ impl Drop for Claim {
 }
 
 impl Keys {
-    /// Writes the files of so many hosts.
+    /// Writes the files of this number of `hosts`.
     pub(super) fn new(tls: Tls, hosts: usize) -> Self {
         let authority = Authority::new("authority-1");
         let trusted = authority.certificate();

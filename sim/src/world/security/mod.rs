@@ -36,7 +36,7 @@ pub struct Secured {
 /// How far the world has come. Most have all their security from the start.
 #[derive(Clone, Copy, Default)]
 struct Progress {
-    /// That of each process that starts now.
+    /// The stage of each process that starts now.
     stage: Stage,
     uses_old_listener: bool,
     /// Whether processes of an earlier stage may run.
@@ -68,7 +68,7 @@ impl Secured {
         provide(secured);
     }
 
-    /// That of the current world.
+    /// The security state of the current world.
     pub fn current() -> Self {
         norn_env::testing::provided::<Self>().as_deref().cloned().unwrap_or_default()
     }

@@ -29,7 +29,7 @@ pub(super) fn of_old_listener(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip(), old.map_or(addr.port(), |(_, old)| *old))
 }
 
-/// The same for its secured listener.
+/// The address of the same broker's secured listener.
 pub(super) fn of_secured_listener(addr: SocketAddr) -> SocketAddr {
     let secured = PORTS.iter().find(|(_, old)| *old == addr.port());
     SocketAddr::new(addr.ip(), secured.map_or(addr.port(), |(secured, _)| *secured))
@@ -40,7 +40,7 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: impl Into<String>)
     settings.entry(name.to_owned()).or_insert_with(|| value.into());
 }
 
-/// Completes the settings of the host with this `index`, in a world of so many `hosts`.
+/// Completes the settings of the host with this `index`, in a world with this number of `hosts`.
 pub(super) fn add(
     security: &Security,
     stage: Stage,

@@ -39,7 +39,7 @@ struct Observed {
     image: Arc<Image>,
     /// The local start of each replica, by the index of its broker.
     starts: BTreeMap<(usize, TopicId, i32), i64>,
-    /// Those of tiered partitions over time.
+    /// The local starts of tiered partitions over time.
     history: Vec<LocalStart>,
     /// Objects of others among those of the cluster, which it must leave alone.
     foreign: Vec<String>,

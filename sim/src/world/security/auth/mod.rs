@@ -66,7 +66,7 @@ pub(super) fn login() -> Option<Login> {
             let (mechanism, framing) = logins[number % logins.len()];
             realm.login(WORKLOAD_USER, mechanism, framing)
         }
-        // These connect as soon as any node listens.
+        // These hosts connect as soon as any node listens.
         _ if (host == "setup" || is_administrator()) && !realm.plan.may_lack_level => {
             realm.login(FIRST_USER, Mechanism::ScramSha256, newest)
         }

@@ -37,7 +37,7 @@ const CONNECTION_LASTS_MAX: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub(super) struct Provider {
     plan: ProviderPlan,
-    /// By their numbers. The last is never published.
+    /// The signing keys, by their numbers. The last is never published.
     keys: Arc<Vec<KeyPair>>,
     hosts: Arc<Vec<BrokerHost>>,
     history: History,
