@@ -68,7 +68,11 @@ pub(super) async fn handle(
 
 fn parse(entry: &EntryData) -> Result<QuotaChange, QuotaError> {
     let entity = entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref()));
-    QuotaChange::parse(entity, entry.ops.iter().map(|op| (op.key.as_str(), (!op.remove).then_some(op.value))))
+    let edits = entry.ops.iter().map(|op| {
+        let rate = if op.remove { None } else { Some(op.value) };
+        (op.key.as_str(), rate)
+    });
+    QuotaChange::parse(entity, edits)
 }
 
 async fn alter(

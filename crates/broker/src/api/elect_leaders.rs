@@ -64,7 +64,9 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
             let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
             ItemResults::from(controller.request(request, deadline).await)
         };
-        elected.extend(partitions.iter().map(|_| end_next(&mut changes, results.next())));
+        for _ in partitions {
+            elected.push(end_next(&mut changes, results.next()));
+        }
     }
 
     let mut elected = elected.into_iter();
@@ -86,7 +88,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
     call.ready(&ElectLeadersResponse::default().with_replica_election_results(results.collect()))
 }
 
-/// As in Kafka, each requested partition has the error, and from version 1 on the response has it too.
+/// The response to a failed request. As in Kafka, each partition has the error, and from version 1 on the response too.
 fn all_failed(request: ElectLeadersRequest, version: i16, failure: Failure) -> ElectLeadersResponse {
     let mut messages = Messages::default();
     let results = request.topic_partitions.into_iter().flatten().map(|topic| {

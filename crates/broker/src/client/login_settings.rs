@@ -40,8 +40,12 @@ pub(super) fn login(properties: &Properties, platform: Platform) -> Result<Login
         }
     }
 
-    let modules = properties.get("sasl.jaas.config").map(|text| jaas::parse_modules(&text)).transpose()?;
-    let options = modules.into_iter().flatten().next().map(|module| module.options).unwrap_or_default();
+    let modules = match properties.get("sasl.jaas.config") {
+        Some(text) => jaas::parse_modules(&text)?,
+        None => vec![],
+    };
+    let options = modules.into_iter().next().map(|module| module.options).unwrap_or_default();
+
     let name = properties.get("sasl.mechanism").unwrap_or_default().to_ascii_uppercase();
     let scram = ScramMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name);
     if name == "OAUTHBEARER" {
@@ -100,9 +104,12 @@ fn oauth(
 
     // As in Java, the provider's authority is among the module's options, and the client's trust store is for the brokers.
     let trust_store = TrustStore::from_settings(|name| {
-        let of_librdkafka =
-            || if name == "ssl.truststore.location" { properties.get("https.ca.location") } else { None };
-        options.get(name).map(|value| value.expose().to_owned()).or_else(of_librdkafka)
+        match options.get(name) {
+            Some(value) => Some(value.expose().to_owned()),
+            // librdkafka has another name for this setting.
+            None if name == "ssl.truststore.location" => properties.get("https.ca.location"),
+            None => None,
+        }
     })?;
     let own_lists = options.get("ssl.crl.location").map(|path| path.expose().to_owned());
     let lists = own_lists.or_else(|| properties.get("ssl.crl.location")).map(Into::into);

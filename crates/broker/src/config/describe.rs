@@ -99,7 +99,9 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
     let mut places = Vec::new();
     for name in synonyms(setting).map(|synonym| synonym.name) {
         let mut push = |value: Option<&str>, source| {
-            places.extend(value.map(|value| SetAt { name, value: value.to_owned(), source }));
+            if let Some(value) = value {
+                places.push(SetAt { name, value: value.to_owned(), source });
+            }
         };
         push(overrides.broker.get(name).map(String::as_str), ConfigSource::DynamicBroker);
         push(overrides.cluster.get(name).map(String::as_str), ConfigSource::DynamicDefaultBroker);

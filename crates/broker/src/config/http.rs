@@ -52,8 +52,11 @@ impl HttpTls {
 
 pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
     // An invalid shared setting has been reported for the listeners.
-    let error = HttpTls::of(values).err().map(|error| *error).filter(|error| !errors.contains(error));
-    errors.extend(error);
+    if let Err(error) = HttpTls::of(values) {
+        if !errors.contains(&*error) {
+            errors.push(*error);
+        }
+    }
 }
 
 #[cfg(test)]

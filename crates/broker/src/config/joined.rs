@@ -56,7 +56,7 @@ pub(super) fn is_for_security(name: &str) -> bool {
     SECURITY.iter().any(|start| name.starts_with(start))
 }
 
-/// If the value of a node's or a client's setting contains another setting: the end of a sentence that starts with "must be".
+/// Rejects a value that contains another setting. The error is the end of a sentence that starts with "must be".
 pub fn check_not_joined(name: &str, value: &str) -> Result<(), String> {
     // The options of a login module have the names of settings.
     let is_jaas = name.ends_with("jaas.config");
@@ -81,7 +81,9 @@ fn after_first_module(value: &str) -> &str {
     let mut is_quoted = false;
     let mut is_escaped = false;
     let ends_module = |c: char| {
-        is_quoted ^= c == '"' && !is_escaped;
+        if c == '"' && !is_escaped {
+            is_quoted = !is_quoted;
+        }
         is_escaped = c == '\\' && !is_escaped;
         c == ';' && !is_quoted
     };

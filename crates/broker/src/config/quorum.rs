@@ -101,7 +101,10 @@ pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>
     quorum.found_if_only_server(node);
     // A single node can do without the port, rather than open it with less protection than the settings ask for.
     let is_single = is_combined && !has_voters && quorum.bootstrap_servers.is_empty();
-    Ok(Some(quorum).filter(|quorum| !is_single || quorum.unsupported_protocol.is_none()))
+    if is_single && quorum.unsupported_protocol.is_some() {
+        return Ok(None);
+    }
+    Ok(Some(quorum))
 }
 
 fn bootstrap_servers(values: &Values) -> Result<Vec<Endpoint>, Box<ConfigError>> {
@@ -138,10 +141,8 @@ pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
     for topic in ["transaction.state.log", "share.coordinator.state.topic"] {
         let factor = format!("{topic}.replication.factor");
         values.set_default(&factor, &of_offsets.to_string());
-        values.set_default(
-            &format!("{topic}.min.isr"),
-            if values.number(&factor) >= Some(3) { "2" } else { "1" },
-        );
+        let min_isr = if values.number(&factor) >= Some(3) { "2" } else { "1" };
+        values.set_default(&format!("{topic}.min.isr"), min_isr);
     }
 }
 
@@ -237,7 +238,11 @@ fn unsupported_protocol(values: &Values, name: &str) -> Option<String> {
 
 fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {
     let (id, address) = voter.split_once('@')?;
-    Some((id.trim().parse().ok().filter(|id| *id >= 0)?, parse_address(address)?))
+    let id: i32 = id.trim().parse().ok()?;
+    if id < 0 {
+        return None;
+    }
+    Some((id, parse_address(address)?))
 }
 
 fn parse_address(address: &str) -> Option<Endpoint> {

@@ -70,7 +70,8 @@ pub fn shown_name(name: &str) -> String {
     let store_secrets: &[&str] = if is_secret(name) { &STORE_SECRETS } else { &[] };
     let secrets = secrets.chain(store_secrets.iter().copied());
     let ends = secrets.filter_map(|secret| Some(name.find(secret)? + secret.len()));
-    let end = ends.max().into_iter().chain(name.find([':', ' ', '"'])).min();
+    let separator = name.find([':', ' ', '"']);
+    let end = [ends.max(), separator].into_iter().flatten().min();
     match end.filter(|end| *end < name.len()) {
         Some(end) => format!("{}…", &name[..end]),
         None => name.to_owned(),

@@ -169,10 +169,8 @@ pub(super) fn check(
             Err(error) => found.push(error),
         }
     }
-    if let Some(key) = [KEY_STORE, "ssl.keystore.key"]
-        .into_iter()
-        .find(|name| values.value(name).is_some_and(|value| !value.is_empty()))
-    {
+    let is_set = |name: &&str| values.value(name).is_some_and(|value| !value.is_empty());
+    if let Some(key) = [KEY_STORE, "ssl.keystore.key"].into_iter().find(is_set) {
         let protocols = protocols_in_use(values, of_peers);
         let unused = "no listener has the protocol SSL or SASL_SSL, so nothing is encrypted";
         if protocols.iter().all(|protocol| *protocol == SecurityProtocol::Plaintext) {
@@ -207,8 +205,10 @@ fn unused_lists(values: &Values, of_peers: Option<&Listener>) -> Option<Warning>
     let is_used = of_peers.is_some_and(SecurityProtocol::has_tls)
         || values.changes_any(&[CLIENT_AUTH, "http.ssl.client.auth", "sasl.oauthbearer.jwks.endpoint.url"]);
     let is_set = values.value(LISTS).is_some_and(|path| !path.is_empty());
-    (is_set && !is_used)
-        .then(|| note(values, LISTS, format!("it refuses no client, since {CLIENT_AUTH} is none")))
+    if !is_set || is_used {
+        return None;
+    }
+    Some(note(values, LISTS, format!("it refuses no client, since {CLIENT_AUTH} is none")))
 }
 
 /// The errors for settings that demand certificates or encryption where there is no TLS.

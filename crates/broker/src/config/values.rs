@@ -240,7 +240,8 @@ impl Values {
 
     /// The effective value as a number in the unit of `name`: a synonym in hours is converted to milliseconds, -1 is not.
     pub(super) fn number(&self, name: &str) -> Option<i64> {
-        let (synonym, value) = self.effective_value(setting(name)?)?;
+        let setting = setting(name)?;
+        let (synonym, value) = self.effective_value(setting)?;
         let number: i64 = value.parse().ok()?;
         Some(if number < 0 { number } else { number.saturating_mul(synonym.factor) })
     }

@@ -67,7 +67,8 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
         .keys()
         .map(|&var| var.strip_suffix("_FILE").filter(|stem| name_of(stem).is_some()).unwrap_or(var));
     // Bitnami's spelling comes last, and so takes precedence.
-    for (_, var) in stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).collect::<BTreeSet<_>>() {
+    let ordered: BTreeSet<_> = stems.map(|var| (var.starts_with(bitnami::PREFIX), var)).collect();
+    for (_, var) in ordered {
         // In Bitnami's image this is the directory of the server's own log.
         if is_bitnami && var == "KAFKA_LOG_DIR" {
             continue;
@@ -116,13 +117,10 @@ fn add_stores(translation: &mut Translation<'_>) -> Result<(), String> {
     for (var, name) in CREDENTIALS {
         let Some(file) = translation.get(var)? else { continue };
         if !translation.is_set(name) {
-            let password = translation.content(&file.with(path(&file.value)));
-            translation.fill(
-                name,
-                password.map_err(|error| {
-                    format!("{error}; it must name a file in {SECRETS} with the password")
-                })?,
-            );
+            let password = translation
+                .content(&file.with(path(&file.value)))
+                .map_err(|error| format!("{error}; it must name a file in {SECRETS} with the password"))?;
+            translation.fill(name, password);
         }
     }
     Ok(())
@@ -135,14 +133,13 @@ fn add_listeners(translation: &mut Translation<'_>) {
     }
 
     let is_advertised = |layer: &&Layer| layer.key == "advertised.listeners" && layer.source.is_of_image();
-    let advertised = translation.layers.iter().rfind(is_advertised);
-    let listeners = advertised.and_then(|Layer { source, value, .. }| {
-        let open = parse_list(value)?
-            .into_iter()
-            .map(|listener| format!("{}://:{}", listener.name, listener.endpoint.port));
-        Some(Layer::new(source.clone(), "listeners", open.collect::<Vec<_>>().join(",")))
-    });
-    translation.layers.extend(listeners);
+    let Some(advertised) = translation.layers.iter().rfind(is_advertised) else { return };
+    let Some(listeners) = parse_list(&advertised.value) else { return };
+
+    let open: Vec<_> =
+        listeners.iter().map(|listener| format!("{}://:{}", listener.name, listener.endpoint.port)).collect();
+    let layer = Layer::new(advertised.source.clone(), "listeners", open.join(","));
+    translation.layers.push(layer);
 }
 
 /// A single broker can do without ZooKeeper. Several would each become a cluster of its own, and clients would spread over those.
