@@ -254,7 +254,8 @@ fn without_secret(mut error: clap::Error) -> clap::Error {
         let argument = argument.to_string_lossy();
         argument.split('=').take(2).any(config::is_secret)
     };
-    let is_flag = error.get(ContextKind::InvalidArg).is_some_and(|it| it.to_string().starts_with('-'));
+    let is_flag =
+        error.get(ContextKind::InvalidArg).is_some_and(|argument| argument.to_string().starts_with('-'));
     if error.kind() == ErrorKind::UnknownArgument && !is_flag && std::env::args_os().any(names_secret) {
         error.insert(ContextKind::InvalidArg, ContextValue::String("(hidden)".to_owned()));
     }

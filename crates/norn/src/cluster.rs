@@ -268,11 +268,9 @@ async fn health_report(client: &mut Client, format: Format) -> Result<(String, V
     let text = || {
         let brokers = count(brokers, "broker");
         let partitions = count(partitions, "partition");
-        let silent = silent.iter().map(|node| format!("node {node} could not be asked from here\n"));
-        format!(
-            "healthy: {brokers}, {partitions}, all replicas in sync\n{}",
-            silent.into_iter().collect::<String>()
-        )
+        let silent: String =
+            silent.iter().map(|node| format!("node {node} could not be asked from here\n")).collect();
+        format!("healthy: {brokers}, {partitions}, all replicas in sync\n{silent}")
     };
     let report = format.either(json, || if is_healthy { text() } else { String::new() });
     Ok((report, problems))

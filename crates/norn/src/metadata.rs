@@ -134,7 +134,7 @@ fn data(record: &Record) -> Value {
             json!({ "resourceType": "group", "resourceName": group, "name": name, "value": value })
         }
         Record::ClientQuota { entity, rates } => quotas(entity, rates),
-        Record::Mirror(record) => of_mirror(record),
+        Record::Mirror(record) => mirror_json(record),
         Record::Tier { topic, index, tier } => {
             json!({ "topicId": topic.to_string(), "partitionId": index, "tier": tier })
         }
@@ -150,7 +150,7 @@ fn data(record: &Record) -> Value {
     }
 }
 
-fn of_mirror(record: &MirrorRecord) -> Value {
+fn mirror_json(record: &MirrorRecord) -> Value {
     match record {
         MirrorRecord::Mirror { name, mirror } => json!({ "name": name, "mirror": mirror }),
         MirrorRecord::Acl { acl, mirror } => json!({ "acl": acl.to_string(), "mirror": mirror }),
@@ -166,17 +166,17 @@ fn of_mirror(record: &MirrorRecord) -> Value {
     }
 }
 
-fn node_changes(NodeChanges { departures, balance, balances, moves }: &NodeChanges) -> Value {
+fn node_changes(changes: &NodeChanges) -> Value {
+    let NodeChanges { departures, balance, balances, moves } = changes;
     let moves = moves.iter().map(|((topic, index), target)| {
         json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
     });
-    json!({ "departures": departures, "balance": balance, "balances": balances, "moves": Vec::from_iter(moves) })
+    let moves: Vec<Value> = moves.collect();
+    json!({ "departures": departures, "balance": balance, "balances": balances, "moves": moves })
 }
 
-fn credential_without_keys(
-    CredentialId { user, mechanism, serial }: &CredentialId,
-    iterations: u32,
-) -> Value {
+fn credential_without_keys(id: &CredentialId, iterations: u32) -> Value {
+    let CredentialId { user, mechanism, serial } = id;
     json!({ "name": user, "mechanism": mechanism.name(), "serial": serial, "iterations": iterations })
 }
 

@@ -11,7 +11,11 @@ pub struct Sample<'a> {
 impl Sample<'_> {
     /// Parses a line of metrics. `None` for a comment, and for a value that is negative or has a fraction.
     pub fn parse(line: &str) -> Option<Sample<'_>> {
-        let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+        if line.starts_with('#') {
+            return None;
+        }
+
+        let (series, value) = line.rsplit_once(' ')?;
         let value = value.parse().ok()?;
         let (name, mut rest) = series.split_once('{').unwrap_or((series, "}"));
         let mut labels = Vec::new();

@@ -31,17 +31,22 @@ impl Position {
 
     /// Parses one of the [`FORMS`]. No number in the result is negative.
     pub fn parse(text: &str, now_ms: i64) -> Option<Position> {
-        let ago = |(unit, ms): (&str, i64)| Some(number(text.strip_suffix(unit)?)?.saturating_mul(ms));
         match text {
             "start" | "earliest" | "beginning" => Some(Position::Start),
             "end" | "latest" => Some(Position::END),
             _ if text.starts_with('-') => number(&text[1..]).map(Position::BeforeEnd),
             _ if text.starts_with('@') => number(&text[1..]).map(Position::Time),
-            _ => number(text).map(Position::Offset).or_else(|| {
-                let time = UNITS_MS.into_iter().find_map(ago).map(|ago| now_ms.saturating_sub(ago));
+            _ => {
+                if let Some(offset) = number(text) {
+                    return Some(Position::Offset(offset));
+                }
+                let time_ms = match duration_ms(text) {
+                    Some(ago_ms) => now_ms.saturating_sub(ago_ms),
+                    None => date_ms(text)?,
+                };
                 // ListOffsets gives negative timestamps other meanings.
-                Some(Position::Time(time.or_else(|| date_ms(text))?.max(0)))
-            }),
+                Some(Position::Time(time_ms.max(0)))
+            }
         }
     }
 
@@ -53,7 +58,17 @@ impl Position {
 }
 
 fn number(digits: &str) -> Option<i64> {
-    digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    digits.parse().ok()
+}
+
+fn duration_ms(text: &str) -> Option<i64> {
+    UNITS_MS.into_iter().find_map(|(unit, unit_ms)| {
+        let digits = text.strip_suffix(unit)?;
+        Some(number(digits)?.saturating_mul(unit_ms))
+    })
 }
 
 fn date_ms(text: &str) -> Option<i64> {

@@ -66,9 +66,12 @@ fn encrypted_key(info: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, 
 /// Decodes each part of a store, whose MAC has been checked, with either password. Java's `KeyStore` can give a key its
 /// own password, and Kafka reads such stores.
 fn by_parts(content: &[u8], password: &str, key_password: &str) -> Result<Pkcs12Archive, Error> {
-    let data = second_field(second_field(AnyRef::from_der(content)?)?)?;
+    let pfx = AnyRef::from_der(content)?;
+    let auth_safe = second_field(pfx)?;
+    let data = second_field(auth_safe)?;
     let mut all = Pkcs12Archive::default();
-    for part in Vec::<AnyRef<'_>>::from_der(AnyRef::from_der(data.value())?.value())? {
+    let octets = AnyRef::from_der(data.value())?;
+    for part in Vec::<AnyRef<'_>>::from_der(octets.value())? {
         let store = store_of(part.to_der()?)?;
         let decode = |password| Pkcs12Archive::from_pkcs12(&store, password);
         let Pkcs12Archive { keys, certs, .. } = decode(password).or_else(|_| decode(key_password))?;
@@ -89,7 +92,8 @@ fn store_of(part: Vec<u8>) -> der::Result<Vec<u8>> {
 
 /// A `ContentInfo` without encryption, which has a list of one element.
 fn list_as_data(only: Vec<u8>) -> der::Result<Vec<u8>> {
-    typed(DATA, wrap(Tag::OctetString, wrap(Tag::Sequence, only)?)?)
+    let list = wrap(Tag::Sequence, only)?;
+    typed(DATA, wrap(Tag::OctetString, list)?)
 }
 
 fn typed(kind: ObjectIdentifier, content: Vec<u8>) -> der::Result<Vec<u8>> {

@@ -51,7 +51,7 @@ pub(crate) async fn run(command: TransactionCommand) -> Result<String, ClientErr
 /// Lists the transactional ids of all brokers, or only those with an open transaction. A broker that does not answer is an
 /// error, but the ids of the others are shown.
 async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<String, ClientError> {
-    let states = OPEN_STATES.into_iter().filter(|_| only_open).map(str_bytes).collect();
+    let states = if only_open { OPEN_STATES.into_iter().map(str_bytes).collect() } else { Vec::new() };
     let request = ListTransactionsRequest::default().with_state_filters(states);
     let mut found = BTreeMap::new();
     let mut errors = Vec::new();
@@ -63,9 +63,9 @@ async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<St
             Ok(response.transaction_states)
         });
         match listed.await {
-            Ok(listed) => {
-                found.extend(listed.into_iter().map(|it| (it.transactional_id.0.to_string(), (it, broker))))
-            }
+            Ok(listed) => found.extend(
+                listed.into_iter().map(|state| (state.transactional_id.0.to_string(), (state, broker))),
+            ),
             Err(error) => errors.push(error),
         }
     }

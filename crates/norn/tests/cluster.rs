@@ -101,7 +101,11 @@ impl Cluster {
         wait_for("three healthy brokers", || {
             cluster.assert_running();
             let (status, output, _) = cluster.try_run("cluster health", "");
-            (status.success() && output.contains("3 brokers")).then_some(())
+            if status.success() && output.contains("3 brokers") {
+                Some(())
+            } else {
+                None
+            }
         });
         cluster
     }

@@ -154,8 +154,10 @@ fn plan(args: &Args) -> Plan {
         topic.configs.remove("flush.mode");
         topic.sync = true;
         // Kafka refuses a batch that is larger than a segment.
-        if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes").filter(|_| args.kafka) {
-            *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
+        if args.kafka {
+            if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes") {
+                *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
+            }
         }
     }
     if let Some(session_ms) = args.group_session_ms {

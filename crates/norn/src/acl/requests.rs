@@ -62,10 +62,11 @@ pub(super) async fn describe(client: &mut Client, filters: &[Filter]) -> Result<
             response.error_code,
             response.error_message.as_deref(),
         )?;
-        for of in &response.resources {
-            acls.extend(of.acls.iter().filter_map(|it| {
-                let codes = [of.resource_type, of.pattern_type, it.operation, it.permission_type];
-                decode(codes, &of.resource_name, &it.principal, &it.host)
+        for resource in &response.resources {
+            acls.extend(resource.acls.iter().filter_map(|acl| {
+                let codes =
+                    [resource.resource_type, resource.pattern_type, acl.operation, acl.permission_type];
+                decode(codes, &resource.resource_name, &acl.principal, &acl.host)
             }));
         }
     }
@@ -80,10 +81,10 @@ pub(super) async fn delete(client: &mut Client, filters: &[Filter]) -> Result<Ve
     let mut acls = BTreeSet::new();
     for result in client.call(&request).await?.filter_results {
         grant.check(what, result.error_code, result.error_message.as_deref())?;
-        for it in &result.matching_acls {
-            grant.check(what, it.error_code, it.error_message.as_deref())?;
-            let codes = [it.resource_type, it.pattern_type, it.operation, it.permission_type];
-            acls.extend(decode(codes, &it.resource_name, &it.principal, &it.host));
+        for acl in &result.matching_acls {
+            grant.check(what, acl.error_code, acl.error_message.as_deref())?;
+            let codes = [acl.resource_type, acl.pattern_type, acl.operation, acl.permission_type];
+            acls.extend(decode(codes, &acl.resource_name, &acl.principal, &acl.host));
         }
     }
     Ok(acls.into_iter().collect())

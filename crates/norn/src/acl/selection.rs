@@ -156,8 +156,10 @@ impl Selection {
             return Err("--prefixed needs --topic, --group or --transactional-id".to_owned());
         }
 
-        let Some(kind) = kind.filter(|_| self.producer || self.consumer) else {
-            return Ok(each_or_any(self.operation.clone()));
+        let has_shortcut = self.producer || self.consumer;
+        let kind = match kind {
+            Some(kind) if has_shortcut => kind,
+            _ => return Ok(each_or_any(self.operation.clone())),
         };
         let shortcuts: [(bool, ResourceType, &[Operation]); 4] = [
             (self.producer, ResourceType::Topic, &[Write, Describe, Create]),

@@ -22,7 +22,10 @@ impl Leaders {
         operation: Operation,
     ) -> Result<Leaders, ClientError> {
         let (leaders, error) = Leaders::request(client, topics, operation, false).await?;
-        error.map_or(Ok(leaders), Err)
+        match error {
+            Some(error) => Err(error),
+            None => Ok(leaders),
+        }
     }
 
     /// As [`Leaders::read`], without the topics that are deleted or hidden.
@@ -36,7 +39,10 @@ impl Leaders {
     /// Lets the broker create the topic, if its settings allow that.
     pub async fn create(client: &mut Client, topic: &str) -> Result<Leaders, ClientError> {
         let (leaders, error) = Leaders::request(client, [topic], Operation::Create, true).await?;
-        error.map_or(Ok(leaders), Err)
+        match error {
+            Some(error) => Err(error),
+            None => Ok(leaders),
+        }
     }
 
     async fn request<'a>(

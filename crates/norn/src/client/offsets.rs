@@ -45,7 +45,10 @@ pub async fn locate(
             .await?;
     let mut all = async |timestamp: i64| {
         let (offsets, error) = list(client, &leaders, partitions, timestamp, read_committed).await;
-        error.map_or(Ok(offsets), Err)
+        match error {
+            Some(error) => Err(error),
+            None => Ok(offsets),
+        }
     };
     let starts = all(EARLIEST).await?;
 

@@ -83,7 +83,7 @@ async fn describe_one(
     }
 
     let mut columns = table(described, &committed, &ends);
-    let assignor = Some(assignor.as_str()).filter(|it| !it.is_empty());
+    let assignor = if assignor.is_empty() { None } else { Some(assignor.as_str()) };
     let member =
         |member: &Member| json!({ "member": member.id, "host": member.host, "client": member.client });
     let json = json!({
@@ -92,7 +92,7 @@ async fn describe_one(
         "state": state,
         "coordinator": coordinator,
         "assignor": assignor,
-        "members": Vec::from_iter(members.iter().map(member)),
+        "members": members.iter().map(member).collect::<Vec<_>>(),
         "partitions": columns.to_json(),
     });
     for idle in members.iter().filter(|member| member.partitions.is_empty()) {
@@ -115,7 +115,8 @@ fn table(group: &Described, committed: &Offsets, ends: &Offsets) -> Columns {
         GroupType::Share => &["TOPIC", "PARTITION", "START", "END", "LAG", "MEMBER", "HOST", "CLIENT"],
         _ => &["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "HOST", "CLIENT"],
     });
-    let mut owners: BTreeMap<&Partition, Vec<&Member>> = committed.keys().map(|it| (it, vec![])).collect();
+    let mut owners: BTreeMap<&Partition, Vec<&Member>> =
+        committed.keys().map(|partition| (partition, vec![])).collect();
     for member in &group.members {
         for partition in &member.partitions {
             owners.entry(partition).or_default().push(member);

@@ -122,7 +122,8 @@ macro_rules! describe_with {
                         .collect(),
                 }
             });
-            let (state, assignor) = (group.group_state.to_string(), group.assignor_name.to_string());
+            let state = group.group_state.to_string();
+            let assignor = group.assignor_name.to_string();
             Ok(exists.then(|| Described { kind: $kind, state, assignor, members: members.collect() }))
         }
     };

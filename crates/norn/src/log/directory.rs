@@ -34,12 +34,16 @@ impl Directory {
             ))
         };
         let real = std::fs::canonicalize(path).map_err(failed)?;
+        if !real.is_dir() {
+            return Err(unknown());
+        }
+
         let name = real
             .file_name()
             .and_then(|name| name.to_str())
             .filter(|name| LogId::parse_dir_name(name).is_some());
         let of_log = real.parent().zip(name).map(|(parent, name)| (parent, Some(name.to_owned())));
-        for (root, only) in [(real.as_path(), None)].into_iter().chain(of_log).filter(|_| real.is_dir()) {
+        for (root, only) in [(real.as_path(), None)].into_iter().chain(of_log) {
             match (is_in_use(root), force) {
                 (true, true) => {
                     warn("the node is running: its latest writes may look corrupt, and files may vanish")
@@ -67,7 +71,8 @@ fn is_in_use(root: &Path) -> bool {
 }
 
 /// Says which records are lost, and where.
-pub fn describe_loss(CorruptRange { file, position, end, first, next }: &CorruptRange) -> String {
+pub fn describe_loss(range: &CorruptRange) -> String {
+    let CorruptRange { file, position, end, first, next } = range;
     let offsets = format!("offsets {first} to {}", next.0 - 1);
     if position == end {
         format!("{file}: {offsets} are missing")

@@ -61,7 +61,8 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
             }
             Found::Batch { batch, .. } if batch.header.last_offset().0 < offsets.start => None,
             Found::Batch { file, position, batch } if asked.records => {
-                let decoded = write_records(&mut lines, partition, batch, &offsets);
+                let (topic, index) = partition;
+                let decoded = write_records(&mut lines, topic, index, batch, &offsets);
                 decoded
                     .err()
                     .map(|error| format!("{file}: the batch at position {position} does not decode: {error}"))
@@ -71,7 +72,8 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
                 None
             }
             Found::Corrupt(range) => {
-                (range.next.0 > offsets.start && range.first.0 < offsets.end).then(|| describe_loss(&range))
+                let overlaps = range.next.0 > offsets.start && range.first.0 < offsets.end;
+                overlaps.then(|| describe_loss(&range))
             }
             Found::Unfinished { file, position, bytes } => {
                 warn(&describe_unfinished(file, position, bytes));
@@ -102,7 +104,8 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
 
 fn write_records(
     out: &mut Vec<u8>,
-    (topic, index): (&str, i32),
+    topic: &str,
+    index: i32,
     batch: Batch,
     offsets: &std::ops::Range<i64>,
 ) -> Result<(), RecordError> {
@@ -119,7 +122,8 @@ fn write_records(
 }
 
 /// One line about a batch.
-fn describe(file: &str, position: u64, Batch { header, bytes }: &Batch, as_json: bool) -> String {
+fn describe(file: &str, position: u64, batch: &Batch, as_json: bool) -> String {
+    let Batch { header, bytes } = batch;
     let kind = match EndMarker::of_batch(header, bytes) {
         Some(marker) if marker.is_commit => "commit",
         Some(_) => "abort",

@@ -122,7 +122,8 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
         MirrorCommand::Create(args) => create(args).await,
         MirrorCommand::Promote(args) => promote(args).await,
         MirrorCommand::Status { name: None, format, at } => {
-            let all = Session::open(&at).await?.ask(&Command::Status { name: None }).await?.mirrors;
+            let mut session = Session::open(&at).await?;
+            let all = session.ask(&Command::Status { name: None }).await?.mirrors;
             let text = || {
                 if all.is_empty() {
                     "this cluster has no mirrors\n".to_owned()
@@ -133,11 +134,13 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
             Ok(format.either(|| json!(all), text))
         }
         MirrorCommand::Status { name, format, at } => {
-            let status = only(Session::open(&at).await?.ask(&Command::Status { name }).await?);
+            let mut session = Session::open(&at).await?;
+            let status = only(session.ask(&Command::Status { name }).await?);
             Ok(format.either(|| json!(status), || report::status(&status)))
         }
         MirrorCommand::Delete { name, format, at } => {
-            Session::open(&at).await?.ask(&Command::Delete { name: name.clone() }).await?;
+            let mut session = Session::open(&at).await?;
+            session.ask(&Command::Delete { name: name.clone() }).await?;
             Ok(format.either(|| json!({ "name": name }), || format!("deleted mirror {name}\n")))
         }
     }

@@ -70,13 +70,17 @@ pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
     fn behind(status: &MirrorStatus) -> BTreeMap<(&str, usize), &Behind> {
         let copying = status.topics.iter().filter(|topic| topic.state == TopicState::Copying);
         copying
-            .flat_map(|topic| topic.behind.iter().map(|it| ((topic.name.as_str(), it.partition), it)))
+            .flat_map(|topic| topic.behind.iter().map(|lag| ((topic.name.as_str(), lag.partition), lag)))
             .collect()
     }
     let targets = behind(first);
-    let left =
-        |(key, it): (_, &Behind)| u64::try_from(targets.get(&key)?.source_end.saturating_sub(it.copied)).ok();
-    behind(now).into_iter().filter_map(left).fold(0, u64::saturating_add)
+    let mut total: u64 = 0;
+    for (key, lag) in behind(now) {
+        let Some(target) = targets.get(&key) else { continue };
+        let remaining = target.source_end.saturating_sub(lag.copied);
+        total = total.saturating_add(u64::try_from(remaining).unwrap_or(0));
+    }
+    total
 }
 
 /// The outcome of a promotion that waits for nothing more. A planned one fails if the source has late records.
@@ -91,7 +95,7 @@ pub(super) fn promotion(
     let topics = count(after.topics.iter().filter(|topic| topic.state != TopicState::New).count(), "topic");
     if force {
         let behind = after.topics.iter().flat_map(|topic| &topic.behind);
-        let lost = behind.map(|it| it.source_end.abs_diff(it.copied)).fold(0, u64::saturating_add);
+        let lost = behind.map(|lag| lag.source_end.abs_diff(lag.copied)).fold(0, u64::saturating_add);
         let unknown = after.topics.iter().filter(|topic| topic.lag.is_none());
         let unknown = lines(
             unknown.map(|topic| format!("warning: it is unknown how much of topic {} is lost", topic.name)),
@@ -104,8 +108,6 @@ pub(super) fn promotion(
         let error = "the topics are promoted, but the source has got late records: stop its producers, and send those that are missing here again";
         return Err(Failed { output: output(String::new()), error: error.to_owned() });
     }
-    Ok(output(format!(
-        "{verb} {topics}{}\n",
-        if dry_run { "" } else { ": start their clients on this cluster" }
-    )))
+    let advice = if dry_run { "" } else { ": start their clients on this cluster" };
+    Ok(output(format!("{verb} {topics}{advice}\n")))
 }

@@ -74,7 +74,7 @@ pub(super) fn nodes_json(answer: &Answer) -> Value {
         })
     };
     json!({
-        "nodes": Vec::from_iter(answer.nodes.iter().map(node)),
+        "nodes": answer.nodes.iter().map(node).collect::<Vec<_>>(),
         "moves": moves_json(&answer.moves),
         "balancing": answer.balance == Balance::Running,
         "waits": answer.waits,
@@ -82,13 +82,13 @@ pub(super) fn nodes_json(answer: &Answer) -> Value {
 }
 
 pub(super) fn moves_json(moves: &[MoveStatus]) -> Value {
-    let one = |it: &MoveStatus| {
+    let one = |status: &MoveStatus| {
         json!({
-            "topic": it.topic,
-            "partition": it.partition,
-            "from": it.from,
-            "to": it.to,
-            "bytesLeft": it.bytes_left,
+            "topic": status.topic,
+            "partition": status.partition,
+            "from": status.from,
+            "to": status.to,
+            "bytesLeft": status.bytes_left,
         })
     };
     moves.iter().map(one).collect()

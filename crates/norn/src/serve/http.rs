@@ -115,8 +115,8 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
         .with_state(stage)
 }
 
-async fn restrict(Extension(access): Extension<Access>, request: Request, next: Next) -> Response {
-    match access {
+async fn restrict(access: Extension<Access>, request: Request, next: Next) -> Response {
+    match access.0 {
         Access::All => next.run(request).await,
         Access::HealthOnly => {
             (StatusCode::FORBIDDEN, "this needs a client certificate (http.ssl.client.auth)\n")
@@ -128,8 +128,8 @@ async fn restrict(Extension(access): Extension<Access>, request: Request, next: 
 type CurrentStage = State<watch::Receiver<Stage>>;
 
 async fn status(
-    State(stage): CurrentStage,
-    Extension(page): Extension<Arc<StatusPage>>,
+    stage: CurrentStage,
+    page: Extension<Arc<StatusPage>>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -141,7 +141,7 @@ async fn status(
     }
 }
 
-async fn metrics(State(stage): CurrentStage) -> Response {
+async fn metrics(stage: CurrentStage) -> Response {
     const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     let stage = stage.borrow().clone();
     match stage {
@@ -161,7 +161,7 @@ async fn waits() -> String {
 
 /// Reports that the process is alive, with any problems in the text. The status stays 200, since a supervisor would restart
 /// the process otherwise, and a restart does not repair a disk.
-async fn healthz(State(stage): CurrentStage) -> Response {
+async fn healthz(stage: CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     let health = match &stage {
         Stage::Starting(step) => match *step.borrow() {
@@ -178,7 +178,7 @@ async fn healthz(State(stage): CurrentStage) -> Response {
 
 /// Reports whether clients should connect. A broker with problems still serves the partitions that work, and one whose replicas
 /// are catching up serves the others: a rolling restart asks `/stoppablez`.
-async fn readyz(State(stage): CurrentStage) -> Response {
+async fn readyz(stage: CurrentStage) -> Response {
     let stage = stage.borrow().clone();
     let ready: Result<(), String> = match &stage {
         Stage::Starting(step) => match *step.borrow() {
@@ -196,7 +196,7 @@ async fn readyz(State(stage): CurrentStage) -> Response {
 
 /// Reports whether the node can be stopped safely now, or else each reason on a line. With `?ignore=permanent`, shortages that no
 /// waiting ends do not count, such as a partition with one replica.
-async fn stoppablez(State(stage): CurrentStage, uri: Uri) -> Response {
+async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
     let ignores_permanent = match uri.query() {
         None | Some("") => false,
         Some("ignore=permanent") => true,
@@ -210,10 +210,15 @@ async fn stoppablez(State(stage): CurrentStage, uri: Uri) -> Response {
         Stage::Starting(_) => return (StatusCode::SERVICE_UNAVAILABLE, "starting\n").into_response(),
         Stage::Stopping(_) => return (StatusCode::SERVICE_UNAVAILABLE, "stopping\n").into_response(),
     };
-    let line = |Obstacle { text, is_permanent }: Obstacle| match is_permanent {
-        true if ignores_permanent => None,
-        true => Some(format!("{text} (permanent: ask with ?ignore=permanent to accept this)\n")),
-        false => Some(text + "\n"),
+    let line = |obstacle: Obstacle| {
+        let Obstacle { text, is_permanent } = obstacle;
+        if !is_permanent {
+            Some(text + "\n")
+        } else if ignores_permanent {
+            None
+        } else {
+            Some(format!("{text} (permanent: ask with ?ignore=permanent to accept this)\n"))
+        }
     };
     match obstacles.into_iter().filter_map(line).collect::<String>() {
         reasons if reasons.is_empty() => "stoppable\n".into_response(),

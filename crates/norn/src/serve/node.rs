@@ -118,7 +118,10 @@ fn http_address(config: &Config) -> Option<SocketAddr> {
 /// The keys of the HTTP port, if it is open and has TLS. Their label in metrics is in lower case, unlike the name of any listener.
 async fn load_https(config: &Config) -> Result<Option<Https>, KeysError> {
     let settings = HttpTls::of(config.values()).expect("the settings are validated");
-    let Some(HttpTls { tls, needs_certificate }) = settings.filter(|_| config.http_port.is_some()) else {
+    if config.http_port.is_none() {
+        return Ok(None);
+    }
+    let Some(HttpTls { tls, needs_certificate }) = settings else {
         return Ok(None);
     };
     Ok(Some(Https { keys: ReloadingTls::load("http", tls, config.platform()).await?, needs_certificate }))
@@ -130,8 +133,10 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
     for (_, address) in broker.listeners() {
         lines.push_str(&format!("kafka {address}\n"));
     }
-    if let Some(endpoint) = broker.peer_endpoint().filter(|_| broker.listeners().is_empty()) {
-        lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
+    if broker.listeners().is_empty() {
+        if let Some(endpoint) = broker.peer_endpoint() {
+            lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
+        }
     }
     if let Some(address) = http {
         tracing::info!("status page, metrics and health on {scheme}://{address}");

@@ -69,8 +69,10 @@ pub fn from_environment(
     let mut layers = Vec::new();
     for (var, value) in variables {
         let Ok(var) = var.into_string() else { continue };
-        let key = property_of_env(&var).filter(|_| !value.is_empty() && is_setting(&var));
-        let Some(key) = key else { continue };
+        if value.is_empty() || !is_setting(&var) {
+            continue;
+        }
+        let Some(key) = property_of_env(&var) else { continue };
         if kubernetes::is_service_variable(&var, &value.to_string_lossy()) {
             continue;
         }
@@ -111,7 +113,8 @@ struct Machine;
 #[allow(clippy::disallowed_methods, reason = "the simulation passes its settings to the broker")]
 impl Surroundings for Machine {
     fn file(&self, path: &Path) -> std::io::Result<String> {
-        Ok(text::decode(&std::fs::read(path)?)?)
+        let bytes = std::fs::read(path)?;
+        Ok(text::decode(&bytes)?)
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -50,8 +50,9 @@ impl Catalog {
     /// The topics with these names or ids, or all if none is named. Of each, only the name and the partitions are complete.
     pub async fn select(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
         let mut catalog = Catalog::read(client, cluster, true).await?;
-        let is_called =
-            |it: &Found, word: &String| it.topic.name == *word || it.source.topic_id.to_string() == *word;
+        let is_called = |found: &Found, word: &String| {
+            found.topic.name == *word || found.source.topic_id.to_string() == *word
+        };
         let missing = |what: &str| {
             let text =
                 format!("the store has no {what} of cluster {cluster}: `norn tier list` shows what it has");

@@ -86,11 +86,17 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
         };
         meter.show(|| format!("restoring {name}"));
         match ask(client, None, &command(asked, found)).await {
-            Ok(Restored { topic: it, warnings }) => {
+            Ok(Restored { topic: restored, warnings }) => {
                 for warning in &warnings {
                     warn(&format!("topic {name}: {warning}"));
                 }
-                columns.values(json!([it.name, it.partitions, it.replication_factor, it.offsets, it.bytes]));
+                columns.values(json!([
+                    restored.name,
+                    restored.partitions,
+                    restored.replication_factor,
+                    restored.offsets,
+                    restored.bytes
+                ]));
             }
             Err(error) => errors.push(error.to_string()),
         }

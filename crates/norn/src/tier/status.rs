@@ -33,7 +33,7 @@ async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, Cl
         let command = Command::Status { is_led: leader.is_some(), after: all.keys().next_back().cloned() };
         let page: Vec<PartitionStatus> = ask(client, leader, &command).await?;
         let is_last = page.len() < PAGE;
-        all.extend(page.into_iter().map(|it| ((it.topic.clone(), it.partition), it)));
+        all.extend(page.into_iter().map(|status| ((status.topic.clone(), status.partition), status)));
         if is_last {
             return Ok(all);
         }

@@ -29,7 +29,8 @@ pub(super) async fn run(
         errors = catalog.errors;
     } else {
         let own = status::select(client, topics).await?.into_values();
-        partitions.extend(own.map(|it| (it.topic, it.source, it.partition..it.partition + 1)));
+        partitions
+            .extend(own.map(|status| (status.topic, status.source, status.partition..status.partition + 1)));
     }
 
     let mut columns = Columns::new(&["TOPIC", "PARTITION", "OBJECTS", "BYTES", "PROBLEMS"]);

@@ -92,7 +92,7 @@ async fn sizes(client: &mut Client, topics: &[MetadataResponseTopic]) -> Sizes {
         for topic in response.results.into_iter().flat_map(|directory| directory.topics) {
             let name = topic.name.0.to_string();
             let known = topic.partitions.iter().filter(|partition| partition.partition_size >= 0);
-            sizes.extend(known.map(|it| ((name.clone(), it.partition_index), it.partition_size)));
+            sizes.extend(known.map(|log| ((name.clone(), log.partition_index), log.partition_size)));
         }
     }
     sizes

@@ -104,5 +104,8 @@ async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<
             }
         }
     }
-    worst.map_or(Ok(()), Err)
+    match worst {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }

@@ -133,12 +133,14 @@ impl Readers<'_> {
             self.expired.get(&key).filter(|(tombstone, gone)| offset < *tombstone && *gone <= span.sent);
         // Tombstones do not wait for a replica that has moved away, and its broker may not have heard of that.
         let mut lags = self.ctx.metadata_lags.iter().chain(&self.ctx.isolations).map(|(_, lag)| lag);
-        if let Some((tombstone, gone)) = expired.filter(|_| !lags.any(|lag| lag.contains(&span.sent))) {
-            let at = span.sent.as_secs_f64();
-            let gone = gone.as_secs_f64();
-            self.found.push(format!(
-                "client {client} got key {key} at offset {offset} at {at:.3} s, whose tombstone at offset {tombstone} was gone at {gone:.3} s"
-            ));
+        if let Some((tombstone, gone)) = expired {
+            if !lags.any(|lag| lag.contains(&span.sent)) {
+                let at = span.sent.as_secs_f64();
+                let gone = gone.as_secs_f64();
+                self.found.push(format!(
+                    "client {client} got key {key} at offset {offset} at {at:.3} s, whose tombstone at offset {tombstone} was gone at {gone:.3} s"
+                ));
+            }
         }
     }
 }
@@ -152,12 +154,14 @@ mod tests {
     /// The counters of two values and a tombstone of one key, and of a value of another.
     fn counters() -> [u64; 4] {
         let of = |key, is_tombstone| {
-            (0..).filter(move |it| content(*it).key() == key && content(*it).is_tombstone() == is_tombstone)
+            (0..).filter(move |counter| {
+                content(*counter).key() == key && content(*counter).is_tombstone() == is_tombstone
+            })
         };
         let first = of(0, false).next().unwrap();
-        let second = of(0, false).find(|it| *it > first).unwrap();
-        let tombstone = of(0, true).find(|it| *it > second).unwrap();
-        [first, second, tombstone, of(1, false).find(|it| *it > tombstone).unwrap()]
+        let second = of(0, false).find(|counter| *counter > first).unwrap();
+        let tombstone = of(0, true).find(|counter| *counter > second).unwrap();
+        [first, second, tombstone, of(1, false).find(|counter| *counter > tombstone).unwrap()]
     }
 
     /// A client reads from offset 0, and gets the records at these offsets.

@@ -236,7 +236,8 @@ impl CheckContext {
     pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
         let at_that_time = Span { sent: at, done: at };
         at <= end
-            || (at <= end + limit && self.causes.as_ref().is_none_or(|it| it.explain(None, at_that_time)))
+            || (at <= end + limit
+                && self.causes.as_ref().is_none_or(|causes| causes.explain(None, at_that_time)))
     }
 
     /// Until when a broker that gave this answer had certainly heard who leads: until the request, or until it was isolated or fell behind.

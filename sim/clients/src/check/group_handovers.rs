@@ -38,7 +38,9 @@ pub fn check(
     may_forget: impl Fn(Duration, Duration) -> bool,
 ) -> Vec<String> {
     let mut by_partition: BTreeMap<_, Vec<Ownership<'_>>> = BTreeMap::new();
-    for owned in ownerships(log, ctx).into_iter().filter(|it| !may_forget(it.gained.sent, it.confirmed)) {
+    for owned in
+        ownerships(log, ctx).into_iter().filter(|owned| !may_forget(owned.gained.sent, owned.confirmed))
+    {
         by_partition.entry((owned.group, owned.tp)).or_default().push(owned);
     }
     let mut found = vec![];

@@ -61,7 +61,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     }
     for (tp, observations) in stable {
         found.extend(
-            decreases(tp, observations, ctx, log).iter().map(|it| format!("{it} (last stable offset)")),
+            decreases(tp, observations, ctx, log)
+                .iter()
+                .map(|problem| format!("{problem} (last stable offset)")),
         );
     }
     for (tp, observations) in observations {
@@ -89,7 +91,7 @@ fn decreases(
         while let Some((done, client, hw, sent)) =
             answered.next_if(|(done, ..)| *done <= observation.span.sent)
         {
-            let of_client = client.filter(|_| !ctx.single_broker);
+            let of_client = if ctx.single_broker { None } else { client };
             for to in of_client.map(Some).into_iter().chain([None]) {
                 let most = best.entry(to).or_insert((hw, sent, done));
                 let reset = log.lost_from(ctx, tp, most.1, done).is_some();

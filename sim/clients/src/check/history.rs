@@ -48,8 +48,8 @@ impl History {
     }
 
     /// Keeps a response of this API and version until the client's next one, to name its error if an operation becomes overdue.
-    pub(crate) fn note_response(&self, client: u32, api: (i16, i16), frame: Bytes) {
-        self.lock().responses.note(client, api, frame, self.now());
+    pub(crate) fn note_response(&self, client: u32, key: i16, version: i16, frame: Bytes) {
+        self.lock().responses.note(client, key, version, frame, self.now());
     }
 
     /// Returns a new unique number.

@@ -113,8 +113,10 @@ fn with_replacements(
     mut sent: BTreeMap<Content, Duration>,
     shows_all: bool,
 ) -> BTreeMap<i64, Committed> {
-    let placed: Vec<_> =
-        placed.into_iter().map(|(offset, it)| (offset, it, sent.remove(&it).unwrap_or_default())).collect();
+    let placed: Vec<_> = placed
+        .into_iter()
+        .map(|(offset, content)| (offset, content, sent.remove(&content).unwrap_or_default()))
+        .collect();
     let mut unplaced: BTreeMap<u32, Unplaced> = BTreeMap::new();
     for (content, at) in sent {
         let of_key =
@@ -127,8 +129,9 @@ fn with_replacements(
     let backwards = placed.into_iter().rev().map(|(offset, content, at)| {
         let key = content.key();
         let known = later.get(&key).copied();
-        let unknown = unplaced.get(&key).filter(|it| known.is_some() || it.has_tombstone || !shows_all);
-        let replaced_at = known.into_iter().chain(unknown.map(|it| it.first_sent)).min();
+        let unknown =
+            unplaced.get(&key).filter(|writes| known.is_some() || writes.has_tombstone || !shows_all);
+        let replaced_at = known.into_iter().chain(unknown.map(|writes| writes.first_sent)).min();
         later.insert(key, known.map_or(at, |known| known.min(at)));
         (offset, Committed { content, replaced_at })
     });

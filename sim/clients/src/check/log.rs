@@ -108,10 +108,11 @@ impl<'a> Log<'a> {
             .iter()
             .filter(|loss| *loss.topic == *tp.topic && [loss.partition, ANY].contains(&tp.partition));
         let firsts = declared
-            .filter(|it| *it.span.start() <= to && from <= *it.span.end())
-            .map(|it| it.first)
+            .filter(|loss| *loss.span.start() <= to && from <= *loss.span.end())
+            .map(|loss| loss.first)
             .filter(|first| *first < i64::MAX);
-        firsts.chain((!self.facts(&tp.topic).sync && ctx.lost_between(from, to)).then_some(0)).min()
+        let may_lose_all = !self.facts(&tp.topic).sync && ctx.lost_between(from, to);
+        firsts.chain(may_lose_all.then_some(0)).min()
     }
 
     /// Whether it may have lost any since this time.

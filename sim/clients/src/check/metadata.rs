@@ -62,7 +62,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     let Some((since, last)) = of.deleted.zip(last) else { continue };
                     let left = logs.iter().find(|(_, of)| *of == printed_id(*id));
                     let due = last + *removed_after + DELETED_FILES_LINGER < *at;
-                    if let Some((path, _)) = left.filter(|_| due && !id.is_nil()) {
+                    if !due || id.is_nil() {
+                        continue;
+                    }
+                    if let Some((path, _)) = left {
                         let since = since.as_secs_f64();
                         let at = at.as_secs_f64();
                         found.push(format!(

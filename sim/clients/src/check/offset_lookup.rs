@@ -44,7 +44,7 @@ impl Known<'_> {
 
     /// The known records that a leader of the epoch `current` had. During faults it may have a successor that it does not know of, and
     /// then lacks the records of later epochs.
-    fn of_leader(&self, ctx: &CheckContext, span: Span, start: i64, current: i32) -> &[&Seen] {
+    fn held_by_leader(&self, ctx: &CheckContext, span: Span, start: i64, current: i32) -> &[&Seen] {
         let here = self.by(span.sent, start);
         let newest = if ctx.known_by(span.sent).is_some() { i32::MAX } else { current };
         &here[..here.partition_point(|seen| seen.epoch <= newest)]
@@ -80,14 +80,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
                 // The answer does not name the leader's epoch, which is at least that of the record.
                 let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
-                let here = known.of_leader(ctx, *span, start, current);
-                let problem = || time_problem(known, here, *asked, *found, start);
-                (tp, span, what, judged.then(problem).flatten())
+                let here = known.held_by_leader(ctx, *span, start, current);
+                let problem = if judged { time_problem(known, here, *asked, *found, start) } else { None };
+                (tp, span, what, problem)
             }
             Event::EpochEnd { tp, current, asked, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
                 let start = known.start(start_of(&starts, tp), found.map(|(_, end)| end), *span);
-                let here = known.of_leader(ctx, *span, start, *current);
+                let here = known.held_by_leader(ctx, *span, start, *current);
                 (tp, span, format!("the end of epoch {asked}"), epoch_problem(here, *asked, *found))
             }
             Event::DeleteRecordsAsked { tp, before } => {
@@ -101,7 +101,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             _ => continue,
         };
-        let Some(problem) = problem.filter(|_| !excused(log, ctx, tp, *span)) else { continue };
+        let Some(problem) = problem else { continue };
+        if excused(log, ctx, tp, *span) {
+            continue;
+        }
+
         let sent = span.sent.as_secs_f64();
         found.push(format!("{tp}: asked at {sent:.3} s for {asked}: {problem}"));
     }
@@ -137,8 +141,10 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
                 of.records.extend(records.iter().filter(|seen| seen.offset >= start).filter(is_kept));
             }
             Event::Bounds { tp, hw, span, .. } => {
-                let lost = log.may_lose(ctx, tp, span.sent);
-                if let Some(of) = known.get_mut(tp).filter(|_| !lost) {
+                if log.may_lose(ctx, tp, span.sent) {
+                    continue;
+                }
+                if let Some(of) = known.get_mut(tp) {
                     of.high_watermarks.push((span.done, *hw));
                 }
             }

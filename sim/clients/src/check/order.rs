@@ -177,7 +177,8 @@ fn refusals(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let lost = log.lost_from(ctx, tp, since, *at).is_some();
                 let excused =
                     facts.trim != Trim::Never || forgotten(log, ctx, tp, *first, *at) || log.was_deleted(tp);
-                let deposed = by.is_some_and(|by| lacks_acked_batch(log, ctx, tp, *first, by));
+                let deposed =
+                    by.is_some_and(|(broker, span)| lacks_acked_batch(log, ctx, tp, *first, broker, span));
                 if !lost && !excused && !deposed {
                     let at = at.as_secs_f64();
                     found.push(format!(
@@ -224,7 +225,8 @@ fn lacks_acked_batch(
     ctx: &CheckContext,
     tp: &TopicPartition,
     rejected: Content,
-    (broker, span): (usize, Span),
+    broker: usize,
+    span: Span,
 ) -> bool {
     let missed = ctx.informed_until(broker, span)..span.sent;
     log.events.iter().any(|event| {

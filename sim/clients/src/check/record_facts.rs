@@ -24,13 +24,19 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         let at = || format!("client {} at {:.3} s", reader.client, span.done.as_secs_f64());
         let has_timestamps = log.has_timestamps(reader.client);
         let problem = records.iter().find_map(|seen| {
-            let time = || time_problem(seen, facts.append_time, log.has_timestamps(seen.content.client));
-            let odd = seen.odd.as_deref().map(str::to_owned);
-            Some((seen, odd.or_else(|| time().filter(|_| has_timestamps))?))
+            if let Some(odd) = seen.odd.as_deref() {
+                return Some((seen, odd.to_owned()));
+            }
+            if !has_timestamps {
+                return None;
+            }
+            let was_sent = log.has_timestamps(seen.content.client);
+            let problem = time_problem(seen, facts.append_time, was_sent)?;
+            Some((seen, problem))
         });
-        found.extend(problem.map(|(seen, problem)| {
-            format!("{tp}: {} at offset {}, for {}: {problem}", seen.content, seen.offset, at())
-        }));
+        if let Some((seen, problem)) = problem {
+            found.push(format!("{tp}: {} at offset {}, for {}: {problem}", seen.content, seen.offset, at()));
+        }
 
         // After a loss of unsynced bytes, another epoch may reuse the offsets.
         let may_lose = || log.may_lose(ctx, tp, span.sent);
@@ -42,8 +48,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let time = seen.timestamp;
                 let epoch = if may_lose { seen.epoch } else { -1 };
                 let first = *known.entry((offset, epoch)).or_insert(time);
-                let other = (first != time).then_some(first)?;
-                Some(format!("{tp}: offset {offset} has time {other}, and {time} for {}", at()))
+                if first == time {
+                    return None;
+                }
+                Some(format!("{tp}: offset {offset} has time {first}, and {time} for {}", at()))
             }));
         }
     }
@@ -61,7 +69,10 @@ fn time_problem(seen: &Seen, append_time: bool, was_sent: bool) -> Option<String
     if !was_sent {
         return (*timestamp < 0).then(|| "it has no time".to_owned());
     }
-    (!append_time && timestamp != created).then(|| format!("its time is {timestamp}, not {created}"))
+    if append_time || timestamp == created {
+        return None;
+    }
+    Some(format!("its time is {timestamp}, not {created}"))
 }
 
 /// Checks the append time in an acknowledgement against the records.

@@ -32,9 +32,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 pub(super) fn excused_delay(ctx: &CheckContext, client: u32, route: &Route, span: Span) -> Duration {
     let of_cluster = match ctx.delay(Some(client), route, span) {
         // A planned election or a move may cost errors, but no time.
-        OUTAGE if !is_excused(ctx, client, span) => {
-            ctx.troubles.as_ref().map_or(Duration::ZERO, |it| it.longest(Some(client), route, span, false))
-        }
+        OUTAGE if !is_excused(ctx, client, span) => ctx
+            .troubles
+            .as_ref()
+            .map_or(Duration::ZERO, |troubles| troubles.longest(Some(client), route, span, false)),
         delay => delay,
     };
     of_cluster.saturating_add(ctx.store.as_ref().map_or(Duration::ZERO, |store| store.delay(route, span)))

@@ -78,8 +78,11 @@ impl Troubles {
         let mut of_cluster = Duration::ZERO;
         // A broker asks the controller about a partition that it does not know.
         let is_led = |need: &Subject| {
-            let mut leaders =
-                self.courses.iter().filter(|(subject, _)| subject == need).flat_map(|(_, it)| &it.leaders);
+            let mut leaders = self
+                .courses
+                .iter()
+                .filter(|(subject, _)| subject == need)
+                .flat_map(|(_, course)| &course.leaders);
             leaders.rfind(|(since, _)| *since <= span.sent).is_some_and(|(_, leader)| leader.is_some())
         };
         let has_unknown =
@@ -101,8 +104,9 @@ impl Troubles {
     pub fn has_led(&self, route: &Route, span: Span) -> bool {
         let partitions =
             self.on(None, route).filter(|(subject, _)| matches!(subject, Subject::Partition(..)));
-        let mut epochs =
-            partitions.map(|(_, it)| it.leaders.iter().rfind(|(since, _)| *since <= span.done)).peekable();
+        let mut epochs = partitions
+            .map(|(_, course)| course.leaders.iter().rfind(|(since, _)| *since <= span.done))
+            .peekable();
         epochs.peek().is_some()
             && epochs.all(|epoch| {
                 epoch.is_some_and(|(since, leader)| *since < span.sent && *leader == route.broker)

@@ -36,7 +36,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             Event::Errored { client, what, error, span, route } => {
                 let is_unexplained = meanings(what, *error)
-                    .all(|error| is_error_unexplained(ctx, causes, (*client, route), error, *span));
+                    .all(|error| is_error_unexplained(ctx, causes, *client, route, error, *span));
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
             Event::Disconnected { client, broker, sent_unanswered, span } => {
@@ -102,7 +102,8 @@ fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
 fn is_error_unexplained(
     ctx: &CheckContext,
     causes: &Causes,
-    (client, route): (u32, &Route),
+    client: u32,
+    route: &Route,
     error: i16,
     span: Span,
 ) -> bool {
@@ -124,7 +125,7 @@ fn is_error_unexplained(
         Some(E::UnreleasedInstanceId) => return false,
         // A client learns of a new leader only when it next uses the former one.
         Some(E::NotLeaderOrFollower | E::NotCoordinator) => {
-            !ctx.single_broker && !ctx.troubles.as_ref().is_some_and(|it| it.has_led(route, span))
+            !ctx.single_broker && !ctx.troubles.as_ref().is_some_and(|troubles| troubles.has_led(route, span))
         }
         Some(E::FencedLeaderEpoch) => true,
         // A group keeps the members that a fault has left behind for a session, and a new coordinator knows only one protocol of each.

@@ -33,7 +33,9 @@ type Known = BTreeMap<(i64, i32), (Content, Observer)>;
 /// Records an observation. Returns an error if another record was observed at the same offset.
 fn see(
     known: &mut Known,
-    (tp, offset, epoch): (&TopicPartition, i64, i32),
+    tp: &TopicPartition,
+    offset: i64,
+    epoch: i32,
     content: Content,
     who: Observer,
 ) -> Option<String> {
@@ -60,7 +62,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let who = Observer::Reader(*reader, span.done);
                 found.extend(records.iter().find_map(|seen| {
                     let epoch = if lost.is_some_and(|lost| seen.offset >= lost) { seen.epoch } else { -1 };
-                    see(known, (tp, seen.offset, epoch), seen.content, who)
+                    see(known, tp, seen.offset, epoch, seen.content, who)
                 }));
             }
             Event::Acked { tp, first, count, base: Some(base), span, .. } => {
@@ -71,7 +73,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let who = Observer::Producer(span.done);
                 found.extend((0..u64::from(*count)).find_map(|i| {
                     let content = Content { counter: first.counter + i, ..*first };
-                    see(known, (tp, base + i as i64, -1), content, who)
+                    see(known, tp, base + i as i64, -1, content, who)
                 }));
             }
             Event::BadBytes { reader, tp, offset, detail, span }
@@ -143,12 +145,15 @@ mod tests {
 
     #[test]
     fn a_flip_explains_an_error_at_the_removed_records_before_it() {
-        let values = || (0..).filter(|it| content(*it).key() == 0 && !content(*it).is_tombstone());
+        let values =
+            || (0..).filter(|counter| content(*counter).key() == 0 && !content(*counter).is_tombstone());
         let compacted = [topic(true, Trim::Never), setting_sent(1, "cleanup.policy", Some("compact"), 0)];
         // Writes `count` values of one key, from offset 4 on.
         let events = |count| {
-            let written =
-                values().zip(4..).take(count).flat_map(|(it, at)| [produced(it, 1), acked(it, 1, at)]);
+            let written = values()
+                .zip(4..)
+                .take(count)
+                .flat_map(|(counter, at)| [produced(counter, 1), acked(counter, 1, at)]);
             compacted.iter().cloned().chain(written).chain([corrupt(4)]).collect::<Vec<_>>()
         };
         assert_eq!(verdict_in(check, &events(2), &flipped(5..=5)), 0);

@@ -34,17 +34,12 @@ pub fn of(request: &dyn Any) -> Option<Duration> {
         let partitions: u64 = create.topics.iter().map(|topic| topic.num_partitions.max(1) as u64).sum();
         let timeout = Duration::from_millis(create.timeout_ms.max(0) as u64);
         // Each broker must first prove that it reaches the store.
-        if create
-            .topics
-            .iter()
-            .flat_map(|topic| &topic.configs)
-            .any(|it| &*it.name == "remote.storage.enable")
-        {
+        let mut configs = create.topics.iter().flat_map(|topic| &topic.configs);
+        if configs.any(|config| &*config.name == "remote.storage.enable") {
             return Some(timeout);
         }
-        return Some(
-            LOG_CREATED_WITHIN.saturating_mul(partitions.try_into().unwrap_or(u32::MAX)).min(timeout),
-        );
+        let logs = u32::try_from(partitions).unwrap_or(u32::MAX);
+        return Some(LOG_CREATED_WITHIN.saturating_mul(logs).min(timeout));
     }
 
     // A Fetch that closes a session has no records to wait for.
@@ -67,7 +62,7 @@ fn is_transactional(request: &dyn Any) -> bool {
 fn needs_share_state(request: &dyn Any) -> bool {
     let is_shared =
         |delete: &DeleteGroupsRequest| delete.groups_names.iter().any(|name| name.starts_with(GROUP_PREFIX));
-    request.downcast_ref().is_some_and(is_shared)
+    request.downcast_ref::<DeleteGroupsRequest>().is_some_and(is_shared)
         || request.is::<ShareGroupHeartbeatRequest>()
         || request.is::<DescribeShareGroupOffsetsRequest>()
         || request.is::<ShareAcknowledgeRequest>()

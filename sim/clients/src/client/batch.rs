@@ -219,7 +219,10 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     let first_timestamp = at(FIRST_TIMESTAMP_AT).get_i64();
     let records = (0..at(COUNT_AT).get_i32()).map(|_| get_record(&mut plain, base, first_timestamp));
     let records: Option<Vec<Record>> = records.collect();
-    let mut records = records.filter(|_| plain.is_empty()).ok_or("records that do not match their batch")?;
+    let mut records = match records {
+        Some(records) if plain.is_empty() => records,
+        _ => return Err("records that do not match their batch".into()),
+    };
     let has_append_time = attributes & APPEND_TIME != 0;
     if has_append_time {
         for record in &mut records {

@@ -258,10 +258,13 @@ impl Cluster {
         };
 
         // Below version 4 the request creates the topic, below 7 partitions have no leader epochs, and below 10 topics no ids.
-        let floor = match create {
-            _ if self.bootstrap.len() > 1 && !self.epochs.is_empty() => 10,
-            true => 0,
-            false => 4,
+        let needs_ids = self.bootstrap.len() > 1 && !self.epochs.is_empty();
+        let floor = if needs_ids {
+            10
+        } else if create {
+            0
+        } else {
+            4
         };
         let (response, _) = self.call(connection, floor, request).await?;
         for broker in &response.brokers {
@@ -365,13 +368,15 @@ impl Cluster {
 
     fn known_leader(&self, topic: &str, partition: i32) -> Option<(Uuid, SocketAddr)> {
         let topic = self.topics.get(topic)?;
-        Some((topic.id, *self.brokers.get(topic.leaders.get(&partition)?)?))
+        let leader = topic.leaders.get(&partition)?;
+        let addr = self.brokers.get(leader)?;
+        Some((topic.id, *addr))
     }
 
     /// The connection to a group's coordinator. Retries until it is known.
     pub async fn coordinator(&mut self, group: &str) -> Arc<Connection> {
         loop {
-            if let Ok(Some(addr)) = self.find_coordinator((0, group), 0).await {
+            if let Ok(Some(addr)) = self.find_coordinator(0, group, 0).await {
                 if let Ok(connection) = self.connect(addr).await {
                     self.worked();
                     return connection;
@@ -385,7 +390,8 @@ impl Cluster {
     /// An error is Kafka's code. `None` without a response or a valid address.
     pub(crate) async fn find_coordinator(
         &mut self,
-        (key_type, key): (i8, &str),
+        key_type: i8,
+        key: &str,
         floor: i16,
     ) -> Result<Option<SocketAddr>, i16> {
         let connection = self.any().await;
@@ -406,5 +412,7 @@ impl Cluster {
 }
 
 fn address(host: &str, port: i32) -> Option<SocketAddr> {
-    Some(SocketAddr::new(host.parse().ok()?, u16::try_from(port).ok()?))
+    let ip = host.parse().ok()?;
+    let port = u16::try_from(port).ok()?;
+    Some(SocketAddr::new(ip, port))
 }

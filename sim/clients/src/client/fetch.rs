@@ -161,9 +161,9 @@ impl Fetcher {
             };
         }
 
-        let aborted = |it: &AbortedTransaction| Aborted {
-            first_offset: it.first_offset,
-            producer_id: it.producer_id.0,
+        let aborted = |txn: &AbortedTransaction| Aborted {
+            first_offset: txn.first_offset,
+            producer_id: txn.producer_id.0,
         };
         let mut fetched = vec![];
         for topic in response.responses {

@@ -14,7 +14,7 @@ use super::wire::decode_response;
 pub struct LatestResponses(BTreeMap<(u32, i16), (i16, Bytes, Duration)>);
 
 impl LatestResponses {
-    pub fn note(&mut self, client: u32, (key, version): (i16, i16), frame: Bytes, at: Duration) {
+    pub fn note(&mut self, client: u32, key: i16, version: i16, frame: Bytes, at: Duration) {
         self.0.insert((client, key), (version, frame, at));
     }
 
@@ -75,7 +75,8 @@ pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>
         ApiKey::InitProducerId => codes!(InitProducerIdRequest),
         ApiKey::AddPartitionsToTxn => {
             let response = decode_response::<AddPartitionsToTxnRequest>(version, frame.clone()).ok()?;
-            let parts = response.results_by_topic_v3_and_below.iter().flat_map(|it| &it.results_by_partition);
+            let parts =
+                response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             parts.map(|part| part.partition_error_code).collect()
         }
         ApiKey::AddOffsetsToTxn => codes!(AddOffsetsToTxnRequest),
@@ -141,7 +142,7 @@ mod tests {
         let mut latest = LatestResponses::default();
         for (client, code, at_s) in [(1, 25, 3), (1, 27, 4), (2, 27, 5), (2, 0, 6)] {
             let frame = frame(3, HeartbeatResponse::default().with_error_code(code));
-            latest.note(client, (ApiKey::Heartbeat as i16, 3), frame, Duration::from_secs(at_s));
+            latest.note(client, ApiKey::Heartbeat as i16, 3, frame, Duration::from_secs(at_s));
         }
         assert_eq!(latest.errors(1), ["Heartbeat got error 27 at 4.000 s"]);
         assert!(latest.errors(2).is_empty());

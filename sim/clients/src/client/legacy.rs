@@ -120,7 +120,9 @@ fn apply(steps: &[Step], from: &mut Bytes, to: &mut Vec<u8>) -> Option<()> {
             Partitions(steps) => {
                 for _ in 0..keep_length(from, to)? {
                     apply(&[KeepString], from, to)?;
-                    (0..keep_length(from, to)?).try_for_each(|_| apply(steps, from, to))?;
+                    for _ in 0..keep_length(from, to)? {
+                        apply(steps, from, to)?;
+                    }
                 }
             }
             SingleOffset => match from.try_get_i32().ok()? {

@@ -36,48 +36,45 @@ pub fn of_request(request: &dyn Any) -> Vec<Subject> {
     of_groups!(ConsumerGroupHeartbeatRequest);
 
     let mut needs = vec![];
-    if let Some(produce) = request.downcast_ref::<ProduceRequest>().filter(|it| it.transactional_id.is_none())
+    if let Some(produce) =
+        request.downcast_ref::<ProduceRequest>().filter(|produce| produce.transactional_id.is_none())
     {
         for topic in &produce.topic_data {
-            needs.extend(
-                topic.partition_data.iter().map(|it| partition(&topic.name, topic.topic_id, it.index)),
-            );
+            for data in &topic.partition_data {
+                needs.push(partition(&topic.name, topic.topic_id, data.index));
+            }
         }
     } else if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
         for topic in &fetch.topics {
             let name = name_or_id(&topic.topic, topic.topic_id);
-            needs.extend(
-                topic.partitions.iter().map(|partition| {
-                    Subject::Record(name.clone(), partition.partition, partition.fetch_offset)
-                }),
-            );
-            needs.extend(
-                topic.partitions.iter().map(|it| partition(&topic.topic, topic.topic_id, it.partition)),
-            );
+            for asked in &topic.partitions {
+                needs.push(Subject::Record(name.clone(), asked.partition, asked.fetch_offset));
+            }
+            for asked in &topic.partitions {
+                needs.push(partition(&topic.topic, topic.topic_id, asked.partition));
+            }
         }
     } else if let Some(list) = request.downcast_ref::<ListOffsetsRequest>() {
         for topic in &list.topics {
-            let searches = topic
-                .partitions
-                .iter()
-                .filter(|partition| matches!(partition.timestamp, 0.. | MAX_TIMESTAMP));
-            needs.extend(
-                searches.map(|search| Subject::Search(topic.name.to_string(), search.partition_index)),
-            );
-            needs.extend(
-                topic.partitions.iter().map(|it| partition(&topic.name, Uuid::nil(), it.partition_index)),
-            );
+            for asked in &topic.partitions {
+                if matches!(asked.timestamp, 0.. | MAX_TIMESTAMP) {
+                    needs.push(Subject::Search(topic.name.to_string(), asked.partition_index));
+                }
+            }
+            for asked in &topic.partitions {
+                needs.push(partition(&topic.name, Uuid::nil(), asked.partition_index));
+            }
         }
     } else {
         needs.push(Subject::Cluster);
     }
-    for topic in request.downcast_ref::<OffsetForLeaderEpochRequest>().iter().flat_map(|it| &it.topics) {
-        needs.extend(
-            topic
-                .partitions
-                .iter()
-                .map(|partition| Subject::Search(topic.topic.to_string(), partition.partition)),
-        );
+
+    if let Some(lookup) = request.downcast_ref::<OffsetForLeaderEpochRequest>() {
+        for topic in &lookup.topics {
+            for asked in &topic.partitions {
+                needs.push(Subject::Search(topic.topic.to_string(), asked.partition));
+            }
+        }
     }
     needs
 }
@@ -104,13 +101,17 @@ pub fn narrowed(route: &Route, partition: Subject) -> Route {
 /// The partitions that got this error, each of which must explain it. Empty for the responses of other APIs.
 pub fn of_error(response: &dyn Any, error: i16) -> Vec<Subject> {
     let mut failed = vec![];
-    for topic in response.downcast_ref::<ProduceResponse>().iter().flat_map(|it| &it.responses) {
-        let parts = topic.partition_responses.iter().filter(|response| response.error_code == error);
-        failed.extend(parts.map(|part| partition(&topic.name, topic.topic_id, part.index)));
+    if let Some(produce) = response.downcast_ref::<ProduceResponse>() {
+        for topic in &produce.responses {
+            let parts = topic.partition_responses.iter().filter(|response| response.error_code == error);
+            failed.extend(parts.map(|part| partition(&topic.name, topic.topic_id, part.index)));
+        }
     }
-    for topic in response.downcast_ref::<FetchResponse>().iter().flat_map(|it| &it.responses) {
-        let parts = topic.partitions.iter().filter(|partition| partition.error_code == error);
-        failed.extend(parts.map(|part| partition(&topic.topic, topic.topic_id, part.partition_index)));
+    if let Some(fetch) = response.downcast_ref::<FetchResponse>() {
+        for topic in &fetch.responses {
+            let parts = topic.partitions.iter().filter(|partition| partition.error_code == error);
+            failed.extend(parts.map(|part| partition(&topic.topic, topic.topic_id, part.partition_index)));
+        }
     }
     failed
 }

@@ -171,9 +171,12 @@ pub struct Decoded {
 /// Decodes the complete batches, without records below `position`, and without markers.
 pub fn decode_batches(bytes: &Bytes, position: i64) -> Decoded {
     decode(bytes, position, true, |bytes| {
-        let is_control = bytes.get(batch::ATTRIBUTES_AT + 1).is_some_and(|it| it & batch::CONTROL != 0);
+        let is_control =
+            bytes.get(batch::ATTRIBUTES_AT + 1).is_some_and(|attributes| attributes & batch::CONTROL != 0);
         let (base, decoded) = batch::decode(bytes)?;
-        Some((base, decoded.map(|it| if is_control { Batch { records: vec![], ..it } } else { it })))
+        let decoded =
+            decoded.map(|batch| if is_control { Batch { records: vec![], ..batch } } else { batch });
+        Some((base, decoded))
     })
 }
 

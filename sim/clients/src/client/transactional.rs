@@ -35,8 +35,13 @@ impl TxnBatch {
             identity.put_u32(index);
             (identity.clone().freeze(), identity.freeze())
         });
-        let keys = [ABORT_KEY, COMMIT_KEY].into_iter().filter(|_| self.has_marker_keys);
-        identified.chain(keys.map(|key| (Bytes::from_static(key), Bytes::new()))).collect()
+        let mut records: Vec<_> = identified.collect();
+        if self.has_marker_keys {
+            for key in [ABORT_KEY, COMMIT_KEY] {
+                records.push((Bytes::from_static(key), Bytes::new()));
+            }
+        }
+        records
     }
 
     /// The number of sequences that the batch takes.

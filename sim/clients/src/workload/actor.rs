@@ -51,7 +51,10 @@ impl Actor {
     /// Waits while the plan has the client idle, and returns whether it [`works`](Self::works) then. No request may be in flight: its
     /// response would seem late.
     pub async fn goes_on(&mut self) -> bool {
-        while let Some(pause) = self.idle_for().filter(|_| self.works()) {
+        while let Some(pause) = self.idle_for() {
+            if !self.works() {
+                break;
+            }
             self.rest(pause).await;
         }
         self.works()

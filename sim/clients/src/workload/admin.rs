@@ -171,16 +171,19 @@ async fn alter(
 
     let request = |_| request.with_validate_only(validate_only);
     let (response, span) = actor.cluster.call(connection, 0, request).await?;
-    let answered = response.responses.first().filter(|_| !validate_only);
-    if let Some(error) = answered.map(|response| response.error_code) {
+    if let Some(result) = response.responses.first() {
         // A change that timed out in the broker may still take effect.
-        if error == 0 || error == UNKNOWN_TOPIC_OR_PARTITION {
-            actor.record(Event::SettingDone { change, acked: error == 0, at: span.done });
+        let is_final = matches!(result.error_code, 0 | UNKNOWN_TOPIC_OR_PARTITION);
+        if is_final && !validate_only {
+            actor.record(Event::SettingDone { change, acked: result.error_code == 0, at: span.done });
             *unanswered = None;
         }
     }
     // A topic with automatic creation may not exist yet.
-    Ok(response.responses.iter().all(|response| matches!(response.error_code, 0 | 3)))
+    Ok(response
+        .responses
+        .iter()
+        .all(|response| matches!(response.error_code, 0 | UNKNOWN_TOPIC_OR_PARTITION)))
 }
 
 /// Changes or removes a setting of one broker or of all, while they run. No checker relies on these settings.
@@ -260,7 +263,8 @@ async fn delete_records(
     // Often close to the end, which a replica that was away has not reached.
     let from = if rng.chance(0.5) { start.max(end - 6) } else { start };
     let before = rng.range(from as u64..end.max(from) as u64 + 1) as i64;
-    delete_before(actor, connection, &tp, (!rng.chance(0.05)).then_some(before)).await
+    let before = if rng.chance(0.05) { None } else { Some(before) };
+    delete_before(actor, connection, &tp, before).await
 }
 
 /// Deletes the records before an offset, or with `None` those before the high watermark.
@@ -287,6 +291,7 @@ pub async fn delete_before(
 }
 
 fn pick(actor: &Actor, topics: &[usize]) -> Option<String> {
-    let index = topics.get(actor.cluster.rng().below(topics.len().max(1) as u64) as usize)?;
+    let drawn = actor.cluster.rng().below(topics.len().max(1) as u64);
+    let index = topics.get(drawn as usize)?;
     Some(actor.plan.topics.get(*index)?.name.clone())
 }

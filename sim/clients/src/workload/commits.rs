@@ -37,11 +37,13 @@ fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
 
 /// The ids by which a request of this version names its topics. It has none if one is unknown, or may be that of a deleted topic.
 fn topic_ids<T>(actor: &Actor, version: i16, topics: &BTreeMap<&str, T>) -> Option<Vec<(Uuid, TopicName)>> {
-    let is_deletion =
-        |it: &Event| matches!(it, Event::DeleteTopicAsked { topic, .. } if topics.contains_key(&**topic));
+    let is_deletion = |event: &Event| matches!(event, Event::DeleteTopicAsked { topic, .. } if topics.contains_key(&**topic));
+    if version <= WITH_NAMES || !actor.works() || actor.has_met(is_deletion) {
+        return None;
+    }
+
     let id = |name: &str| actor.cluster.topic(name).map(|topic| topic.id).filter(|id| !id.is_nil());
-    let ids: Option<_> = topics.keys().map(|name| Some((id(name)?, topic_name(name)))).collect();
-    ids.filter(|_| version > WITH_NAMES && actor.works() && !actor.has_met(is_deletion))
+    topics.keys().map(|name| Some((id(name)?, topic_name(name)))).collect()
 }
 
 /// The name of a topic in the response to a request with these ids.
@@ -124,8 +126,8 @@ impl Commit<'_> {
     /// Waits for the response and records it. Returns the first error code, or 0.
     pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
         let (mut response, span) = self.pending.answer(actor.cluster.deadline()).await?;
-        for it in &mut response.topics {
-            it.name = name_of(&self.ids, it.topic_id, &it.name);
+        for topic in &mut response.topics {
+            topic.name = name_of(&self.ids, topic.topic_id, &topic.name);
         }
         Ok(record(actor, &self.numbers, &response, span))
     }
@@ -247,10 +249,11 @@ pub async fn fetch_committed(
     // Only from version 2 on.
     let all = actor.cluster.rng().chance(0.2);
     let version = actor.cluster.version::<OffsetFetchRequest>(connection, 1)?;
-    let ids = topic_ids(actor, version, &topics).filter(|_| !all);
+    let ids = if all { None } else { topic_ids(actor, version, &topics) };
     let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
-    let mut request = fetch_request(version, group, Some(&topics).filter(|_| !all || version < 2), stable);
-    let asked = request.groups.first_mut().and_then(|it| it.topics.as_mut()).into_iter().flatten();
+    let named = if all && version >= 2 { None } else { Some(&topics) };
+    let mut request = fetch_request(version, group, named, stable);
+    let asked = request.groups.first_mut().and_then(|group| group.topics.as_mut()).into_iter().flatten();
     for (topic, (id, _)) in asked.zip(ids.iter().flatten()) {
         topic.topic_id = *id;
     }
@@ -258,8 +261,8 @@ pub async fn fetch_committed(
     let pending = connection.send_at(version, &request).await?;
     let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
     let answered = response.groups.iter_mut().flat_map(|group| &mut group.topics);
-    for it in answered {
-        it.name = name_of(&ids, it.topic_id, &it.name);
+    for topic in answered {
+        topic.name = name_of(&ids, topic.topic_id, &topic.name);
     }
 
     let Some(found) = offsets_in(&response) else { return Ok(None) };

@@ -84,20 +84,24 @@ async fn send(
     let error = match op {
         TopicOp::Create => {
             let request = |_| requests::create(requests::topic(topic, 1));
-            cluster.call(connection, 4, request).await.ok()?.0.topics.first()?.error_code
+            let (response, _) = cluster.call(connection, 4, request).await.ok()?;
+            response.topics.first()?.error_code
         }
         TopicOp::Delete => {
             let request = |version| requests::delete(version, &[topic]).with_timeout_ms(DELETION_TIMEOUT_MS);
-            cluster.call(connection, 1, request).await.ok()?.0.responses.first()?.error_code
+            let (response, _) = cluster.call(connection, 1, request).await.ok()?;
+            response.responses.first()?.error_code
         }
         TopicOp::Grow(count) => {
             let request = |_| requests::grow(topic, count as i32);
-            cluster.call(connection, 0, request).await.ok()?.0.results.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            response.results.first()?.error_code
         }
         TopicOp::Append(entry) | TopicOp::Subtract(entry) => {
             let operation = if op == TopicOp::Append(entry) { APPEND } else { SUBTRACT };
             let request = |_| requests::alter((TOPIC, topic), &[(operation, LIST, Some(&value(entry)))]);
-            cluster.call(connection, 0, request).await.ok()?.0.responses.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            response.responses.first()?.error_code
         }
         TopicOp::Replace(entry) => {
             let config = |entry| {
@@ -108,11 +112,13 @@ async fn send(
                 .with_resource_name(topic_name(topic).0)
                 .with_configs(entry.map(config).into_iter().collect::<Vec<_>>());
             let request = |_| AlterConfigsRequest::default().with_resources(vec![resource]);
-            cluster.call(connection, 0, request).await.ok()?.0.responses.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            response.responses.first()?.error_code
         }
         TopicOp::DescribeList => {
             let request = |_| requests::describe((TOPIC, topic), LIST);
-            let result = current(cluster.call(connection, 1, request).await.ok()?)?.results.pop()?;
+            let (response, span) = cluster.call(connection, 1, request).await.ok()?;
+            let result = current(response, span)?.results.pop()?;
             let entries =
                 result.configs.iter().flat_map(|config| &config.value).flat_map(|list| list.split(','));
             let list = entries.filter_map(|entry| entry.strip_suffix(":1")?.parse().ok());
@@ -121,14 +127,15 @@ async fn send(
         TopicOp::DescribePartitions => {
             let topics = vec![TopicRequest::default().with_name(topic_name(topic))];
             let request = |_| DescribeTopicPartitionsRequest::default().with_topics(topics);
-            let result = current(cluster.call(connection, 0, request).await.ok()?)?.topics.pop()?;
+            let (response, span) = cluster.call(connection, 0, request).await.ok()?;
+            let result = current(response, span)?.topics.pop()?;
             return answer(result.error_code, TopicAnswer::Partitions(result.partitions.len()));
         }
     };
     answer(error, TopicAnswer::Done)
 }
 
-fn current<T>((description, span): (T, Span)) -> Option<T> {
+fn current<T>(description: T, span: Span) -> Option<T> {
     (span.done - span.sent < CURRENT_WITHIN).then_some(description)
 }
 

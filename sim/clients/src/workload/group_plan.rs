@@ -60,7 +60,11 @@ impl Plan {
     /// The lasting topics, if a client uses them.
     pub fn group_topics(&self) -> Vec<TopicPlan> {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Grouped(_)));
-        let Some(groups) = self.groups.as_ref().filter(|_| is_used) else { return vec![] };
+        if !is_used {
+            return vec![];
+        }
+
+        let Some(groups) = &self.groups else { return vec![] };
         let topic = |(name, partitions)| TopicPlan::new(name, partitions, self.default_sync);
         LASTING.into_iter().zip(groups.partitions).map(topic).collect()
     }

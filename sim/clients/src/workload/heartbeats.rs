@@ -208,8 +208,10 @@ impl ConsumerMember {
         let epoch = response.member_epoch;
         let interval_ms = response.heartbeat_interval_ms;
         self.interval = Duration::from_millis(interval_ms.max(0) as u64);
-        if let Some(id) = response.member_id.filter(|_| self.id.is_empty()) {
-            self.id = id.to_string();
+        if self.id.is_empty() {
+            if let Some(id) = response.member_id {
+                self.id = id.to_string();
+            }
         }
 
         let is_valid = epoch >= self.now.epoch.max(1) && interval_ms > 0 && self.interval < self.session;

@@ -228,7 +228,7 @@ impl Producer<'_> {
                     let answers = self.actor.cluster.take_answers(topic, &response);
                     for batch in batches {
                         if let Err((batch, why)) =
-                            self.record_response(batch, &answers, (connection.broker(), span), &failed)
+                            self.record_response(batch, &answers, connection.broker(), span, &failed)
                         {
                             failed.push(batch);
                             end = end.max(why);
@@ -287,7 +287,8 @@ impl Producer<'_> {
         &self,
         batch: Batch,
         answers: &[ProduceAnswer],
-        (broker, span): (usize, Span),
+        broker: usize,
+        span: Span,
         failed: &[Batch],
     ) -> Result<(), (Batch, SessionEnd)> {
         let tp = &self.partitions[batch.partition].tp;

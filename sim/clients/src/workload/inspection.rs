@@ -61,8 +61,8 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
 async fn transactions(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let request = |_| ListTransactionsRequest::default().with_state_filters(vec!["Ongoing".into()]);
     let listed = actor.cluster.call(connection, 0, request).await?.0.transaction_states;
-    let ids = std::collections::BTreeSet::from_iter(listed.iter().map(|it| &it.transactional_id));
-    if ids.len() < listed.len() || listed.iter().any(|it| &*it.transaction_state != "Ongoing") {
+    let is_repeated = has_duplicates(listed.iter().map(|txn| &txn.transactional_id));
+    if is_repeated || listed.iter().any(|txn| &*txn.transaction_state != "Ongoing") {
         actor.unexpected(format!("the open transactions are listed as {listed:?}"));
     }
     Ok(())

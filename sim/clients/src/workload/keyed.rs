@@ -88,13 +88,13 @@ fn topic(rng: &Stream, default_sync: bool) -> TopicPlan {
     set("delete.retention.ms", delete_retention_ms.to_string());
     match rng.below(8) {
         0 => {
-            let _ = set("min.compaction.lag.ms", rng.range(500..5_000).to_string());
+            set("min.compaction.lag.ms", rng.range(500..5_000).to_string());
         }
         1 => {
-            let _ = set("max.compaction.lag.ms", rng.range(2_000..10_000).to_string());
+            set("max.compaction.lag.ms", rng.range(2_000..10_000).to_string());
         }
         2 => {
-            let _ = set("segment.ms", rng.range(1_000..5_000).to_string());
+            set("segment.ms", rng.range(1_000..5_000).to_string());
         }
         _ => {}
     }

@@ -146,9 +146,11 @@ impl<'a> Generation<'a> {
                 }
             }
             self.has_committed |= has_read_all;
-            if let Some(goal) = goal.as_ref().filter(|_| has_read_all) {
-                if let Some(end) = self.leave_at_goal(actor, goal).await? {
-                    return Ok(end);
+            if has_read_all {
+                if let Some(goal) = goal.as_ref() {
+                    if let Some(end) = self.leave_at_goal(actor, goal).await? {
+                        return Ok(end);
+                    }
                 }
             }
             if leaves && actor.works() && actor.cluster.rng().chance(0.005) {

@@ -114,11 +114,12 @@ impl TopicClient {
         let mut request = producer.identity.produce(BY_ID, (&self.partition(partition), topic_id), &batch);
         request.transactional_id.take_if(|id| id.is_empty());
         let response = self.call(&connection, BY_ID, request).await;
-        let answer = response.and_then(|it| ProduceAnswer::all(&it).pop()).filter(|it| it.error == 0);
+        let answer = response.and_then(|response| ProduceAnswer::all(&response).pop());
+        let answer = answer.filter(|answer| answer.error == 0);
         if answer.is_none() {
             producer.begin_epoch(-1, -1);
         }
-        self.or_forget(answer.map(|it| (it.base_offset, spec.first)))
+        self.or_forget(answer.map(|answer| (answer.base_offset, spec.first)))
     }
 
     async fn init(&mut self, producer: &mut Producer, any: Arc<Connection>) -> Option<()> {
@@ -129,16 +130,20 @@ impl TopicClient {
         };
         let mut request = producer.identity.init(TRANSACTION_TIMEOUT_MS);
         request.transactional_id.take_if(|id| id.is_empty());
-        let response = self.call(&connection, 4, request).await.filter(|it| it.error_code == 0);
-        self.or_forget(response).map(|it| producer.begin_epoch(it.producer_id.0, it.producer_epoch))
+        let response = self.call(&connection, 4, request).await.filter(|response| response.error_code == 0);
+        let response = self.or_forget(response)?;
+        producer.begin_epoch(response.producer_id.0, response.producer_epoch);
+        Some(())
     }
 
     pub async fn end_transaction(&mut self, producer: &mut Producer, commits: bool) -> Option<()> {
         let request = producer.identity.end(commits);
         producer.begin_epoch(-1, -1);
         let connection = self.coordinator(OF_TRANSACTION, &producer.identity.id).await?;
-        let response = self.call(&connection, 5, request).await.filter(|it| it.error_code == 0);
-        self.or_forget(response).map(|it| producer.begin_epoch(it.producer_id.0, it.producer_epoch))
+        let response = self.call(&connection, 5, request).await.filter(|response| response.error_code == 0);
+        let response = self.or_forget(response)?;
+        producer.begin_epoch(response.producer_id.0, response.producer_epoch);
+        Some(())
     }
 
     /// Reads with `read_committed`, without waiting. Returns the id of the topic too.
@@ -151,7 +156,7 @@ impl TopicClient {
         let mut fetcher = Fetcher::new(BY_ID, false);
         let request = fetcher.request(&[((self.topic.to_string(), partition), from)].into(), limits);
         let response = self.call(&connection, BY_ID, request.with_isolation_level(READ_COMMITTED)).await?;
-        let fetched = fetcher.take(response).unwrap_or_default().pop().filter(|it| it.error == 0);
+        let fetched = fetcher.take(response).unwrap_or_default().pop().filter(|fetched| fetched.error == 0);
         self.or_forget(fetched.map(|fetched| (topic_id, fetched)))
     }
 
@@ -192,7 +197,11 @@ impl TopicClient {
             OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(vec![topic]);
         let connection = self.coordinator(OF_GROUP, group).await?;
         let response = self.call(&connection, WITH_NAMES, request).await?;
-        self.or_forget((response.topics.first()?.partitions.first()?.error_code == 0).then_some(()))
+        let topic = response.topics.first()?;
+        if topic.partitions.first()?.error_code != 0 {
+            return self.or_forget(None);
+        }
+        Some(())
     }
 
     /// The group's offsets in those partitions that have one.
@@ -200,17 +209,22 @@ impl TopicClient {
         let connection = self.coordinator(OF_GROUP, group).await?;
         let response =
             self.call(&connection, WITH_NAMES, fetch_request(WITH_NAMES, group, None, false)).await;
-        let response = self.or_forget(response.filter(|it| errors_in(it).iter().all(|error| *error == 0)))?;
+        let response =
+            self.or_forget(response.filter(|response| errors_in(response).iter().all(|error| *error == 0)))?;
         let topics = response
             .groups
             .iter()
             .flat_map(|group| &group.topics)
-            .filter(|it| it.name.as_str() == &*self.topic);
-        let commits = topics.flat_map(|topic| &topic.partitions).map(|it| {
-            let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();
+            .filter(|topic| topic.name.as_str() == &*self.topic);
+        let commits = topics.flat_map(|topic| &topic.partitions).map(|partition| {
+            let metadata = partition.metadata.as_deref().unwrap_or_default().to_owned();
             (
-                it.partition_index,
-                Commit { offset: it.committed_offset, leader_epoch: it.committed_leader_epoch, metadata },
+                partition.partition_index,
+                Commit {
+                    offset: partition.committed_offset,
+                    leader_epoch: partition.committed_leader_epoch,
+                    metadata,
+                },
             )
         });
         Some(commits.filter(|(_, commit)| commit.offset >= 0).collect())
@@ -236,11 +250,13 @@ impl TopicClient {
         }
         let leader = self.or_forget(self.cluster.leader_of(&self.topic, partition))?;
         let connection = self.cluster.broker(leader).await.ok();
-        Some((self.or_forget(connection)?, self.cluster.topic(&self.topic)?.id))
+        let connection = self.or_forget(connection)?;
+        let topic = self.cluster.topic(&self.topic)?;
+        Some((connection, topic.id))
     }
 
     async fn coordinator(&mut self, kind: i8, key: &str) -> Option<Arc<Connection>> {
-        let found = self.cluster.find_coordinator((kind, key), 1).await.ok().flatten();
+        let found = self.cluster.find_coordinator(kind, key, 1).await.ok().flatten();
         let address = self.or_forget(found)?;
         let connection = self.cluster.connect(address).await.ok();
         self.or_forget(connection)

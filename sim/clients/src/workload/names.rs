@@ -60,7 +60,10 @@ fn with_error_names(text: &str, mark: &str) -> String {
         (word, rest) = after.split_at(len);
         named.extend([before, word]);
         // The operating system's numbers are no codes of Kafka.
-        if let Some(name) = word.parse().ok().filter(|_| !before.ends_with("os error ")).and_then(error) {
+        if before.ends_with("os error ") {
+            continue;
+        }
+        if let Some(name) = word.parse().ok().and_then(error) {
             named.push_str(&format!(" ({name})"));
         }
     }

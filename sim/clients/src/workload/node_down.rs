@@ -44,12 +44,15 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
     let topic = requests::topic(TOPIC, PARTITIONS[0]).with_replication_factor(replicas as i16);
     for topic in [skewed, topic] {
         let create = requests::create(topic);
-        change(&mut cluster, bootstrap[0], create, TOPIC_ALREADY_EXISTS, |it| it.topics[0].error_code)
-            .await?;
+        change(&mut cluster, bootstrap[0], create, TOPIC_ALREADY_EXISTS, |response| {
+            response.topics[0].error_code
+        })
+        .await?;
     }
 
     let grow = requests::grow(TOPIC, PARTITIONS[1]);
-    change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |it| it.results[0].error_code).await?;
+    change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |response| response.results[0].error_code)
+        .await?;
     let metadata = call(&mut cluster, bootstrap[0], common::metadata(TOPIC)).await;
     if down.was_stopped && metadata.brokers.iter().any(|broker| broker.node_id.0 == absent) {
         return Err(format!("Metadata lists node {absent}"));

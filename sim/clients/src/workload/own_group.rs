@@ -19,8 +19,8 @@ pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallEr
     // An offset of a deleted topic with this name would be one that nobody has committed.
     fetch_committed(actor, &connection, &by.group, slice::from_ref(tp)).await?;
     let offset = actor.history().next_id() as i64;
-    if send_commit(actor, &connection, &by, &[(tp.clone(), offset)]).await?.record_response(actor).await? != 0
-    {
+    let commit = send_commit(actor, &connection, &by, &[(tp.clone(), offset)]).await?;
+    if commit.record_response(actor).await? != 0 {
         return Err(CallError::TimedOut);
     }
     if actor.cluster.rng().chance(0.6) {

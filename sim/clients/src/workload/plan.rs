@@ -229,11 +229,8 @@ impl Plan {
 
     /// Whether this topic of the plan is created as a tiered one.
     pub fn is_tiered(&self, name: &str) -> bool {
-        let of_transactions = self
-            .transactions
-            .iter()
-            .filter(|_| txn_plan::TOPICS.contains(&name))
-            .map(|transaction| &transaction.configs);
+        let transactions = if txn_plan::TOPICS.contains(&name) { self.transactions.as_ref() } else { None };
+        let of_transactions = transactions.map(|transactions| &transactions.configs);
         let own = self.topics.iter().filter(|topic| topic.name == name).map(|topic| &topic.configs);
         own.chain(of_transactions).any(|configs| configs.contains_key("remote.storage.enable"))
     }
@@ -268,12 +265,16 @@ impl Plan {
     /// The topics of transactions, if a client uses them.
     pub fn txn_topics(&self) -> Vec<TopicPlan> {
         let is_used = self.clients.iter().any(|client| matches!(client.role, Role::Transactional(_)));
-        let Some(all) = self.transactions.as_ref().filter(|_| is_used) else { return vec![] };
+        if !is_used {
+            return vec![];
+        }
+
+        let Some(all) = &self.transactions else { return vec![] };
         let topic = |name| TopicPlan::new(name, all.partitions, all.sync);
         txn_plan::TOPICS
-            .map(|name| TopicPlan { configs: all.configs.clone(), ..topic(name) })
             .into_iter()
-            .collect::<Vec<_>>()
+            .map(|name| TopicPlan { configs: all.configs.clone(), ..topic(name) })
+            .collect()
     }
 
     /// The topics with transactions that a power loss may harm.

@@ -38,6 +38,7 @@ impl ReadReplicas {
 
     /// The request with the consumer's rack.
     pub fn with_rack(&self, request: FetchRequest, version: i16) -> FetchRequest {
-        request.with_rack_id(self.rack.filter(|_| version >= WITH_RACK).unwrap_or_default().into())
+        let rack = if version >= WITH_RACK { self.rack } else { None };
+        request.with_rack_id(rack.unwrap_or_default().into())
     }
 }

@@ -151,8 +151,10 @@ impl Reading {
         let request = fetcher.request(&want, FetchLimits { partition_max_bytes, ..limits });
         let request = self.replicas.with_rack(request, fetcher.version());
         let pending = connection.send_at(fetcher.version(), &request).await?;
-        for from in want.values_mut().filter(|_| fetcher.version() < WITH_LEADER_EPOCH) {
-            from.leader_epoch = -1;
+        if fetcher.version() < WITH_LEADER_EPOCH {
+            for from in want.values_mut() {
+                from.leader_epoch = -1;
+            }
         }
 
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
@@ -215,9 +217,12 @@ impl Reading {
         polled: &mut Polled,
     ) -> Result<(), CallError> {
         let key = (part.topic.clone(), part.partition);
-        let Some(partition) = self.partitions.get_mut(&key).filter(|_| asked.contains_key(&key)) else {
-            actor.unexpected(format!("a fetch brought {}-{}, which was not asked for", key.0, key.1));
-            return Ok(());
+        let partition = match self.partitions.get_mut(&key) {
+            Some(partition) if asked.contains_key(&key) => partition,
+            _ => {
+                actor.unexpected(format!("a fetch brought {}-{}, which was not asked for", key.0, key.1));
+                return Ok(());
+            }
         };
         let tp = partition.tp.clone();
         let position = partition.position;
@@ -243,7 +248,7 @@ impl Reading {
                     actor.cluster.worked();
                 }
 
-                let after_gap = decoded.next.filter(|_| actor.plan.is_compacted(&tp.topic));
+                let after_gap = if actor.plan.is_compacted(&tp.topic) { decoded.next } else { None };
                 partition.position = partition.position.max(after_gap.unwrap_or(position));
                 if let Some((offset, detail)) = decoded.bad {
                     let offset = offset.max(partition.position);

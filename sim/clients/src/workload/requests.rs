@@ -61,7 +61,8 @@ pub fn delete(version: i16, topics: &[&str]) -> DeleteTopicsRequest {
     }
 }
 
-pub fn alter((kind, resource): Resource<'_>, edits: &[Edit<'_>]) -> IncrementalAlterConfigsRequest {
+pub fn alter(resource: Resource<'_>, edits: &[Edit<'_>]) -> IncrementalAlterConfigsRequest {
+    let (kind, resource_name) = resource;
     let config = |&(operation, name, value): &Edit<'_>| {
         let value = value.map(|value| value.to_owned().into());
         AlterableConfig::default()
@@ -71,7 +72,7 @@ pub fn alter((kind, resource): Resource<'_>, edits: &[Edit<'_>]) -> IncrementalA
     };
     let resource = AlterConfigsResource::default()
         .with_resource_type(kind)
-        .with_resource_name(resource.to_owned().into())
+        .with_resource_name(resource_name.to_owned().into())
         .with_configs(edits.iter().map(config).collect());
     IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
 }
@@ -82,10 +83,11 @@ pub fn set(resource: Resource<'_>, name: &str, value: Option<&str>) -> Increment
 }
 
 /// Describes one setting.
-pub fn describe((kind, resource): Resource<'_>, name: &'static str) -> DescribeConfigsRequest {
+pub fn describe(resource: Resource<'_>, name: &'static str) -> DescribeConfigsRequest {
+    let (kind, resource_name) = resource;
     let resource = DescribeConfigsResource::default()
         .with_resource_type(kind)
-        .with_resource_name(resource.to_owned().into())
+        .with_resource_name(resource_name.to_owned().into())
         .with_configuration_keys(Some(vec![name.into()]));
     DescribeConfigsRequest::default().with_resources(vec![resource])
 }

@@ -57,7 +57,8 @@ async fn create(
         match result.error_code {
             0 | TOPIC_ALREADY_EXISTS => {
                 if let Some(topic) = topics.iter().find(|topic| *topic.name == **result.name) {
-                    let (topic, count) = (topic.name.as_str().into(), topic.partitions);
+                    let count = topic.partitions;
+                    let topic = topic.name.as_str().into();
                     let id = Uuid::nil();
                     let at = cluster.history().now();
                     cluster.history().record(Event::PartitionsAcked { topic, id, count, at });
@@ -70,7 +71,7 @@ async fn create(
                 let lacks_store = result
                     .error_message
                     .as_deref()
-                    .is_some_and(|it| it.contains("cannot use the remote storage"));
+                    .is_some_and(|message| message.contains("cannot use the remote storage"));
                 tracing::debug!(topic = ?result.name, error, message = ?result.error_message, "not created");
                 if matches!(error, 17 | 37 | 38 | 40 | 42) && !lacks_brokers && !lacks_store {
                     let client = cluster.client();

@@ -78,8 +78,11 @@ impl Plan {
 
     fn share_group(&self, rng: &Stream, number: u64, may_lack_level: bool) -> ShareGroupPlan {
         let transactional = self.txn_topics();
-        let small =
-            self.topics.iter().chain(&transactional).filter(|it| !it.auto && it.partitions <= PARTITIONS_MAX);
+        let small = self
+            .topics
+            .iter()
+            .chain(&transactional)
+            .filter(|topic| !topic.auto && topic.partitions <= PARTITIONS_MAX);
         let is_chosen = |topic: &&TopicPlan| match topic.name.as_str() {
             TOPIC => true,
             super::COMPACTED_TOPIC => rng.chance(0.8),
@@ -116,7 +119,8 @@ impl Plan {
     /// All partitions that the group consumes.
     pub fn shared_partitions(&self, group: &ShareGroupPlan) -> Vec<TopicPartition> {
         let transactional = self.txn_topics();
-        let consumed = self.topics.iter().chain(&transactional).filter(|it| group.topics.contains(&it.name));
+        let consumed =
+            self.topics.iter().chain(&transactional).filter(|topic| group.topics.contains(&topic.name));
         consumed.flat_map(|topic| TopicPartition::all(&topic.name, topic.partitions)).collect()
     }
 }

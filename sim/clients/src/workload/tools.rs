@@ -87,7 +87,8 @@ impl Tools {
         let operation = if value.is_some() { requests::SET } else { requests::DELETE };
         let edits: Vec<_> = rates.iter().map(|rate| (operation, *rate, value.as_deref())).collect();
         let request = requests::alter((BROKER, ""), &edits);
-        certain(self.call(request).await?.responses.first()?.error_code)
+        let response = self.call(request).await?;
+        certain(response.responses.first()?.error_code)
     }
 
     pub async fn raise_level(&mut self, level: i16) -> Option<i16> {
@@ -126,7 +127,9 @@ impl Tools {
     pub async fn command(&mut self, name: &str, node: Option<i32>) -> Option<i16> {
         let command =
             node.map_or_else(|| json!({ "command": name }), |node| json!({ "command": name, "node": node }));
-        certain(i16::try_from(self.ask(&command).await?["error_code"].as_i64()?).ok()?)
+        let answer = self.ask(&command).await?;
+        let code = answer["error_code"].as_i64()?;
+        certain(i16::try_from(code).ok()?)
     }
 
     /// Why removals and moves cannot go on, in the cluster's words.
@@ -218,7 +221,8 @@ impl Tools {
         let request = fetcher.request(&[((tp.topic.to_string(), tp.partition), from)].into(), limits);
         let pending = connection.send_at(FETCH_BY_NAME, &request).await.ok()?;
         let (response, _) = pending.answer(self.cluster.deadline()).await.ok()?;
-        let part = fetcher.take(response).ok()?.pop().filter(|part| part.error == 0)?;
+        let mut parts = fetcher.take(response).ok()?;
+        let part = parts.pop().filter(|part| part.error == 0)?;
         Some((part.log_start..part.high_watermark, part.records))
     }
 

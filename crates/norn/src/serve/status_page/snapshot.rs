@@ -97,7 +97,7 @@ impl Snapshot {
             "norn_cluster_node_info" => {
                 let node = self.nodes.entry(node_id()).or_default();
                 [node.state, node.roles, node.host, node.rack] =
-                    ["state", "roles", "host", "rack"].map(|it| sample.label(it));
+                    ["state", "roles", "host", "rack"].map(|label| sample.label(label));
             }
             "norn_cluster_node_replicas" => self.nodes.entry(node_id()).or_default().replicas = value,
             "norn_topic_size_bytes" => self.topic(sample).size = Some(value),
@@ -129,9 +129,9 @@ impl Snapshot {
         };
         for (name, topic) in &mut self.topics {
             let before = earlier.topics.get(name);
-            set_rate(&mut topic.records_in, before.and_then(|it| it.records_in));
-            set_rate(&mut topic.bytes_in, before.and_then(|it| it.bytes_in));
-            set_rate(&mut topic.bytes_out, before.and_then(|it| it.bytes_out));
+            set_rate(&mut topic.records_in, before.and_then(|before| before.records_in));
+            set_rate(&mut topic.bytes_in, before.and_then(|before| before.bytes_in));
+            set_rate(&mut topic.bytes_out, before.and_then(|before| before.bytes_out));
         }
         self
     }

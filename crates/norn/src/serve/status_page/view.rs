@@ -33,8 +33,9 @@ pub struct Selection {
 impl Selection {
     /// Ignores unknown parameters, which proxies and chat programs add to links.
     pub fn parse(query: &str, host: &str) -> Result<Selection, String> {
-        let parameter =
-            |name: &str| form_urlencoded::parse(query.as_bytes()).find(|it| it.0 == name).map(|it| it.1);
+        let parameter = |name: &str| {
+            form_urlencoded::parse(query.as_bytes()).find(|(key, _)| *key == name).map(|(_, value)| value)
+        };
         let filter = parameter("filter").unwrap_or_default().trim().to_owned();
         let sort = parameter("sort").as_deref().unwrap_or("size").to_owned();
         if filter.chars().count() > FILTER_CHARS_MAX {
@@ -55,7 +56,10 @@ impl Selection {
     fn link(&self, own_host: &str, host: &str) -> Option<String> {
         let authority = self.authority.as_ref()?;
         let is_direct = authority.host().trim_matches(['[', ']']).eq_ignore_ascii_case(own_host);
-        let port = authority.port_u16().filter(|_| is_direct && host != own_host)?;
+        if !is_direct || host == own_host {
+            return None;
+        }
+        let port = authority.port_u16()?;
         Some(format!("//{}/", host_port(host, port.into())))
     }
 }
@@ -124,17 +128,20 @@ fn nodes(snapshot: &Snapshot, selection: &Selection) -> Vec<Value> {
 }
 
 fn figures(topic: &Topic) -> Figures {
-    let rate = |counter: Option<Counter>| counter.map(|it| it.per_second);
+    let rate = |counter: Option<Counter>| counter.map(|counter| counter.per_second);
     [rate(topic.records_in), rate(topic.bytes_in), rate(topic.bytes_out), topic.size.map(|size| size as f64)]
 }
 
 fn topics(snapshot: &Snapshot, selection: &Selection) -> Value {
     let mut rows: Vec<(&str, Figures)> =
-        snapshot.topics.iter().map(|(name, it)| (name.as_str(), figures(it))).collect();
+        snapshot.topics.iter().map(|(name, topic)| (name.as_str(), figures(topic))).collect();
     let total: [f64; COLUMNS.len()] =
         std::array::from_fn(|column| rows.iter().filter_map(|row| row.1[column]).sum());
-    let other =
-        snapshot.topics.get(OTHER).map(figures).filter(|it| it.iter().flatten().any(|figure| *figure > 0.0));
+    let other = snapshot
+        .topics
+        .get(OTHER)
+        .map(figures)
+        .filter(|row| row.iter().flatten().any(|figure| *figure > 0.0));
     rows.retain(|(name, _)| *name != OTHER && selection.matches(name));
     if let Some(column) = COLUMNS.iter().position(|column| *column == selection.sort) {
         rows.sort_by(|a, b| b.1[column].unwrap_or(-1.0).total_cmp(&a.1[column].unwrap_or(-1.0)));

@@ -24,7 +24,8 @@ impl Batches {
         Batches { rest: records, ahead, aborting: BTreeSet::new() }
     }
 
-    fn is_visible(&mut self, Batch { header, bytes }: &Batch) -> bool {
+    fn is_visible(&mut self, batch: &Batch) -> bool {
+        let Batch { header, bytes } = batch;
         while let Some((_, producer)) = self.ahead.pop_if(|(first, _)| *first <= header.last_offset().0) {
             self.aborting.insert(producer);
         }

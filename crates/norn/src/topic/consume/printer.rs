@@ -40,7 +40,8 @@ impl Printer {
     }
 
     /// Adds a record to the next flush. A null key or value is an empty text, except in JSON.
-    pub fn add(&mut self, (topic, index): &Partition, record: &Record) {
+    pub fn add(&mut self, partition: &Partition, record: &Record) {
+        let (topic, index) = partition;
         self.records += 1;
         match &self.layout {
             Layout::Json => return record_json::write(&mut self.buffer, topic, *index, record),

@@ -152,7 +152,9 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
             }
         }
         producer.flush().await.map_err(|error| error.to_string())?;
-        invalid.map_or(Ok(()), Err)?;
+        if let Some(reason) = invalid {
+            return Err(reason);
+        }
         partitioner.turn();
         if !input.is_typed {
             meter.show(|| format!("{} records, {} so far", producer.acknowledged, size(bytes)));
@@ -184,7 +186,8 @@ impl ProduceArgs {
                 (Some(line.slice(..at)), line.slice(at + separator.len()..))
             }
         };
-        let value = (!self.tombstones || !value.is_empty()).then_some(value);
+        let is_tombstone = self.tombstones && value.is_empty();
+        let value = if is_tombstone { None } else { Some(value) };
         Ok((
             None,
             Record { timestamp: now_ms, key, value, headers: self.header.clone(), ..Record::default() },

@@ -150,7 +150,10 @@ impl Producer {
                 }
             }
         }
-        worst.map_or(Ok(()), Err)
+        match worst {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     async fn take_answer(&mut self, answer: &PartitionProduceResponse) -> Result<(), ClientError> {

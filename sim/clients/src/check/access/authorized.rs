@@ -39,7 +39,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             _ => {}
         }
     }
-    found.extend(of_changes(log, &held));
+    found.extend(check_changes(log, &held));
     found
 }
 
@@ -47,7 +47,7 @@ fn allows(rules: &Rules, question: &Question, by_default: bool) -> bool {
     rules.get(&Rule::Audit) == Some(1) || acl::allows(rules.acls(), question, by_default)
 }
 
-fn of_changes(log: &Log<'_>, held: &Held<'_>) -> Vec<String> {
+fn check_changes(log: &Log<'_>, held: &Held<'_>) -> Vec<String> {
     let mut found = vec![];
     let mut changes: BTreeMap<u64, Change<'_>> = BTreeMap::new();
     for event in events(log) {

@@ -16,7 +16,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         // A new controller begins with full buckets.
         AccessEvent::Used { quota: Quota::Mutations, span, .. } if !is_calm(ctx, *span) => None,
         AccessEvent::Used { client, broker, quota, amount, burst, span } => {
-            let mut rates = held.during(*broker, *span).iter().map(|it| it.rules.get(&Rule::Quota(*quota)));
+            let mut rates = held.during(*broker, *span).iter().map(|version| version.rules.get(&Rule::Quota(*quota)));
             let first = rates.next()??;
             // A change of the rate ends all debts.
             let rate = rates.all(|rate| rate == Some(first)).then_some(first as f64 / 1_000.0)?;

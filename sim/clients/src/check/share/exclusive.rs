@@ -10,11 +10,18 @@ use crate::check::{CheckContext, Log, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::of(log).into_iter().filter(|(it, _)| !log.was_deleted(&it.tp)) {
+    for (partition, ledger) in ledger::of(log) {
+        if log.was_deleted(&partition.tp) {
+            continue;
+        }
+
         // A new log start ends the locks below it.
         let keeps_records =
             log.facts(&partition.tp.topic).trim == Trim::Never && log.trimmed_below(&partition.tp) == 0;
-        let problem = two_locks(&ledger).or_else(|| refused_lock(&ledger).filter(|_| keeps_records));
+        let mut problem = two_locks(&ledger);
+        if problem.is_none() && keeps_records {
+            problem = refused_lock(&ledger);
+        }
         found.extend(problem.map(|problem| format!("{partition}: {problem}")));
     }
     found
@@ -46,11 +53,16 @@ fn conflict(ledger: &Ledger<'_>, one: &Lock, other: &Lock) -> Option<&'static st
 fn refused_lock(ledger: &Ledger<'_>) -> Option<String> {
     // By acknowledgement, its first lock; `None` if any of its locks may have ended.
     let mut refused: BTreeMap<u64, Option<&Lock>> = BTreeMap::new();
-    for (lock, ack) in ledger.locks.values().flatten().flat_map(|it| [(it, it.renewal), (it, it.ack)]) {
+    for (lock, ack) in
+        ledger.locks.values().flatten().flat_map(|lock| [(lock, lock.renewal), (lock, lock.ack)])
+    {
         let Some((ack, answer)) = ack.zip(ledger.answered(ack, NOT_LOCKED)) else { continue };
         let held = Span { sent: lock.call.span.sent, done: answer.span.done };
         let first = refused.entry(ack.number).or_insert(Some(lock));
-        *first = first.filter(|_| held.done < ledger.expires(lock) && ledger.is_kept(answer.broker, held));
+        let was_live = held.done < ledger.expires(lock) && ledger.is_kept(answer.broker, held);
+        if !was_live {
+            *first = None;
+        }
     }
     let lock = refused.into_values().flatten().next()?;
     Some(format!("offset {}: {lock} was acknowledged in time, and had lost its lock", lock.delivery.offset))

@@ -85,18 +85,17 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     // Each replica also cleans in its own way.
     let is_kept = |offset: i64| {
         let committed = keys.0.get(tp).and_then(|records| records.get(&offset));
-        !log.is_compacted(&tp.topic) || committed.is_some_and(|it| !it.may_be_removed(Duration::MAX))
+        !log.is_compacted(&tp.topic) || committed.is_some_and(|record| !record.may_be_removed(Duration::MAX))
     };
     let mut found = Records::new();
     for event in log.events {
         match event {
             Event::Read { reader, tp: of, records, .. } if reader.client == FINAL_READER && of == tp => {
-                found.extend(records.iter().filter(|record| is_kept(record.offset)).map(|record| {
-                    (
-                        record.offset,
-                        Some(record.epoch).filter(|_| !ctx.flipped(tp, record.offset, Duration::MAX)),
-                    )
-                }));
+                for record in records.iter().filter(|record| is_kept(record.offset)) {
+                    let is_flipped = ctx.flipped(tp, record.offset, Duration::MAX);
+                    let epoch = if is_flipped { None } else { Some(record.epoch) };
+                    found.insert(record.offset, epoch);
+                }
             }
             Event::Txn(TxnEvent::Read { client: FINAL_READER, tp: of, records, .. })
                 if of == tp && !has_lost =>

@@ -33,14 +33,17 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -
     for event in events(log) {
         let TxnEvent::OffsetFetched { group, tp, found, is_stable, lookup } = event else { continue };
         let written = all.get(&(&**group, tp)).map_or(&[][..], Vec::as_slice);
-        let wrong = found.and_then(|(offset, txn)| uncommitted(offset, judged(&txn)?, written, *lookup));
-        let wrong = wrong.or_else(|| outdated(ctx, *found, written, *lookup).filter(|_| *is_stable));
+        let mut wrong = found.and_then(|(offset, txn)| uncommitted(offset, judged(&txn)?, written, *lookup));
+        if wrong.is_none() && *is_stable {
+            wrong = outdated(ctx, *found, written, *lookup);
+        }
         let at = lookup.span.done.as_secs_f64();
         problems.extend(wrong.map(|wrong| format!("group {group}, {tp}: OffsetFetch at {at:.3} s {wrong}")));
     }
     for ((group, tp), written) in &all {
-        problems
-            .extend(breaks(ctx, written).into_iter().map(|wrong| format!("group {group}, {tp}: {wrong}")));
+        for wrong in breaks(ctx, written) {
+            problems.push(format!("group {group}, {tp}: {wrong}"));
+        }
     }
     problems
 }
@@ -49,7 +52,7 @@ fn uncommitted(offset: i64, txn: &Txn<'_>, written: &[Written<'_>], lookup: Look
     if let Some(why) = txn.why_invisible(lookup.span.done) {
         return Some(format!("found offset {offset} of {txn}, which {why}"));
     }
-    let is_own = written.iter().any(|it| it.number == txn.number && it.consumed.end == offset);
+    let is_own = written.iter().any(|write| write.number == txn.number && write.consumed.end == offset);
     (!is_own).then(|| format!("found offset {offset}, which {txn} has not written"))
 }
 
@@ -60,15 +63,18 @@ fn outdated(
     lookup: Lookup,
 ) -> Option<String> {
     let written_by = match found {
-        Some((_, number)) => Some(written.iter().find(|it| it.number == number)?.span.done),
+        Some((_, number)) => Some(written.iter().find(|write| write.number == number)?.span.done),
         None => None,
     };
     let informed_until = ctx.informed_until(lookup.broker, lookup.span);
-    let mut later = written.iter().filter(|it| written_by.is_none_or(|by| by < it.span.sent));
-    later.find_map(|it| {
-        let txn = it.txn.filter(|txn| txn.committed_at().is_some_and(|at| at < informed_until))?;
+    let mut later = written.iter().filter(|write| written_by.is_none_or(|by| by < write.span.sent));
+    later.find_map(|write| {
+        let txn = write.txn.filter(|txn| txn.committed_at().is_some_and(|at| at < informed_until))?;
         let found = found.map_or(-1, |(offset, _)| offset);
-        Some(format!("found offset {found}, and {txn} had committed {} (torn transaction)", it.consumed.end))
+        Some(format!(
+            "found offset {found}, and {txn} had committed {} (torn transaction)",
+            write.consumed.end
+        ))
     })
 }
 
@@ -113,8 +119,11 @@ mod tests {
         let lookup = lookup(1);
         let span = span(txn, txn);
         let written = TxnEvent::OffsetWritten { txn, group, tp: tp(), consumed, lookup, span };
-        let ending = [commit_sent(txn), commit_done(txn, true)].into_iter().filter(|_| commits);
-        [began(txn, false), written].into_iter().chain(ending).collect()
+        let mut events = vec![began(txn, false), written];
+        if commits {
+            events.extend([commit_sent(txn), commit_done(txn, true)]);
+        }
+        events
     }
 
     fn fetched(found: Option<(i64, u64)>, is_stable: bool, at: u64) -> Vec<TxnEvent> {

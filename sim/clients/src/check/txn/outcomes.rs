@@ -36,7 +36,10 @@ pub struct Txn<'a> {
 impl Txn<'_> {
     /// When it was first known to be committed; `None` unless it may be.
     pub fn committed_at(&self) -> Option<Duration> {
-        self.committed_at.filter(|_| self.commit_sent.is_some() && !self.is_refused)
+        if self.commit_sent.is_none() || self.is_refused {
+            return None;
+        }
+        self.committed_at
     }
 
     /// Why nothing of it may be visible at this time.
@@ -89,14 +92,14 @@ pub fn of<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<u64, Txn<'a>> {
     for txn in txns.values_mut() {
         txn.records.retain(|(tp, record)| {
             let lost = log.lost_from(ctx, tp, txn.began, Duration::MAX);
-            lost.is_none_or(|lost| events(log).any(|it| has_ended_below(it, (tp, record.offset), lost)))
+            lost.is_none_or(|lost| events(log).any(|event| has_ended_below(event, tp, record.offset, lost)))
         });
     }
     txns
 }
 
 /// Whether a reader has found the record stable while the log ended at `end` at most. Its marker lies before that.
-fn has_ended_below(event: &TxnEvent, (of, offset): (&TopicPartition, i64), end: i64) -> bool {
+fn has_ended_below(event: &TxnEvent, of: &TopicPartition, offset: i64, end: i64) -> bool {
     matches!(event, TxnEvent::Read { tp, last_stable, hw, .. } if tp == of && offset < *last_stable && *hw <= end)
 }
 

@@ -23,14 +23,20 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let txns = outcomes::of(log, ctx);
     let partitions = committed(&txns);
     // After a loss, other records may have taken the offsets.
-    let at =
-        |tp: &TopicPartition, span: &Span| partitions.get(tp).filter(|_| !log.may_lose(ctx, tp, span.sent));
+    let at = |tp: &TopicPartition, span: &Span| {
+        let partition = partitions.get(tp)?;
+        if log.may_lose(ctx, tp, span.sent) {
+            return None;
+        }
+        Some(partition)
+    };
     let problem = |event: &TxnEvent| {
         let (client, tp, done, wrong) = match event {
             TxnEvent::Read { client, tp, offsets, records, last_base, last_stable, hw, span } => {
                 let skipped = || {
                     let mut passed = at(tp, span)?.range(offsets.clone()).map(|(_, committed)| committed);
-                    let Committed { record, txn, .. } = passed.find(|it| !records.contains(&it.record))?;
+                    let Committed { record, txn, .. } =
+                        passed.find(|committed| !records.contains(&committed.record))?;
                     Some(format!("skipped offset {} of the committed {txn}", record.offset))
                 };
                 let wrong = uncommitted(&txns, records, span.done)
@@ -67,7 +73,7 @@ fn committed<'a>(txns: &'a BTreeMap<u64, Txn<'a>>) -> BTreeMap<TopicPartition, P
     for partition in partitions.values_mut() {
         let mut longest: Option<&Txn<'_>> = None;
         for committed in partition.values_mut() {
-            let earlier = longest.filter(|it| it.commit_sent > committed.txn.commit_sent);
+            let earlier = longest.filter(|txn| txn.commit_sent > committed.txn.commit_sent);
             committed.longest = earlier.unwrap_or(committed.txn);
             longest = Some(committed.longest);
         }
@@ -94,7 +100,11 @@ fn unstable(last_base: Option<i64>, last_stable: i64, hw: i64) -> Option<String>
 /// Only committed transactions are certain to have been open: the coordinator may abort one at any time. DeleteRecords may move the
 /// last stable offset to the start of `stable`.
 fn passes_open(partition: &Partition<'_>, stable: Range<i64>, at: Duration) -> Option<String> {
-    let last_stable = Some(stable.end).filter(|_| !stable.is_empty())?;
+    if stable.is_empty() {
+        return None;
+    }
+
+    let last_stable = stable.end;
     let txn = partition.range(..last_stable).next_back()?.1.longest;
     Some(format!("got the last stable offset {last_stable}, beyond {txn}, which {}", txn.why_invisible(at)?))
 }

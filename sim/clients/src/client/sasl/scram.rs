@@ -71,7 +71,8 @@ impl Scram {
         };
         let hash = self.hash;
         let salt = BASE64_STANDARD.decode(field("s=")?).ok()?;
-        let salted = salted.get(hash, &self.password, &salt, field("i=")?.parse().ok()?);
+        let iterations = field("i=")?.parse().ok()?;
+        let salted = salted.get(hash, &self.password, &salt, iterations);
         let unproven = format!("c={},r={nonce}", BASE64_STANDARD.encode(HEADER));
         let signed = format!("{},{challenge},{unproven}", self.first_bare());
         let client_key = hash.hmac(&salted, b"Client Key");

@@ -49,19 +49,15 @@ pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
         let broker = rng.below(actor.cluster.bootstrap().len() as u64) as usize;
         if attempts.len() < ATTEMPTS_MAX {
             let addr = actor.cluster.bootstrap()[broker];
-            attempts.spawn("attempt", attempt(realm.clone(), rng, client, (broker, addr)));
+            attempts.spawn("attempt", attempt(realm.clone(), rng, client, broker, addr));
         }
         actor.think().await;
+        // Reaps the attempts that have ended, without waiting for the others.
         while let Ok(Some(_)) = clock::timeout_at(clock::now(), attempts.join_next()).await {}
     }
 }
 
-async fn attempt(
-    realm: Arc<Realm>,
-    rng: Stream,
-    client: u32,
-    (broker, addr): (usize, SocketAddr),
-) -> Option<()> {
+async fn attempt(realm: Arc<Realm>, rng: Stream, client: u32, broker: usize, addr: SocketAddr) -> Option<()> {
     let began = realm.history.now();
     let deadline = clock::now() + ATTEMPT_LASTS_MAX;
     let connection = BareConnection::new(Access::of(addr).connect(deadline).await.ok()?);
@@ -197,9 +193,16 @@ impl Attempt {
     }
 
     async fn outstay_session(&mut self) -> Option<()> {
-        let lasts = Some(self.realm.plan.session_ms).filter(|ms| *ms > 0).map(Duration::from_millis)?;
+        if self.realm.plan.session_ms == 0 {
+            return None;
+        }
+
+        let lasts = Duration::from_millis(self.realm.plan.session_ms);
         let login = self.plain(CONFIGURED_GUEST, self.framing());
-        self.log_in(login, Claim::Valid(CONFIGURED_GUEST.to_owned())).await?.then_some(())?;
+        let is_accepted = self.log_in(login, Claim::Valid(CONFIGURED_GUEST.to_owned())).await?;
+        if !is_accepted {
+            return None;
+        }
         self.outstay(lasts).await
     }
 
@@ -208,8 +211,13 @@ impl Attempt {
         let error_ms = self.realm.issuer.clock_error_ms(self.broker);
         let skew_ms = self.realm.plan.skew_s as i64 * 1_000;
         let now_ms = clock::wall_ms() + error_ms;
-        let expires_s = (now_ms - skew_ms - 2_000 + self.rng.below(skew_ms as u64 + 6_000) as i64) / 1_000;
-        let left_ms = expires_s * 1_000 + skew_ms - now_ms + DRIFT_MS;
+        // The expiry lies between 2 s before the oldest that the broker tolerates, and 4 s from now.
+        let oldest_tolerated_ms = now_ms - skew_ms;
+        let earliest_ms = oldest_tolerated_ms - 2_000;
+        let window_ms = skew_ms as u64 + 6_000;
+        let expires_s = (earliest_ms + self.rng.below(window_ms) as i64) / 1_000;
+        let left_ms = expires_s * 1_000 - oldest_tolerated_ms + DRIFT_MS;
+
         let token = Token { expires_s, ..Token::lasting(CONFIGURED_GUEST, 0) };
         let login = self.realm.login_with(&token, self.framing());
         self.connection.log_in(login).await.ok()?;

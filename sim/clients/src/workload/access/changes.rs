@@ -54,23 +54,28 @@ async fn send(
 ) -> Option<i16> {
     Some(match rule {
         Rule::Acl(acl) if value.is_some() => {
-            cluster.call(connection, 1, |_| creation(acl)).await.ok()?.0.results.first()?.error_code
+            let (response, _) = cluster.call(connection, 1, |_| creation(acl)).await.ok()?;
+            response.results.first()?.error_code
         }
         Rule::Acl(acl) => {
-            cluster.call(connection, 1, |_| deletion(acl)).await.ok()?.0.filter_results.first()?.error_code
+            let (response, _) = cluster.call(connection, 1, |_| deletion(acl)).await.ok()?;
+            response.filter_results.first()?.error_code
         }
         Rule::Audit => {
             let mode = value.map(|value| if value == 1 { "audit" } else { "enforce" });
             let request = requests::set((BROKER, ""), "authorizer.mode", mode);
-            cluster.call(connection, 0, |_| request).await.ok()?.0.responses.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            response.responses.first()?.error_code
         }
         Rule::Password(user) => {
             let request = credential(realm, user, value);
-            cluster.call(connection, 0, |_| request).await.ok()?.0.results.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            response.results.first()?.error_code
         }
         Rule::Quota(quota) => {
             let request = rate(realm, *quota, value);
-            cluster.call(connection, 0, |_| request).await.ok()?.0.entries.first()?.error_code
+            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            response.entries.first()?.error_code
         }
     })
 }

@@ -102,7 +102,10 @@ impl<'a> Visit<'a> {
         let code = ask.send(&mut self.cluster, &self.connection, name, topic_id(actor, name)).await?;
         self.record(ask, name, code, false, self.realm.history.since(sent));
         actor.think().await;
-        actor.is_active().then_some(())
+        if !actor.is_active() {
+            return None;
+        }
+        Some(())
     }
 
     /// Reads the topics in a fetch session, whose later requests do not name them.
@@ -131,7 +134,9 @@ impl<'a> Visit<'a> {
                 }
             }
             actor.think().await;
-            actor.is_active().then_some(())?;
+            if !actor.is_active() {
+                return None;
+            }
         }
         Some(())
     }

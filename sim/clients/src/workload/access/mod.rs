@@ -77,9 +77,15 @@ impl<'a> SetUp<'a> {
     /// Creates the topics of the guests and of the throttled client, if the plan has those.
     pub async fn create_topics(&mut self, plan: &Plan) {
         let has = |acts_as| plan.clients.iter().any(|client| client.role == Role::Access { acts_as });
-        let of_guests = GUEST_TOPICS.into_iter().filter(|_| has(AccessRole::Guest));
-        let names = of_guests.chain(has(AccessRole::Throttled).then_some(throttled::TOPIC));
-        let topics = names.map(|name| TopicPlan::new(name, 1, plan.default_sync)).collect();
+        let mut names = Vec::new();
+        if has(AccessRole::Guest) {
+            names.extend(GUEST_TOPICS);
+        }
+        if has(AccessRole::Throttled) {
+            names.push(throttled::TOPIC);
+        }
+
+        let topics = names.into_iter().map(|name| TopicPlan::new(name, 1, plan.default_sync)).collect();
         let plan = Plan { topics, idle_partitions: 0, transactions: None, groups: None, ..plan.clone() };
         // ACLs may hide these topics from the workload, so the history does not promise that they are listed.
         let login = self.realm.login(TOOLS_USER, Mechanism::Plain, Framing::Requests(2));

@@ -109,41 +109,51 @@ impl Ask {
             }
             Self::Metadata => {
                 let request = common::metadata(name);
-                cluster.call(to, 4, |_| request).await.ok()?.0.topics.first()?.error_code
+                let (response, _) = cluster.call(to, 4, |_| request).await.ok()?;
+                response.topics.first()?.error_code
             }
             Self::ListOffsets => {
                 let request = common::list_offset(name, -1);
-                cluster.call(to, 1, |_| request).await.ok()?.0.topics.first()?.partitions.first()?.error_code
+                let (response, _) = cluster.call(to, 1, |_| request).await.ok()?;
+                response.topics.first()?.partitions.first()?.error_code
             }
             Self::DescribeConfigs => {
                 let request = requests::describe((TOPIC, name), "retention.ms");
-                cluster.call(to, 1, |_| request).await.ok()?.0.results.first()?.error_code
+                let (response, _) = cluster.call(to, 1, |_| request).await.ok()?;
+                response.results.first()?.error_code
             }
             Self::Heartbeat => {
                 let request =
                     HeartbeatRequest::default().with_group_id(GroupId(text)).with_member_id("nobody".into());
-                cluster.call(to, 0, |_| request).await.ok()?.0.error_code
+                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                response.error_code
             }
             Self::DescribeGroups => {
                 let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text)]);
-                cluster.call(to, 0, |_| request).await.ok()?.0.groups.first()?.error_code
+                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                response.groups.first()?.error_code
             }
             Self::ConsumerHeartbeat => {
                 let request = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text));
                 let request = request.with_member_id("nobody".into()).with_member_epoch(1);
-                cluster.call(to, 0, |_| request).await.ok()?.0.error_code
+                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                response.error_code
             }
             Self::DescribeConsumers => {
                 let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text)]);
-                cluster.call(to, 0, |_| request).await.ok()?.0.groups.first()?.error_code
+                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                response.groups.first()?.error_code
             }
             Self::DescribeTransactions => {
                 let request = DescribeTransactionsRequest::default()
                     .with_transactional_ids(vec![TransactionalId(text)]);
-                cluster.call(to, 0, |_| request).await.ok()?.0.transaction_states.first()?.error_code
+                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                response.transaction_states.first()?.error_code
             }
             Self::ListReassignments => {
-                cluster.call(to, 0, |_| ListPartitionReassignmentsRequest::default()).await.ok()?.0.error_code
+                let (response, _) =
+                    cluster.call(to, 0, |_| ListPartitionReassignmentsRequest::default()).await.ok()?;
+                response.error_code
             }
         })
     }

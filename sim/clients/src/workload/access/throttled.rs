@@ -69,7 +69,10 @@ async fn round(actor: &mut Actor, realm: &Realm) -> Option<()> {
         rates.extend([Quota::Produce, Quota::Fetch].map(|quota| (quota, Some(bytes_per_s * 1_000))));
     }
     for (quota, rate) in rates {
-        changes::make(realm, &mut actor.cluster, &leader, Rule::Quota(quota), rate).await.then_some(())?;
+        let is_made = changes::make(realm, &mut actor.cluster, &leader, Rule::Quota(quota), rate).await;
+        if !is_made {
+            return None;
+        }
     }
 
     let quota = if changes_topics { Quota::Mutations } else { Quota::Produce };
@@ -177,7 +180,8 @@ impl<'a> Meter<'a> {
                 response.responses.first()?.error_code
             } else {
                 let request = |_| requests::create(requests::topic(SHORT_LIVED, 1));
-                self.cluster.call(&self.connection, 4, request).await.ok()?.0.topics.first()?.error_code
+                let (response, _) = self.cluster.call(&self.connection, 4, request).await.ok()?;
+                response.topics.first()?.error_code
             };
             exists ^= matches!(error, 0 | TOPIC_ALREADY_EXISTS);
             match error {

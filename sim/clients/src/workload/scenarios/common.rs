@@ -66,7 +66,9 @@ pub async fn produce(cluster: &mut Cluster, to: (&str, i32), acks: i16, timeout_
         let batches = vec![(partition, encode_batch(&batch))];
         let request = |version| produce_request(version, acks, timeout_ms, (topic, id), batches);
         let answered = cluster.call(&connection, 7, request).await;
-        if answered.is_ok_and(|(response, _)| ProduceAnswer::all(&response).iter().any(|it| it.error == 0)) {
+        if answered
+            .is_ok_and(|(response, _)| ProduceAnswer::all(&response).iter().any(|answer| answer.error == 0))
+        {
             return;
         }
         cluster.forget(topic);

@@ -34,7 +34,11 @@ impl From<CallError> for Stop {
 
 /// Ends the scenario with this finding unless the condition holds.
 pub fn ensure(condition: bool, otherwise: impl Into<String>) -> Result<(), Stop> {
-    condition.then_some(()).ok_or_else(|| Stop::Wrong(otherwise.into()))
+    if condition {
+        Ok(())
+    } else {
+        Err(Stop::Wrong(otherwise.into()))
+    }
 }
 
 pub struct Session {
@@ -100,9 +104,10 @@ impl Session {
     pub async fn expect<R: Request + Debug + 'static>(
         &mut self,
         expected: Option<ResponseError>,
-        (version, request): (i16, R),
+        versioned_request: (i16, R),
         code: fn(&R::Response) -> i16,
     ) -> Result<R::Response, Stop> {
+        let (version, request) = versioned_request;
         let response = self.call(version, &request).await?;
         match ResponseError::try_from_code(code(&response)) {
             error if error == expected => Ok(response),

@@ -47,8 +47,9 @@ impl Consumer {
 
         let leader = |tp: &TopicPartition| actor.cluster.leader_of(&tp.topic, tp.partition);
         let wanted = partitions.iter().filter(|tp| leader(tp) == leader(chosen)).cloned().collect();
-        let goes_on =
-            |it: &Session| Arc::ptr_eq(&it.connection, &connection) || actor.cluster.rng().chance(CONTINUED);
+        let goes_on = |session: &Session| {
+            Arc::ptr_eq(&session.connection, &connection) || actor.cluster.rng().chance(CONTINUED)
+        };
         let open = self.sessions.remove(&broker).filter(goes_on);
         let mut session = open.unwrap_or_else(|| Session::new(actor, connection.clone()));
         session.connection = connection;
@@ -57,7 +58,7 @@ impl Consumer {
         let acquired = if is_apart && session.acknowledge(actor, &self.group).await.is_none() {
             None
         } else {
-            session.fetch(actor, (&self.group, &self.plan), wanted).await
+            session.fetch(actor, &self.group, &self.plan, wanted).await
         };
         match acquired {
             Some(_) => {

@@ -48,7 +48,8 @@ impl Group {
         while !partitions.iter().all(|tp| ids.contains_key(&tp.topic)) {
             let connection = actor.cluster.any().await;
             let listed = list_topics(actor, &connection, WITH_IDS).await.unwrap_or_default();
-            let consumed = listed.into_iter().filter(|it| partitions.iter().any(|tp| tp.topic == it.name));
+            let consumed =
+                listed.into_iter().filter(|topic| partitions.iter().any(|tp| tp.topic == topic.name));
             ids.extend(consumed.map(|topic| (topic.name, topic.id)));
             actor.cluster.pause().await;
         }
@@ -146,7 +147,8 @@ impl Group {
         let interval = Duration::from_millis(response.heartbeat_interval_ms.max(0) as u64);
         self.next_heartbeat = actor.history().now() + interval;
         if let Some(assignment) = response.assignment {
-            let is_deletion = |it: &Event| matches!(it, Event::DeleteTopicAsked { id, .. } if id.is_nil());
+            let is_deletion =
+                |event: &Event| matches!(event, Event::DeleteTopicAsked { id, .. } if id.is_nil());
             self.assigned.clear();
             for topic in assignment.topic_partitions {
                 let id = topic.topic_id;

@@ -20,13 +20,21 @@ const REFUSALS: [ResponseError; 3] = [NonEmptyGroup, GroupIdNotFound, Unsupporte
 /// How far a reset goes back at most.
 const REWOUND_MAX: u64 = 60;
 
+/// The ways to reset start offsets.
+#[derive(Clone, Copy)]
+enum ResetKind {
+    DeleteGroup,
+    DeleteOffsets,
+    AlterOffset,
+}
+
 /// The stored start offsets of the group.
 pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<TopicPartition, i64>, i16> {
     let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
     let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
     let response = group
-        .ask(actor, request, &[GroupIdNotFound], |it| {
-            first_error(it.groups.iter().map(|group| group.error_code))
+        .ask(actor, request, &[GroupIdNotFound], |response| {
+            first_error(response.groups.iter().map(|group| group.error_code))
         })
         .await?;
     let mut starts = BTreeMap::new();
@@ -42,22 +50,35 @@ pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<T
 /// Moves the start offset of a partition to about this consumer's position, or deletes the offsets of its topic, or the group.
 pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<TopicPartition, i64>) {
     let rng = actor.cluster.rng().clone();
-    let Some((tp, position)) = positions.iter().nth(rng.below(positions.len().max(1) as u64) as usize) else {
+    let drawn = rng.below(positions.len().max(1) as u64);
+    let Some((tp, position)) = positions.iter().nth(drawn as usize) else {
         return;
     };
     let mut partitions = actor.plan.shared_partitions(&group.plan);
-    let kind = rng.below(6);
+    let kind = match rng.below(6) {
+        0 => ResetKind::DeleteGroup,
+        1 => ResetKind::DeleteOffsets,
+        _ => ResetKind::AlterOffset,
+    };
     let reset = actor.history().next_id();
-    let to = if kind < 2 { 0 } else { (position + 1 - rng.below(REWOUND_MAX) as i64).max(0) };
-    partitions.retain(|other| kind == 0 || (kind == 1 && other.topic == tp.topic) || other == tp);
+    let to = match kind {
+        ResetKind::DeleteGroup | ResetKind::DeleteOffsets => 0,
+        ResetKind::AlterOffset => (position + 1 - rng.below(REWOUND_MAX) as i64).max(0),
+    };
+
+    partitions.retain(|other| match kind {
+        ResetKind::DeleteGroup => true,
+        ResetKind::DeleteOffsets => other.topic == tp.topic,
+        ResetKind::AlterOffset => other == tp,
+    });
     for tp in &partitions {
         group.record(actor, tp, ShareEvent::ResetSent { reset, to, at: actor.history().now() });
     }
 
     let answer = match kind {
-        0 => delete_group(actor, group).await,
-        1 => delete(actor, group, &tp.topic).await,
-        _ => alter(actor, group, tp, to).await,
+        ResetKind::DeleteGroup => delete_group(actor, group).await,
+        ResetKind::DeleteOffsets => delete(actor, group, &tp.topic).await,
+        ResetKind::AlterOffset => alter(actor, group, tp, to).await,
     };
     if answer.is_ok() || REFUSALS.iter().any(|refusal| answer == Err(refusal.code())) {
         for tp in &partitions {
@@ -75,9 +96,9 @@ async fn alter(actor: &mut Actor, group: &mut Group, tp: &TopicPartition, to: i6
         .with_topic_name(topic_name(&tp.topic))
         .with_partitions(vec![partition]);
     let request = AlterShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let answer = group.ask(actor, request, &REFUSALS, |it| {
-        let partitions = it.responses.iter().flat_map(|topic| &topic.partitions);
-        first_error([it.error_code].into_iter().chain(partitions.map(|part| part.error_code)))
+    let answer = group.ask(actor, request, &REFUSALS, |response| {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        first_error([response.error_code].into_iter().chain(partitions.map(|part| part.error_code)))
     });
     answer.await.map(drop)
 }
@@ -86,16 +107,19 @@ async fn delete(actor: &mut Actor, group: &mut Group, topic: &str) -> Result<(),
     let topic = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(topic));
     let request =
         DeleteShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let answer = group.ask(actor, request, &REFUSALS, |it| {
-        first_error([it.error_code].into_iter().chain(it.responses.iter().map(|topic| topic.error_code)))
+    let answer = group.ask(actor, request, &REFUSALS, |response| {
+        first_error(
+            [response.error_code].into_iter().chain(response.responses.iter().map(|topic| topic.error_code)),
+        )
     });
     answer.await.map(drop)
 }
 
 async fn delete_group(actor: &mut Actor, group: &mut Group) -> Result<(), i16> {
     let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
-    let answer = group
-        .ask(actor, request, &REFUSALS, |it| first_error(it.results.iter().map(|result| result.error_code)));
+    let answer = group.ask(actor, request, &REFUSALS, |response| {
+        first_error(response.results.iter().map(|result| result.error_code))
+    });
     answer.await.map(drop)
 }
 

@@ -59,7 +59,8 @@ impl Session {
     pub async fn fetch(
         &mut self,
         actor: &mut Actor,
-        (group, plan): (&Group, &SharePlan),
+        group: &Group,
+        plan: &SharePlan,
         wanted: BTreeSet<TopicPartition>,
     ) -> Option<Acquired> {
         let mut sent = self.take_due(actor, group);
@@ -72,12 +73,12 @@ impl Session {
             .responses
             .iter()
             .flat_map(|response| &response.partitions)
-            .flat_map(|it| &it.acquired_records);
+            .flat_map(|partition| &partition.acquired_records);
         if ranges.map(|range| range.last_offset + 1 - range.first_offset).sum::<i64>() > most {
             actor.unexpected(format!("a ShareFetch has acquired more than its limit of {most} records"));
         }
 
-        let call = self.answered(actor, group, (ShareFetchRequest::KEY, response.error_code), span)?;
+        let call = self.answered(actor, group, ShareFetchRequest::KEY, response.error_code, span)?;
         let mut acquired = vec![];
         let mut quiet = self.partitions.clone();
         for topic in response.responses {
@@ -91,10 +92,10 @@ impl Session {
                 };
                 if let Some((ack, _)) = sent.remove(&tp) {
                     let error = part.acknowledge_error_code;
-                    note_error(actor, group, (ShareFetchRequest::KEY, error), &tp);
+                    note_error(actor, group, ShareFetchRequest::KEY, error, &tp);
                     group.record(actor, &tp, ShareEvent::AckDone { ack, error, call });
                 }
-                let offsets = self.take(actor, (group, plan), &tp, part, call);
+                let offsets = self.take(actor, group, plan, &tp, part, call);
                 acquired.extend(offsets.map(|offsets| (tp, offsets)));
             }
         }
@@ -160,7 +161,8 @@ impl Session {
     fn take(
         &mut self,
         actor: &mut Actor,
-        (group, plan): (&Group, &SharePlan),
+        group: &Group,
+        plan: &SharePlan,
         tp: &TopicPartition,
         part: PartitionData,
         call: ShareCall,
@@ -173,7 +175,7 @@ impl Session {
             group.record(actor, tp, ShareEvent::Unreadable { client, detail, at });
         }
         if part.error_code != 0 {
-            note_error(actor, group, (ShareFetchRequest::KEY, part.error_code), tp);
+            note_error(actor, group, ShareFetchRequest::KEY, part.error_code, tp);
             return None;
         }
 
@@ -247,12 +249,12 @@ impl Session {
             .with_topics(topics.collect());
         let floor = if request.is_renew_ack { WITH_MODES } else { 0 };
         let (response, span) = actor.cluster.call(&self.connection, floor, |_| request).await.ok()?;
-        let call = self.answered(actor, group, (ShareAcknowledgeRequest::KEY, response.error_code), span)?;
+        let call = self.answered(actor, group, ShareAcknowledgeRequest::KEY, response.error_code, span)?;
         for topic in &response.responses {
             for part in &topic.partitions {
                 let tp = group.partition(topic.topic_id, part.partition_index);
                 if let Some((tp, (ack, _))) = tp.and_then(|tp| sent.remove_entry(&tp)) {
-                    note_error(actor, group, (ShareAcknowledgeRequest::KEY, part.error_code), &tp);
+                    note_error(actor, group, ShareAcknowledgeRequest::KEY, part.error_code, &tp);
                     group.record(actor, &tp, ShareEvent::AckDone { ack, error: part.error_code, call });
                 }
             }
@@ -282,7 +284,8 @@ impl Session {
         &mut self,
         actor: &Actor,
         group: &Group,
-        (key, error): (i16, i16),
+        key: i16,
+        error: i16,
         span: Span,
     ) -> Option<ShareCall> {
         group.judge(actor, key, error, &OF_SESSION);
@@ -294,7 +297,7 @@ impl Session {
 }
 
 /// Takes a partition's error in a response to the API with this key. Another broker may lead by now.
-fn note_error(actor: &mut Actor, group: &Group, (key, error): (i16, i16), tp: &TopicPartition) {
+fn note_error(actor: &mut Actor, group: &Group, key: i16, error: i16, tp: &TopicPartition) {
     group.judge(actor, key, error, &OF_PARTITION);
     if error != 0 && error != InvalidRecordState.code() {
         actor.cluster.forget(&tp.topic);

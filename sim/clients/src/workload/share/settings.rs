@@ -24,7 +24,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
         .results
         .iter()
         .flat_map(|result| &result.configs)
-        .any(|it| it.config_source == SET_FOR_THE_GROUP)
+        .any(|config| config.config_source == SET_FOR_THE_GROUP)
     {
         return true;
     }

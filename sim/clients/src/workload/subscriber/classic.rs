@@ -177,7 +177,7 @@ impl Classic {
         if seat.wants_commit(actor).await {
             let by = self.membership.committer();
             let owned: Vec<_> = self.owned.iter().cloned().collect();
-            match seat.commit(actor, connection, (membership, &by, 1), &owned).await? {
+            match seat.commit(actor, connection, membership, &by, 1, &owned).await? {
                 Some(0) => self.synced_on = connection.opened(),
                 Some(error @ 1..) => return Err(JoinError::Error(error)),
                 _ => {}

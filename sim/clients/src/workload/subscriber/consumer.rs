@@ -123,7 +123,7 @@ impl Consumer {
         if !is_past || !actor.plan.offsets_sync || !actor.works() {
             return Ok(());
         }
-        if seat.commit(actor, connection, (number, &by, WITH_MEMBER_EPOCH), &partitions).await? == Some(0) {
+        if seat.commit(actor, connection, number, &by, WITH_MEMBER_EPOCH, &partitions).await? == Some(0) {
             let member = &by.member;
             let epoch = by.generation;
             actor.unexpected(format!(
@@ -142,9 +142,10 @@ impl Consumer {
         by: Committer,
         partitions: &[TopicPartition],
     ) -> Result<(), CallError> {
-        let of = (self.member.number(), &by, WITH_MEMBER_EPOCH);
+        let number = self.member.number();
         let sent = actor.history().now();
-        let Some(error) = seat.commit(actor, connection, of, partitions).await? else { return Ok(()) };
+        let answer = seat.commit(actor, connection, number, &by, WITH_MEMBER_EPOCH, partitions).await?;
+        let Some(error) = answer else { return Ok(()) };
         let refusal = ResponseError::try_from_code(error);
         if let Some(StaleMemberEpoch | UnknownMemberId | IllegalGeneration | GroupIdNotFound) = refusal {
             self.member.note(actor, MemberStep::Evicted { error }, actor.history().since(sent));

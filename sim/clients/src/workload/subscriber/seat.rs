@@ -108,7 +108,9 @@ impl Seat {
         &self,
         actor: &Actor,
         connection: &Connection,
-        (membership, by, floor): (u64, &Committer, i16),
+        membership: u64,
+        by: &Committer,
+        floor: i16,
         partitions: &[TopicPartition],
     ) -> Result<Option<i16>, CallError> {
         let offset = actor.history().next_id() as i64;

@@ -54,7 +54,8 @@ impl Caller {
     pub async fn ask<R: Api>(
         &mut self,
         actor: &mut Actor,
-        (to, attempts): (&To, u32),
+        to: &To,
+        attempts: u32,
         versions: RangeInclusive<i16>,
         build: impl Fn(i16, Uuid) -> R,
     ) -> Result<Answer<R::Response>, i16> {
@@ -68,9 +69,11 @@ impl Caller {
                 Err(_) => None,
             };
             let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| R::error(response));
-            if let Some((response, span)) = answered.filter(|_| error == 0) {
-                actor.cluster.worked();
-                return Ok(Answer { response, span, broker: connection.broker() });
+            if error == 0 {
+                if let Some((response, span)) = answered {
+                    actor.cluster.worked();
+                    return Ok(Answer { response, span, broker: connection.broker() });
+                }
             }
             match ResponseError::try_from_code(error) {
                 Some(ConcurrentTransactions | CoordinatorLoadInProgress) => {}
@@ -132,7 +135,8 @@ pub fn version<R: Request>(
 }
 
 async fn find_coordinator(actor: &mut Actor, key: (i8, &str)) -> Result<Option<SocketAddr>, i16> {
-    match actor.cluster.find_coordinator(key, 1).await {
+    let (key_type, name) = key;
+    match actor.cluster.find_coordinator(key_type, name, 1).await {
         Err(UNSUPPORTED_VERSION | TRANSACTIONAL_ID_AUTHORIZATION_FAILED) => {
             Err(refusal(actor, FindCoordinatorRequest::KEY, UNSUPPORTED_VERSION))
         }
@@ -151,7 +155,7 @@ fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
         Some(UnknownServerError) => {
             key != ApiKey::EndTxn as i16
                 && actor.has_met(
-                    |it| matches!(it, Event::SettingSent { name, .. } if name == "max.message.bytes"),
+                    |event| matches!(event, Event::SettingSent { name, .. } if name == "max.message.bytes"),
                 )
         }
         Some(UnsupportedVersion) => actor.plan.transactions.as_ref().is_some_and(|plan| plan.may_lack_level),

@@ -139,7 +139,7 @@ impl Copier {
         let tp = actor.cluster.rng().pick(&self.output);
         self.producer.write(actor, txn, tp).await?;
         may_stall(actor).await;
-        self.producer.write_offsets(actor, txn, (&by, lookup), consumed).await?;
+        self.producer.write_offsets(actor, txn, &by, lookup, consumed).await?;
         may_stall(actor).await;
         if actor.cluster.rng().chance(0.2) {
             // Neither kind of request may return the pending offsets.

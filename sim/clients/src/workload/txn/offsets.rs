@@ -23,7 +23,7 @@ pub async fn fetch(
     let to = To::Group(GROUP.into());
     let floor = if is_stable { WITH_STABLE } else { 1 };
     let build = |version, _| fetch_request(version, GROUP, Some(&topics), is_stable);
-    let answer = caller.ask(actor, (&to, ALWAYS), floor..=WITH_NAMES, build).await.ok()?;
+    let answer = caller.ask(actor, &to, ALWAYS, floor..=WITH_NAMES, build).await.ok()?;
     let lookup = Lookup { broker: answer.broker, span: answer.span };
     let all = offsets_in(&answer.response)?;
     let mut positions = BTreeMap::new();

@@ -118,7 +118,7 @@ impl Producer {
         let request = self.me.init(self.plan.timeout_ms);
         let sent = actor.history().now();
         let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
-        let answer = self.caller.ask(actor, (&to, ALWAYS), floor..=i16::MAX, |_, _| request.clone()).await?;
+        let answer = self.caller.ask(actor, &to, ALWAYS, floor..=i16::MAX, |_, _| request.clone()).await?;
         if !self.me.is_known() {
             actor.record_txn(TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
         }
@@ -169,14 +169,14 @@ impl Producer {
             let (connection, topic_id) = self.caller.connect(actor, &to).await?;
             let version = version::<ProduceRequest>(actor, &connection, &versions, topic_id)?;
             for (_, batch) in &batches {
-                let _ = connection.send_at(version, &self.me.produce(version, (tp, topic_id), batch)).await;
+                let _ = connection.send_at(version, &self.me.produce(version, tp, topic_id, batch)).await;
             }
         }
         for (indexes, batch) in batches {
             let attempts = if actor.works() && actor.cluster.rng().chance(0.2) { 1 } else { ALWAYS };
             let me = &self.me;
-            let build = |version, topic_id| me.produce(version, (tp, topic_id), &batch);
-            let answer = self.caller.ask(actor, (&to, attempts), versions.clone(), build).await?;
+            let build = |version, topic_id| me.produce(version, tp, topic_id, &batch);
+            let answer = self.caller.ask(actor, &to, attempts, versions.clone(), build).await?;
             let offset = ProduceAnswer::all(&answer.response).first().map_or(-1, |part| part.base_offset);
             let first = TxnRecord { offset, txn: txn.number, index: indexes.start };
             actor.record_txn(TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
@@ -202,7 +202,7 @@ impl Producer {
             self.me.add_partitions(&tp.topic, &spare.into_iter().chain([tp.partition]).collect::<Vec<_>>());
         let to = self.coordinator();
         let added =
-            self.caller.ask(actor, (&to, ALWAYS), ADD_PARTITIONS_VERSIONS, |_, _| request.clone()).await;
+            self.caller.ask(actor, &to, ALWAYS, ADD_PARTITIONS_VERSIONS, |_, _| request.clone()).await;
         self.has_strays |= self.caller.was_uncertain;
         added.map(drop)
     }
@@ -228,18 +228,18 @@ impl Producer {
             Delayed::Batch { by, tp, batch } => {
                 let to = To::Leader(tp.clone());
                 let versions = self.protocol.produce_versions();
-                let build = |version, topic_id| by.produce(version, (&tp, topic_id), &batch);
-                let _ = self.caller.ask(actor, (&to, 1), versions, build).await;
+                let build = |version, topic_id| by.produce(version, &tp, topic_id, &batch);
+                let _ = self.caller.ask(actor, &to, 1, versions, build).await;
                 return;
             }
             Delayed::Offsets(request) => {
                 let to = To::Group(request.group_id.as_str().into());
                 let last = *versions.end();
-                let _ = self.caller.ask(actor, (&to, 1), last..=last, |_, _| (*request).clone()).await;
+                let _ = self.caller.ask(actor, &to, 1, last..=last, |_, _| (*request).clone()).await;
             }
             Delayed::End(request) => {
                 let to = self.coordinator();
-                let _ = self.caller.ask(actor, (&to, 1), versions, |_, _| request.clone()).await;
+                let _ = self.caller.ask(actor, &to, 1, versions, |_, _| request.clone()).await;
             }
         }
         self.has_strays |= self.caller.was_uncertain;
@@ -250,13 +250,14 @@ impl Producer {
         &mut self,
         actor: &mut Actor,
         txn: &Txn,
-        (by, lookup): (&Committer, Lookup),
+        by: &Committer,
+        lookup: Lookup,
         consumed: &[(TopicPartition, Range<i64>)],
     ) -> Result<(), i16> {
         if self.protocol == Protocol::V1 {
             let to = self.coordinator();
             let request = self.me.add_offsets(&by.group);
-            let added = self.caller.ask(actor, (&to, ALWAYS), 0..=i16::MAX, |_, _| request.clone()).await;
+            let added = self.caller.ask(actor, &to, ALWAYS, 0..=i16::MAX, |_, _| request.clone()).await;
             self.has_strays |= self.caller.was_uncertain;
             added?;
         }
@@ -266,7 +267,7 @@ impl Producer {
         let sent = actor.history().now();
         let to = To::Group(by.group.clone());
         let versions = self.protocol.offset_versions(by);
-        let written = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
+        let written = self.caller.ask(actor, &to, ALWAYS, versions, |_, _| request.clone()).await;
         self.has_strays |= self.caller.was_uncertain;
         self.sent.push(Delayed::Offsets(Box::new(request)));
         written?;
@@ -289,7 +290,7 @@ impl Producer {
         }
 
         let versions = self.protocol.end_versions();
-        let ended = self.caller.ask(actor, (&to, ALWAYS), versions, |_, _| request.clone()).await;
+        let ended = self.caller.ask(actor, &to, ALWAYS, versions, |_, _| request.clone()).await;
         if commits && (ended.is_ok() || !self.caller.was_uncertain) {
             let is_committed = ended.is_ok();
             let at = actor.history().now();
@@ -322,7 +323,7 @@ impl Producer {
 
         let version =
             version::<ProduceRequest>(actor, &connection, &self.protocol.produce_versions(), topic_id)?;
-        let request = self.me.produce(version, (tp, topic_id), &batch);
+        let request = self.me.produce(version, tp, topic_id, &batch);
         let pending = connection.send_at(version, &request).await;
         let head_start_us_max = *actor.cluster.rng().pick(&[100, 5_000, 50_000]);
         clock::sleep(Duration::from_micros(actor.cluster.rng().below(head_start_us_max))).await;

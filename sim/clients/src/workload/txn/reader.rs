@@ -68,7 +68,7 @@ impl Reader {
         let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
         let leader = actor.cluster.leader_of(&tp.topic, tp.partition);
         partitions.retain(|other| actor.cluster.leader_of(&other.topic, other.partition) == leader);
-        if self.fetch(actor, connection, (&partitions, ISOLATED), max_wait_ms).await != Some(true) {
+        if self.fetch(actor, connection, &partitions, ISOLATED, max_wait_ms).await != Some(true) {
             for topic in &TOPICS {
                 actor.cluster.forget(topic);
             }
@@ -80,7 +80,7 @@ impl Reader {
     async fn poll_any_broker(&mut self, actor: &mut Actor) {
         let partitions: Vec<_> = self.positions.keys().cloned().collect();
         if let Ok(connection) = actor.cluster.random().await {
-            self.fetch(actor, connection, (&partitions, FOR_FOLLOWERS), 100).await;
+            self.fetch(actor, connection, &partitions, FOR_FOLLOWERS, 100).await;
         }
     }
 
@@ -98,7 +98,7 @@ impl Reader {
                 else {
                     break;
                 };
-                reader.fetch(actor, connection, (std::slice::from_ref(tp), FOR_FOLLOWERS), 300).await;
+                reader.fetch(actor, connection, std::slice::from_ref(tp), FOR_FOLLOWERS, 300).await;
                 if reader.positions[tp] == before {
                     failures += 1;
                     actor.cluster.pause().await;
@@ -112,7 +112,8 @@ impl Reader {
         &mut self,
         actor: &mut Actor,
         connection: Arc<Connection>,
-        (partitions, floor): (&[TopicPartition], i16),
+        partitions: &[TopicPartition],
+        floor: i16,
         max_wait_ms: i32,
     ) -> Option<bool> {
         let wanted: BTreeMap<_, _> = partitions

@@ -94,7 +94,8 @@ impl Identity {
     pub fn produce(
         &self,
         version: i16,
-        (tp, topic_id): (&TopicPartition, Uuid),
+        tp: &TopicPartition,
+        topic_id: Uuid,
         batch: &Bytes,
     ) -> ProduceRequest {
         let parts = vec![(tp.partition, batch.clone())];
@@ -167,10 +168,10 @@ errors! {
     InitProducerIdRequest => |response| response.error_code,
     AddOffsetsToTxnRequest => |response| response.error_code,
     EndTxnRequest => |response| response.error_code,
-    ProduceRequest => |response| first_error(ProduceAnswer::all(response).into_iter().map(|it| it.error)),
+    ProduceRequest => |response| first_error(ProduceAnswer::all(response).into_iter().map(|answer| answer.error)),
     OffsetFetchRequest => |response| first_error(errors_in(response).into_iter()),
     AddPartitionsToTxnRequest => |response| {
-        let parts = response.results_by_topic_v3_and_below.iter().flat_map(|it| &it.results_by_partition);
+        let parts = response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
         first_error(parts.map(|part| part.partition_error_code))
     },
     TxnOffsetCommitRequest => |response| {

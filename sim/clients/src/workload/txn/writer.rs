@@ -81,7 +81,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
 
         let ending = Ending::draw(actor, &producer);
         let mut txn = producer.begin(actor, true);
-        match transact(actor, (&mut producer, &plan), &mut txn, &partitions, ending).await {
+        match transact(actor, &mut producer, &plan, &mut txn, &partitions, ending).await {
             Ok(()) if is_last => break,
             Ok(()) if ending == Ending::Restart => {
                 producer = Producer::new(actor, &plan, producer.id().clone())
@@ -113,7 +113,8 @@ pub async fn pause_after_refusal(actor: &mut Actor) {
 
 async fn transact(
     actor: &mut Actor,
-    (producer, plan): (&mut Producer, &ProducerPlan),
+    producer: &mut Producer,
+    plan: &ProducerPlan,
     txn: &mut Txn,
     partitions: &[TopicPartition],
     ending: Ending,

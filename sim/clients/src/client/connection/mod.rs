@@ -1,5 +1,7 @@
 //! A connection with pipelined requests. Responses are expected in the order of the requests.
 
+mod io;
+
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::marker::PhantomData;
@@ -11,15 +13,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{Message, Request, StrBytes};
 use norn_env::clock::{self, Instant};
-use norn_env::net::{ReadHalf, WriteHalf};
 use norn_env::sync::{Mutex, MutexGuard};
-use norn_env::{select, task};
+use norn_env::task;
 use tokio::sync::{mpsc, oneshot};
 
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
-use super::sasl::{Exchange, Login, Session};
-use super::wire::{decode_response, encode_request, next_frame};
+use super::sasl::Session;
+use super::wire::{decode_response, encode_request};
 use super::{allowance, needs, Access, BareConnection, CallError};
 use crate::check::{Event, Route, Span, Subject};
 
@@ -27,13 +28,8 @@ use crate::check::{Event, Route, Span, Subject};
 pub const REQUESTS: &str = "norn_sim::request";
 /// The most requests waiting to be written.
 const QUEUE: usize = 16;
-/// Responses that come later than this beyond their time are recorded.
-const LATE_BY: Duration = Duration::from_millis(100);
 /// A version that no broker supports yet.
 const VERSION_OF_THE_FUTURE: i16 = 99;
-
-/// The pause before each byte in slow reading.
-const DRIBBLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A connection with negotiated versions. Dropping it closes it.
 pub struct Connection {
@@ -92,7 +88,7 @@ impl Connection {
         let (outgoing, queue) = mpsc::channel(QUEUE);
         let waiting =
             Arc::new(Mutex::new(Waiting { answered: who.history.now(), known_open, ..Waiting::default() }));
-        let io = run(bare, session, queue, waiting.clone(), who.clone(), broker);
+        let io = io::run(bare, session, queue, waiting.clone(), who.clone(), broker);
         let io = task::spawn(format!("connection of {}", who.name), io);
         let opened = who.history.now();
         let io = Mutex::new(Some(io));
@@ -251,8 +247,11 @@ impl Waiting {
         if is_all_sent && self.replies.is_empty() {
             self.queued.clear();
         }
+        self.queued.extend(needs.iter().cloned());
         // Nobody knows when the broker is done with a request that gets no response.
-        self.queued.extend(needs.iter().cloned().chain(self.sent_unanswered.then_some(Subject::Cluster)));
+        if self.sent_unanswered {
+            self.queued.insert(Subject::Cluster);
+        }
     }
 
     fn close(&mut self) {
@@ -329,11 +328,11 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
                 return Err(CallError::TimedOut);
             }
         };
-        who.history.note_response(who.client, (R::KEY, self.version), frame.clone());
+        who.history.note_response(who.client, R::KEY, self.version, frame.clone());
 
         let response = decode_response::<R>(self.version, frame.clone())
             .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
-        note_errors(who, (R::KEY, self.version), (&frame, &response), &self.route, span);
+        note_errors(who, R::KEY, self.version, &frame, &response, &self.route, span);
         Ok((response, span))
     }
 }
@@ -341,8 +340,10 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
 /// Records the errors in a response. Metadata has some for topics that are still to be created.
 fn note_errors(
     who: &Identity,
-    (key, version): (i16, i16),
-    (frame, response): (&Bytes, &dyn Any),
+    key: i16,
+    version: i16,
+    frame: &Bytes,
+    response: &dyn Any,
     route: &Route,
     span: Span,
 ) {
@@ -351,159 +352,16 @@ fn note_errors(
     errors.retain(|error| *error != 0);
     errors.dedup();
     for error in errors {
-        let mut routes: Vec<_> =
-            needs::of_error(response, error).into_iter().map(|it| needs::narrowed(route, it)).collect();
+        let mut routes: Vec<_> = needs::of_error(response, error)
+            .into_iter()
+            .map(|partition| needs::narrowed(route, partition))
+            .collect();
         if routes.is_empty() {
             routes.push(route.clone());
         }
         for route in routes {
             let what = name(key, version);
             who.history.record(Event::Errored { client: who.client, what, error, span, route });
-        }
-    }
-}
-
-/// Reads and writes until either direction ends.
-async fn run(
-    BareConnection { reader, writer }: BareConnection,
-    session: Option<Session>,
-    queue: mpsc::Receiver<Outgoing>,
-    waiting: Arc<Mutex<Waiting>>,
-    who: Identity,
-    broker: usize,
-) {
-    select! {
-        () = read(reader, &waiting, &who) => {}
-        () = write(writer, session, queue, &waiting, (&who, broker)) => {}
-    }
-    let mut waiting = waiting.lock();
-    // A broker may disconnect a client that does not read its responses.
-    if !waiting.closed && !waiting.reads_slowly {
-        who.note_disconnected(broker, waiting.sent_unanswered, who.history.since(waiting.known_open));
-    }
-    waiting.close();
-}
-
-async fn write(
-    mut writer: WriteHalf,
-    mut session: Option<Session>,
-    mut queue: mpsc::Receiver<Outgoing>,
-    waiting: &Mutex<Waiting>,
-    (who, broker): (&Identity, usize),
-) {
-    let mut bufs = VecDeque::new();
-    while let Some(first) = queue.recv().await {
-        if let Some(Session { login, .. }) =
-            session.take_if(|it| it.renew_at.is_some_and(|at| at <= clock::now()))
-        {
-            let began = who.history.now();
-            match renew(login.clone(), &mut writer, waiting, who).await {
-                Ok(renewed) => session = Some(renewed),
-                Err(CallError::Lost) => return,
-                Err(error) => {
-                    who.note_failed(&login, broker, &error, who.history.since(began));
-                    return waiting.lock().close();
-                }
-            }
-        }
-        let mut next = Some(first);
-        while let Some(outgoing) = next {
-            bufs.push_back(outgoing.bytes);
-            waiting.lock().replies.extend(outgoing.reply);
-            next = queue.try_recv().ok();
-        }
-        if writer.write_all(&mut bufs).await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Logs in again (KIP-368), behind the requests that are in flight. Later ones wait, with their own deadlines.
-async fn renew(
-    login: Login,
-    writer: &mut WriteHalf,
-    waiting: &Mutex<Waiting>,
-    who: &Identity,
-) -> Result<Session, CallError> {
-    let mut exchange = Exchange::new(login);
-    loop {
-        let (key, version) = exchange.api().ok_or(CallError::Unsupported)?;
-        let (to, reply) = oneshot::channel();
-        let request = {
-            let mut waiting = waiting.lock();
-            let correlation = waiting.next_correlation();
-            let sent = who.history.now();
-            let route = Arc::default();
-            waiting.replies.push_back(Reply { correlation, key, version, sent, allowed: None, route, to });
-            exchange.request(correlation)?
-        };
-        writer.write_all(&mut VecDeque::from([request])).await.map_err(|_| CallError::Lost)?;
-        if let Some(session) = exchange.take(reply.await.map_err(|_| CallError::Lost)?)? {
-            return Ok(session);
-        }
-    }
-}
-
-/// Records a response that came later than its request allows.
-fn note_if_late(reply: &Reply, bytes: u32, last_answered: Duration, who: &Identity) {
-    let Some(allowed) = reply.allowed else { return };
-    let span = who.history.since(reply.sent.max(last_answered));
-    if span.done - span.sent > allowed + LATE_BY {
-        let what = name(reply.key, reply.version);
-        let route = Route::clone(&reply.route);
-        who.history.record(Event::Late { client: who.client, what, allowed, span, bytes, route });
-    }
-}
-
-/// Reads one byte after a pause.
-async fn read_byte(reader: &mut ReadHalf, buf: &mut BytesMut) -> std::io::Result<usize> {
-    clock::sleep(DRIBBLE_PAUSE).await;
-    let mut byte = BytesMut::with_capacity(1);
-    let read = reader.read_buf(&mut byte).await?;
-    buf.extend_from_slice(&byte);
-    Ok(read)
-}
-
-async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
-    let mut received = BytesMut::new();
-    loop {
-        let reads_slowly = waiting.lock().reads_slowly;
-        let read = if reads_slowly {
-            read_byte(&mut reader, &mut received).await
-        } else {
-            reader.read_buf(&mut received).await
-        };
-        match read {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
-        }
-        loop {
-            let (correlation, frame) = match next_frame(&mut received) {
-                Ok(Some(frame)) => frame,
-                Ok(None) => break,
-                Err(error) => return who.note_malformed(&error),
-            };
-            let (expected, last_answered) = {
-                let mut waiting = waiting.lock();
-                let expected = waiting.replies.pop_front();
-                waiting.known_open = expected.as_ref().map_or(waiting.known_open, |reply| reply.sent);
-                (expected, std::mem::replace(&mut waiting.answered, who.history.now()))
-            };
-            // A client that reads slowly causes the delay itself.
-            if let Some(reply) = expected.as_ref().filter(|_| !reads_slowly) {
-                note_if_late(reply, frame.len() as u32, last_answered, who);
-            }
-            match (expected, correlation) {
-                // The requester may have stopped waiting.
-                (Some(reply), got) if reply.correlation == got => drop(reply.to.send(frame)),
-                (Some(reply), got) => {
-                    return who
-                        .note_malformed(&format!("an answer to {got:?} instead of {}", reply.correlation))
-                }
-                (None, got) => {
-                    return who.note_malformed(&format!("an answer to {got:?}, which nothing asked for"))
-                }
-            }
         }
     }
 }
