@@ -258,7 +258,8 @@ impl<F> Writer<F> {
         Ok(())
     }
 
-    /// Tag 0 contains where the logs diverge, tag 1 the leader. Both are a structure with tagged fields of its own.
+    /// Writes a partition's tags. Tag 0 contains where the logs diverge, tag 1 the leader. Each is a structure with
+    /// tagged fields of its own.
     fn partition_tags(
         &mut self,
         diverging: Option<(LeaderEpoch, Offset)>,
@@ -281,7 +282,7 @@ impl<F> Writer<F> {
         }
     }
 
-    /// Tag 0 of the response. Its size precedes it.
+    /// Writes the endpoints as tag 0 of the response, preceded by their size.
     fn endpoints(&mut self, endpoints: &[NodeEndpoint]) -> Result<(), String> {
         let outer = std::mem::take(&mut self.buf);
         self.endpoint_array(endpoints)?;

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::request::{RequestError, RequestHead};
 use crate::wire::{Reader, WireError};
 
-/// Far above Kafka's keys, and those that its distributions add.
+/// The API key of Norn's own requests. It lies far above Kafka's keys, and those that its distributions add.
 pub const KEY: i16 = 30_000;
 const VERSION: i16 = 0;
 

@@ -5,8 +5,8 @@ use bytes::{Bytes, BytesMut};
 use crate::wire::{Reader, WireError};
 use crate::ApiKey;
 
-/// `frame` is a response with its size prefix; of a Fetch response, the first part is enough. It stays as it is if its version has
-/// no such field.
+/// Sets the throttle time of a response. `frame` includes the size prefix; of a Fetch response, the first part is
+/// enough. The frame stays as it is if its version has no such field.
 pub fn with_throttle_time(frame: Bytes, key: ApiKey, version: i16, throttle_time_ms: i32) -> Bytes {
     if first_version(key).is_none_or(|first| version < first) {
         return frame;
@@ -32,7 +32,7 @@ fn first_version(key: ApiKey) -> Option<i16> {
     }
 }
 
-/// Where the field begins. Nearly all bodies start with it.
+/// The position of the throttle time in the frame. Nearly all bodies start with it.
 fn position(frame: &Bytes, key: ApiKey, version: i16) -> Result<usize, WireError> {
     let flexible = key.request_header_version(version) >= 2;
     let mut skipper = Skipper { reader: Reader::new(frame), flexible };
@@ -47,7 +47,7 @@ fn position(frame: &Bytes, key: ApiKey, version: i16) -> Result<usize, WireError
             skipper.array(|skipper| skipper.fixed(2 + 2 + 2))?; // api_key, min_version, max_version
         }
         ApiKey::OffsetDelete => skipper.fixed(2)?, // error_code
-        // These end with the field, before their empty tags.
+        // These responses end with the field, before their empty tags.
         ApiKey::CreateDelegationToken
         | ApiKey::RenewDelegationToken
         | ApiKey::ExpireDelegationToken

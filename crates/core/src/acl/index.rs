@@ -58,7 +58,7 @@ impl Acls {
         }
     }
 
-    /// Returns whether the ACL is new.
+    /// Adds an ACL. Returns whether it is new.
     pub(crate) fn insert(&mut self, acl: &Acl) -> bool {
         if self.contains(acl) {
             return false;
@@ -70,7 +70,7 @@ impl Acls {
         true
     }
 
-    /// Returns whether the ACL existed.
+    /// Removes an ACL. Returns whether it existed.
     pub(crate) fn remove(&mut self, acl: &Acl) -> bool {
         if !self.contains(acl) {
             return false;

@@ -23,7 +23,7 @@ macro_rules! kinds {
                 match self { $($kind::$variant => $code,)* }
             }
 
-            /// `None` for a number that is unknown, or valid only in filters.
+            /// The value with this number. `None` for a number that is unknown, or valid only in filters.
             pub fn from_code(code: i8) -> Option<$kind> {
                 $kind::VALUES.iter().copied().find(|value| value.code() == code)
             }

@@ -90,7 +90,8 @@ impl Decision<'_> {
 }
 
 impl Policy {
-    /// Any ACL that denies overrules all that allow. Among equal ones, that with the most specific pattern is named.
+    /// Decides whether an operation is allowed. Any ACL that denies overrules all that allow. Among equal ones, the
+    /// decision names the ACL with the most specific pattern.
     pub fn decide<'a>(
         &self,
         acls: &'a Acls,

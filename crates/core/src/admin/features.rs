@@ -84,7 +84,7 @@ fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) 
         "A feature version cannot be less than 0.".to_owned()
     } else {
         match feature {
-            // Level 0 is what a feature that is not there has.
+            // An absent feature has level 0.
             None if level == 0 => format!("Feature {name} not found."),
             None => format!("Local controller {node} does not support this feature."),
             Some(Feature { min, max, .. }) if !(*min..=*max).contains(&level) => {

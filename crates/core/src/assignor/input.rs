@@ -31,7 +31,7 @@ pub(super) struct Topic {
 
 /// The topics of a group, and the members that subscribe to each.
 pub(super) struct Subscriptions {
-    /// Sorted by id.
+    /// The topics, sorted by id.
     pub topics: Vec<Topic>,
     /// The class of each member.
     pub class_of: Vec<u32>,

@@ -97,7 +97,7 @@ pub enum Work {
 }
 
 impl Plan {
-    /// Among the logs that are due, the one with the highest value goes first.
+    /// The plan's priority. Among the logs that are due, the one with the highest value goes first.
     pub fn urgency(&self) -> u64 {
         self.urgency
     }

@@ -33,7 +33,8 @@ struct Gap {
 }
 
 impl Filter {
-    /// `mapped` has visited all batches that it needs. Tombstones and markers below `horizon` are removed.
+    /// Creates a filter from a mapper that has visited all batches that it needs. Tombstones and markers below
+    /// `horizon` are removed.
     ///
     /// # Panics
     ///

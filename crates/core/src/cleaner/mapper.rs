@@ -28,7 +28,8 @@ pub struct Mapper {
 }
 
 impl Mapper {
-    /// `map` is an empty one for the `dirty` offsets, and `seed` a random number. `producers` are those that have not expired.
+    /// Creates a mapper. `map` is an empty map for the `dirty` offsets, and `seed` a random number. `producers` has
+    /// the producers that have not expired.
     pub fn new(
         dirty: Range<Offset>,
         map: KeyMap,

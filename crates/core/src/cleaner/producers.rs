@@ -13,7 +13,7 @@ use crate::producer::BATCHES_KEPT;
 /// The last batches of the producers that have not expired.
 pub(super) struct LiveProducers(BTreeMap<ProducerId, LastBatches>);
 
-/// Base offsets; 0 stands for a batch that was not seen.
+/// The base offsets of a producer's last batches; 0 stands for a batch that was not seen.
 #[derive(Default)]
 struct LastBatches {
     /// The oldest first.

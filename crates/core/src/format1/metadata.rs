@@ -54,12 +54,12 @@ pub struct Node<'a> {
 }
 
 impl Metadata {
-    /// `None` if the first start ended before it had formed the cluster.
+    /// The cluster's id. `None` if the first startup ended before it had formed the cluster.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
     }
 
-    /// Returns false, and adds nothing, if the id or the name is taken.
+    /// Adds a topic. Returns false, and adds nothing, if the id or the name is taken.
     pub(super) fn add_topic(&mut self, id: TopicId, topic: Topic, configs: ConfigMap) -> bool {
         if self.topics.contains_key(&id) || !self.names.insert(collision_key(&topic.name)) {
             return false;

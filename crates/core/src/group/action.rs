@@ -97,7 +97,7 @@ pub enum Response {
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinResponse {
     pub error: Option<ErrorCode>,
-    /// -1 with an error.
+    /// The generation, or -1 with an error.
     pub generation: i32,
     pub protocol_type: Option<Arc<str>>,
     pub protocol_name: Option<Arc<str>>,

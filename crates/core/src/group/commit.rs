@@ -163,7 +163,7 @@ impl StepContext<'_> {
 }
 
 impl ClassicGroup {
-    /// Kafka's `ClassicGroup.validateOffsetCommit`.
+    /// Checks that the sender may commit offsets, as Kafka's `ClassicGroup.validateOffsetCommit` does.
     fn validate_commit(&self, request: &CommitRequest) -> Result<(), ErrorCode> {
         if self.is_dead() {
             return Err(ErrorCode::CoordinatorNotAvailable);

@@ -2,9 +2,10 @@
 
 use norn_protocol::ErrorCode;
 
-/// As Kafka's `GroupMetadataManager.appendGroupMetadataErrorToResponseError`: the client retries if the coordinator
-/// cannot write now, looks for the coordinator again if the partition has moved, and gets an error if the records are
-/// too large.
+/// The client's error for a failed append, as in Kafka's
+/// `GroupMetadataManager.appendGroupMetadataErrorToResponseError`. The client retries if the coordinator cannot
+/// write now, looks for the coordinator again if the partition has moved, and gets an error if the records are too
+/// large.
 pub(super) fn of_append(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UnknownTopicOrPartition

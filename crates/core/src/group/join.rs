@@ -125,7 +125,7 @@ impl ClassicGroup {
         member.session_timeout_ms = request.session_timeout_ms;
         member.protocols = request.protocols;
         if let Some(earlier) = member.awaiting_join.replace(pending) {
-            // Sent again, most likely on another connection; nobody reads this reply.
+            // The member has repeated its join, most likely on another connection; nobody reads this reply.
             ctx.reject_join(earlier.slot, request.member_id, ErrorCode::RebalanceInProgress);
         }
     }

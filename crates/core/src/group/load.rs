@@ -166,7 +166,7 @@ impl Loader {
         for (id, group) in groups.iter_mut() {
             match group {
                 Group::Classic(group) => group.resume(ctx),
-                // These need the topics and their own settings.
+                // Consumer and share groups need the topics and their own settings.
                 Group::Consumer(_) | Group::Share(_) => {
                     ctx.set(Timer::Resume { group: id.clone() }, Duration::ZERO)
                 }

@@ -15,7 +15,7 @@ use crate::metadata::{Image, ImageDelta};
 #[derive(Clone, Debug, Default)]
 pub struct TopicShapes {
     shapes: OrdMap<Arc<str>, (TopicId, i32)>,
-    /// Counted, since a comparison misses a topic that was created and deleted in between.
+    /// The number of deletions. They are counted, since a comparison misses a topic that was created and deleted in between.
     deletions: u64,
     /// Changes of the ACLs, and of the settings that may enforce them.
     access_changes: u64,

@@ -66,7 +66,7 @@ pub(super) struct Staged<S> {
     /// The number of each member's last change in the queue.
     last_of: BTreeMap<Arc<str>, u64>,
     in_flight: Option<InFlight>,
-    /// Lower than [`BATCH_BYTES_MAX`] once the partition has rejected a batch as too large.
+    /// The limit of a batch. It is lower than [`BATCH_BYTES_MAX`] once the partition has rejected a batch as too large.
     batch_bytes_max: usize,
 }
 

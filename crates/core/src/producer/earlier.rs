@@ -42,7 +42,7 @@ impl ProducerEntry {
         earlier.batches.retain(|batch| batch.last_offset < start);
         earlier.last_marker = self.last_marker.filter(|marker| marker.offset < start);
         if earlier.batches.is_empty() && !self.batches.is_empty() {
-            // Its epoch and its sequence at `start` are unknown. The batches that follow have both.
+            // The producer's epoch and sequence at `start` are unknown. The batches that follow have both.
             return None;
         }
         if earlier.batches.is_empty() && earlier.last_marker.is_none() {

@@ -139,7 +139,7 @@ impl ProducerEntry {
         self.batches.back().map_or(Sequence(0), |newest| newest.last_sequence.plus(1))
     }
 
-    /// Whether it may continue with any sequence, like an unknown producer.
+    /// Whether the producer may continue with any sequence, like an unknown producer.
     pub fn has_no_sequence(&self) -> bool {
         self.batches.is_empty() && self.may_have_gap
     }

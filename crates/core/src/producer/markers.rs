@@ -31,8 +31,8 @@ pub enum Cause {
     Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
     /// An operator, with WriteTxnMarkers.
     Operator,
-    /// The same under version 2 of the protocol, in which a marker raises the epoch. An open transaction with the marker's own epoch
-    /// is then a later one (KIP-1228).
+    /// An operator has decided, under version 2 of the protocol, in which a marker raises the epoch. An open
+    /// transaction with the marker's own epoch is then a later one (KIP-1228).
     OperatorWithEpochBump,
     /// The leader, since its coordinator had ended the transaction when its latest batch was the one at `last`.
     Hanging { last: Offset },

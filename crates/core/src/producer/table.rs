@@ -173,7 +173,7 @@ impl ProducerTable {
         self.transactions.end(marker, batch.base_offset);
     }
 
-    /// The high watermark has advanced.
+    /// Notes that the high watermark has advanced.
     pub fn commit(&mut self, high_watermark: Offset) {
         self.transactions.commit(high_watermark);
     }
@@ -189,7 +189,7 @@ impl ProducerTable {
         self.transactions.forget_open();
     }
 
-    /// A repair is about to restore transactional batches at `offset`, which may be the first of the log.
+    /// Notes that a repair is about to restore transactional batches at `offset`, which may be the first of the log.
     pub fn expect_transactions(&mut self, offset: Offset) {
         self.transactions.seen.get_or_insert((offset, offset));
     }

@@ -6,7 +6,7 @@ use norn_protocol::types::{Offset, ProducerId};
 use super::aborted::AbortedTransaction;
 use super::transactions::{Ended, OpenTransaction, Transactions, Unread};
 
-/// Each list has the numbers of its items one after another.
+/// The stored form of a partition's transactions. Each list has the numbers of its items one after another.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct TransactionFields {
     #[prost(int64, tag = "1")]

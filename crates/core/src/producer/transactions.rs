@@ -108,7 +108,7 @@ impl Transactions {
         }
     }
 
-    /// The log has no aborted records below `offset` any more.
+    /// Notes that the log has no aborted records below `offset` any more.
     pub(super) fn forget_below(&mut self, offset: Offset) {
         self.aborted.forget_below(offset);
         self.unread.retain(|unread| unread.at >= offset);
@@ -150,7 +150,8 @@ impl Transactions {
         }
     }
 
-    /// Corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a later transaction.
+    /// Notes that corrupt batches begin at `at`. The next marker of an open transaction's producer may belong to a
+    /// later transaction.
     pub(super) fn skip_corrupt(&mut self, at: Offset) {
         let from = self.oldest_open().map_or(at, |first| at.min(first));
         self.forget_open();

@@ -30,7 +30,7 @@ struct Lock {
     holder: Holder,
     /// The number of deliveries, including the present one.
     deliveries: i16,
-    /// Whether they have reached the delivery limit.
+    /// Whether the locked records have reached the delivery limit.
     is_last: bool,
     until: Instant,
 }
@@ -60,7 +60,7 @@ pub enum Change {
 /// The offsets to read from the log for a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// Ascending, and never empty.
+    /// The ranges to read, in ascending order. There is at least one.
     pub ranges: Vec<Offsets>,
     /// The number of records within the ranges after which the read may end.
     pub records_max: usize,
@@ -77,7 +77,7 @@ pub struct Span {
 /// The records that a member has acquired.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Acquisition {
-    /// Ascending, each with its delivery count.
+    /// The acquired ranges in ascending order, each with its delivery count.
     pub ranges: Vec<(Offsets, i16)>,
     /// The indexes of the spans that contain them.
     pub spans: Vec<usize>,

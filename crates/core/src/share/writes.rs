@@ -37,7 +37,7 @@ pub struct Writes {
     committed: Option<Write>,
     /// Whether an earlier leader can still renew its lease.
     has_predecessor: bool,
-    /// When the lease of such a leader is over.
+    /// The time at which the lease of an earlier leader is over.
     confirms_from: Option<Instant>,
 }
 
@@ -67,7 +67,7 @@ impl Writes {
         begins
     }
 
-    /// The write in flight is committed.
+    /// Notes that the write in flight is committed.
     pub fn succeeded(&mut self, now: Instant) {
         self.committed = self.in_flight.take();
         if std::mem::take(&mut self.has_predecessor) {

@@ -112,9 +112,9 @@ struct PendingAppend {
 /// The removal of the state of deleted topics.
 #[derive(Debug, Default)]
 struct Sweep {
-    /// When it continues. `None` while nothing is to do, or while it waits.
+    /// When the sweep continues. `None` while it has nothing to do, or while it waits.
     at: Option<Instant>,
-    /// Whether it waits for a check or an append. It looks at all topics again afterwards.
+    /// Whether the sweep waits for a check or an append. It looks at all topics again afterwards.
     is_waiting: bool,
     deleted: BTreeSet<TopicId>,
 }

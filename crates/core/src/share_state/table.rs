@@ -11,7 +11,7 @@ use crate::reload::{same, same_entries};
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// No topic is without share-partitions.
+    /// The states of each topic's share-partitions. No inner map is empty.
     by_topic: BTreeMap<TopicId, BTreeMap<ShareKey, Arc<Stored>>>,
     len: usize,
 }

@@ -33,7 +33,7 @@ impl Aborts {
         self.partitions = partitions.iter().fold(self.partitions, |bits, partition| bits | bit(partition));
     }
 
-    /// No batch of a later epoch has been aborted in the partition.
+    /// The last epoch of which a batch may have been aborted in the partition.
     pub(super) fn last_in(&self, partition: &TopicPartition) -> ProducerEpoch {
         let is_spared = self.partitions & bit(partition) == 0;
         ProducerEpoch(self.epoch.0.saturating_sub(is_spared.into()))

@@ -93,10 +93,10 @@ pub struct Transaction {
     pub next_id: Option<ProducerId>,
     pub timeout_ms: i32,
     pub state: State,
-    /// Shared, so that a request that adds none copies none.
+    /// The transaction's partitions. The set is shared, so that a request that adds none copies none.
     pub partitions: Arc<BTreeSet<TopicPartition>>,
     pub updated_at: Millis,
-    /// -1 in the state `Empty`.
+    /// When the transaction began; -1 in the state `Empty`.
     pub started_at: Millis,
     /// Whether a request of the second protocol version (KIP-890) has made the last change.
     pub is_version_2: bool,

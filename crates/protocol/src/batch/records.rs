@@ -49,7 +49,7 @@ pub struct Header {
 pub struct BatchOptions {
     /// Offset of the first record.
     pub base_offset: Offset,
-    /// Epoch of the leader that appends it.
+    /// Epoch of the leader that appends the batch.
     pub leader_epoch: LeaderEpoch,
     /// How the records are compressed.
     pub compression: Compression,
@@ -59,9 +59,9 @@ pub struct BatchOptions {
     pub producer_epoch: ProducerEpoch,
     /// Sequence of the first record.
     pub base_sequence: Sequence,
-    /// Whether it is part of a transaction.
+    /// Whether the batch is part of a transaction.
     pub transactional: bool,
-    /// Whether it holds control records.
+    /// Whether the batch holds control records.
     pub control: bool,
 }
 

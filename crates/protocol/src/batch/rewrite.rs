@@ -168,7 +168,7 @@ fn assemble(mut header: BatchHeader, mut batch: Vec<u8>) -> Batch {
 /// Copies ranges of a batch's decompressed bytes, in rising order, into a new batch.
 struct RecordCopy<'a> {
     batch: &'a Batch,
-    /// Opened for the first range.
+    /// The reader and the encoder, which are opened for the first range.
     streams: Option<(PlainReader, Encoder)>,
 }
 

@@ -22,7 +22,7 @@ pub struct RecordInfo {
     pub offset_delta: i32,
     /// Creation time (Unix ms), even if the batch uses the append time; -1 if unknown.
     pub timestamp: i64,
-    /// Whether it has a key.
+    /// Whether the record has a key.
     pub has_key: bool,
 }
 

@@ -69,7 +69,7 @@ pub(super) struct SnappyReader {
     blocks: Blocks,
     /// The current block, decompressed.
     plain: Vec<u8>,
-    /// Number of its bytes that have been read.
+    /// The number of bytes of the block that have been read.
     at: usize,
 }
 

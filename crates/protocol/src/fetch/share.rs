@@ -30,7 +30,7 @@ pub struct SharedPartition<F> {
     pub error: Option<ErrorCode>,
     /// Why the acknowledgements are not confirmed.
     pub acknowledge_error: Option<ErrorCode>,
-    /// The same in words.
+    /// The error of the acknowledgements, in words.
     pub acknowledge_message: Option<String>,
     /// The current leader if it is another broker, or else [`NodeId::NONE`].
     pub leader: (NodeId, LeaderEpoch),

@@ -60,7 +60,7 @@ impl Size {
     /// Counts an array of `len` elements below names of `enclosing_bytes`.
     pub(super) fn add(&mut self, element: Kind, len: usize, enclosing_bytes: usize) {
         let is_entry = match element {
-            // These are flags, such as the types of acknowledgements.
+            // Single bytes are flags, such as the types of acknowledgements.
             Kind::Fixed(1) => return,
             Kind::Fixed(_) => false,
             Kind::Struct([first, rest @ ..]) if matches!(first.kind, Kind::Fixed(4)) => {

@@ -10,8 +10,9 @@ use crate::group::records::OffsetValue;
 use crate::Millis;
 
 impl ConsumerGroup {
-    /// Kafka's `ConsumerGroup.validateOffsetCommit`. A member may commit a partition with any epoch since it got it
-    /// (KIP-1251), so that an unrelated rebalance aborts no transaction.
+    /// Checks that the sender may commit offsets (Kafka's `ConsumerGroup.validateOffsetCommit`). A member may
+    /// commit a partition with any epoch since it got it (KIP-1251), so that an unrelated rebalance aborts no
+    /// transaction.
     pub(in crate::group) fn validate_commit(&self, request: &CommitRequest) -> Result<(), ErrorCode> {
         if self.is_dead {
             return Err(ErrorCode::CoordinatorNotAvailable);
@@ -49,7 +50,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Kafka's `ConsumerGroup.validateOffsetFetch`. An administrator names no member.
+    /// Checks that the sender may fetch offsets (Kafka's `ConsumerGroup.validateOffsetFetch`). An administrator names no member.
     pub(in crate::group) fn validate_fetch(&self, member_id: &str, epoch: i32) -> Result<(), ErrorCode> {
         if member_id.is_empty() && epoch < 0 {
             return Ok(());

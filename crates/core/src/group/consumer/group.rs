@@ -58,7 +58,7 @@ pub(super) enum Origin {
 /// The group's tombstones are staged. With their commit, a classic group takes its place.
 #[derive(Debug)]
 pub(super) struct Closing {
-    /// `None` if the group has no members.
+    /// The classic group that takes over. `None` if the group has no members.
     pub(super) successor: Option<Group>,
     /// Requests of members, which the successor handles.
     pub(super) deferred: Vec<Event>,
@@ -420,7 +420,8 @@ impl ConsumerGroup {
     }
 }
 
-/// A classic member has its epoch as the generation. The group has no leader, so that no client assigns.
+/// The JoinGroup response for a classic member, with its epoch as the generation. The group has no leader, so that
+/// no client assigns.
 fn join_response(id: &Arc<str>, member: &Member) -> JoinResponse {
     JoinResponse {
         error: None,

@@ -197,7 +197,8 @@ pub(super) fn updated(old: &MemberMetadata, request: &mut ConsumerHeartbeat) -> 
     }
 }
 
-/// The previous epoch is accepted from a member that claims only assigned partitions, since a response may have been lost.
+/// Checks a heartbeat's member epoch. The previous epoch is accepted from a member that claims only assigned
+/// partitions, since a response may have been lost.
 fn validate_epoch(current: &CurrentAssignment, request: &ConsumerHeartbeat) -> Result<(), Refusal> {
     let received = request.member_epoch;
     let known = current.epoch;

@@ -120,7 +120,7 @@ pub(in crate::group) fn written(
     let first_reply = ctx.actions.len();
     match (group.state.written(token, result, ctx), result) {
         (true, Err(cause)) => roll_back(groups, id, cause, ctx),
-        // Its changes follow in smaller batches.
+        // The changes of the rejected append follow in smaller batches.
         (false, Err(_)) => group.state.flush(ctx),
         (_, Ok(())) => {
             let closed = if group.state.is_idle() { group.closing.take() } else { None };

@@ -147,7 +147,8 @@ impl Planner {
         }
     }
 
-    /// The target's epoch is its last record, so that a loader can tell an incomplete target.
+    /// Stages the records of a computed target. The target's epoch is its last record, so that a loader can
+    /// recognise an incomplete target.
     fn complete_target(
         &mut self,
         state: &mut Staged<State>,

@@ -52,7 +52,7 @@ impl Member {
         self.metadata.classic.is_some()
     }
 
-    /// Empty unless the member uses the classic protocol.
+    /// The protocols that the member supports. Empty unless the member uses the classic protocol.
     pub(super) fn protocols(&self) -> &[Protocol] {
         self.metadata.classic.as_ref().map_or(&[], |classic| classic.protocols.as_slice())
     }

@@ -154,7 +154,7 @@ fn read_value<T>(
     }
 }
 
-/// Both epochs are followed by one tagged number, which is left out if it is 0.
+/// Writes the group epoch or the target epoch. One tagged number follows, which is left out if it is 0.
 fn write_epoch(writer: &mut Writer, epoch: i32, tagged: i64) {
     writer.i32(epoch);
     writer.tags((tagged != 0).then(|| (0, tagged.to_be_bytes().to_vec())).as_slice());

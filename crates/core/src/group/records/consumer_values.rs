@@ -18,7 +18,7 @@ pub struct MemberMetadata {
     pub client_id: Arc<str>,
     pub client_host: Arc<str>,
     pub topic_names: Arc<BTreeSet<Arc<str>>>,
-    /// Never empty.
+    /// The regular expression that the member subscribes to. It is never empty.
     pub pattern: Option<Arc<str>>,
     pub rebalance_timeout_ms: i32,
     pub assignor: Option<Arc<str>>,

@@ -13,7 +13,7 @@ use crate::Millis;
 const VERSION_MAX: i16 = 4;
 const NO_EXPIRY: i64 = -1;
 const TOPIC_ID_TAG: u32 = 0;
-/// Far above Kafka's tags.
+/// The tag of a copied offset's mark. It lies far above Kafka's tags.
 const MARK_TAG: u32 = 30_000;
 
 /// When a mirror has read an offset at its source: in which of its epochs, and in which round of that epoch's supervisor.

@@ -129,7 +129,7 @@ fn spread(items: usize, bins: usize, former: &[(usize, usize)]) -> Vec<usize> {
         }
     }
 
-    // Round by round, so that neighbouring partitions go to different members.
+    // The bins are filled round by round, so that neighbouring partitions go to different members.
     let mut free: Vec<usize> = vec![];
     let mut open: Vec<usize> = (0..bins).collect();
     for round in 0.. {

@@ -309,7 +309,7 @@ impl ShareGroup {
 
         let current = match (&member, self.target.members.get(&id)) {
             (None, _) => self.assign_at_once(&id, &records, ctx).unwrap_or_else(|| {
-                // Below the epoch that its join begins, so that the first target raises it.
+                // A new member's epoch is below the epoch that its join begins, so that the first target raises it.
                 MemberAssignment { epoch: self.staged.head().epoch.max(1), ..MemberAssignment::default() }
             }),
             (Some(_), Some(partitions)) if self.target.epoch > before.current.epoch => MemberAssignment {

@@ -64,7 +64,7 @@ struct Operation {
     intent: Arc<StoredPartitions>,
     changes: Vec<(PartitionKey, StateChange)>,
     failures: Failures,
-    /// `None` until the intent is committed.
+    /// The call to the share coordinators. `None` until the intent is committed.
     call: Option<JobId>,
 }
 

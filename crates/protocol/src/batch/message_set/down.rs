@@ -26,7 +26,7 @@ const DECOMPRESSED_PER_CALL: u64 = 64 << 20;
 pub struct DownConverted {
     /// Complete messages.
     pub messages: Vec<u8>,
-    /// Their number.
+    /// The number of messages.
     pub count: u64,
     /// The offset at which the conversion has stopped.
     pub next: Offset,
@@ -41,9 +41,9 @@ pub enum Stop {
     End,
     /// The next message does not fit.
     Full {
-        /// Its offset.
+        /// The message's offset.
         offset: Offset,
-        /// Its length, in bytes.
+        /// The message's length, in bytes.
         len: usize,
     },
     /// The next batch has a wrong CRC or header, or does not contain the next offset.
