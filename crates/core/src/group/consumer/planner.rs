@@ -147,8 +147,7 @@ impl Planner {
         }
     }
 
-    /// Stages the records of a computed target. The target's epoch is its last record, so that a loader can
-    /// recognise an incomplete target.
+    /// Stages the target's epoch. That is a target's last record, so that a loader can recognise an incomplete one.
     fn complete_target(
         &mut self,
         state: &mut Staged<State>,
