@@ -11,7 +11,7 @@ pub(crate) struct Backoff {
     max: Duration,
 }
 
-/// For attempts to connect to another node. The first pause has no length.
+/// The backoff for attempts to connect to another node. The first pause has no length.
 impl Default for Backoff {
     fn default() -> Backoff {
         Backoff {

@@ -84,7 +84,7 @@ impl EffectiveConfig {
         self.rate(image, "remote.log.manager.copy.max.bytes.per.second")
     }
 
-    /// The same for what it reads from there.
+    /// The bytes a second that this broker may read from the object store; `None` without a limit.
     pub fn remote_fetch_rate(&self, image: &Image) -> Option<u64> {
         self.rate(image, "remote.log.manager.fetch.max.bytes.per.second")
     }
@@ -149,7 +149,7 @@ impl EffectiveConfig {
             TopicConfig::frozen()
         });
         match topic.mirrored() {
-            // Its log start follows that of its source.
+            // A mirrored topic's log start follows that of its source.
             Some(_) => TopicConfig { retention_ms: None, retention_bytes: None, ..config },
             None => config,
         }

@@ -37,7 +37,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_MARGIN: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for followers that make no progress. After half of it, members of an ISR that are behind others leave it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it waits for those that do. With its other steps, that fits the grace period of the files in `deploy/`.
+/// How long a shutdown waits for followers that advance. With its other steps, that fits the grace period of the files in
+/// `deploy/`.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(35);
 /// How long the controller may take to elect. Far less than a drained leader expects the election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -108,7 +109,7 @@ async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instan
     let asked = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
     match calls.call(node, DrainRequest { leaders: asked.collect() }, deadline).await {
         Ok(answer) => answer.drained,
-        // An older build cannot hand over, and must not keep its leaders for that.
+        // A node before version 0.3 cannot hand over, and must not keep its leaders for that.
         Err(status) if status.code() == Code::Unimplemented => vec![true; leaders.len()],
         Err(_) => vec![],
     }

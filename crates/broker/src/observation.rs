@@ -30,13 +30,13 @@ pub enum Observation {
     /// The incarnation with this epoch listens for clients.
     Listening(BrokerEpoch),
     Replica(LogId, ReplicaObservation),
-    /// Of the coordinator of this partition of the offsets topic.
+    /// An observation of the coordinator of this partition of the offsets topic.
     Group(TopicId, i32, GroupObservation),
-    /// Of the leader of this partition, for this share group.
+    /// An observation of the leader of this partition, for this share group.
     Share(Arc<str>, TopicId, i32, ShareObservation),
-    /// Of the coordinator of this partition of any internal topic.
+    /// An observation of the coordinator of this partition of any internal topic.
     Coordinator(TopicId, i32, CoordinatorObservation),
-    /// Of the producers and epochs that a replica derives from its log.
+    /// An observation of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
     /// A call to this node has ended at its deadline.
     CallExpired {
@@ -49,7 +49,7 @@ pub enum Observation {
 /// What the task of any coordinator shows, so that its state can be compared with its log.
 #[derive(Debug)]
 pub enum CoordinatorObservation {
-    /// It begins to load a partition of this topic, or begins again.
+    /// The coordinator begins to load a partition of this topic, or begins again.
     Loads(&'static str),
     Reads(Logged),
     /// No change is pending. The next value is its core, which an observation cannot own.

@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long a peer may read nothing of its response while another one waits for the memory.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
-/// Cheap to clone.
+/// The memory that long responses share. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct LongResponses {
     turn: Budget,

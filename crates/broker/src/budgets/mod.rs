@@ -28,7 +28,7 @@ const DATA_BYTES_MIN: u64 = 16 << 20;
 /// The patterns of requests that are matched at once. Each keeps a core busy.
 const MATCHING_THREADS: u64 = 1;
 
-/// Cheap to clone.
+/// The memory and thread budgets of a broker's requests. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Budgets(Arc<Classes>);
 

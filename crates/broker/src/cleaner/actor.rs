@@ -39,9 +39,9 @@ const CHECKS_AT_ONCE: usize = 256;
 /// Why a log is checked.
 #[derive(Clone, Copy, PartialEq)]
 enum Occasion {
-    /// All are, once in `log.cleaner.backoff.ms`.
+    /// All logs are checked once in `log.cleaner.backoff.ms`.
     Interval,
-    /// It has changed, or may have since it became due.
+    /// The log has changed, or may have since it became due.
     Change,
 }
 
@@ -55,7 +55,7 @@ struct Failed {
 /// The logs that need a pass.
 #[derive(Default)]
 struct Due {
-    /// Each with its urgency.
+    /// The logs, each with its urgency.
     logs: BTreeMap<PartitionId, (u64, Arc<Partition>)>,
     by_urgency: BTreeSet<(u64, PartitionId)>,
 }

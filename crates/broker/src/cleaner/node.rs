@@ -33,7 +33,7 @@ pub(super) struct Node {
     pub setup: CleanerSetup,
     /// The number of open data directories.
     pub dirs: usize,
-    // Never locked across an await.
+    // The I/O throttle of all passes. Never locked across an await.
     bucket: Mutex<Bucket>,
 }
 

@@ -16,7 +16,7 @@ pub(super) struct Settings {
     pub map_bytes: usize,
     pub load_factor: f64,
     pub io_bytes: usize,
-    /// `None`: no limit.
+    /// The limit on the I/O of all passes, if there is one.
     pub bytes_per_s: Option<u64>,
 }
 

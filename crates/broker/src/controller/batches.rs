@@ -26,7 +26,7 @@ type Gathered<T> = Arc<Mutex<Option<Vec<T>>>>;
 
 type Latest<T, O> = Option<(Gathered<T>, WeakShared<Sending<O>>)>;
 
-/// The latest batch; see the module.
+/// Gathers concurrent items into batches, and holds the latest one.
 pub(super) struct Batches<T, O>(Mutex<Latest<T, O>>);
 
 impl<T, O> Default for Batches<T, O> {

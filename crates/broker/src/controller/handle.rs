@@ -46,10 +46,10 @@ pub(crate) const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long other members of the quorum may take to say where their logs end.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between these attempts.
+/// Pause between two attempts of a request.
 const DECISION_PAUSE: Duration = Duration::from_millis(500);
 
-/// Clones are cheap, and share the broker's registration.
+/// A broker's handle to the controller. Clones are cheap, and share the broker's registration.
 #[derive(Clone)]
 pub(crate) struct Controller {
     inner: Arc<Inner>,
@@ -224,7 +224,7 @@ impl Controller {
             clock::sleep_until(deadline.min(clock::now() + Duration::from_secs(1))).await;
         }
         if !self.image().has_level(request.level()) {
-            // An older controller would not know it. This node's image may lag.
+            // A controller below that level would not know the request. This node's image may lag.
             let image = self.current_image(deadline).await?;
             image.require_level(request.level(), "This request").map_err(Failure::from)?;
         }

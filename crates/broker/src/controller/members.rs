@@ -72,7 +72,7 @@ impl Controller {
 }
 
 impl Remote {
-    /// `None` if the outcome is unknown, and the change has to be repeated.
+    /// Asks the quorum's leader for the change. `None` if the outcome is unknown, and the change has to be repeated.
     async fn ask_leader(&self, change: Change, deadline: Instant) -> Option<Result<(), Failure>> {
         let leader = NodeId(self.status.borrow().leader? as i32);
         Some(self.call_leader(leader, ChangeRequest::from(change), deadline).await?.ok()?.into_outcome())

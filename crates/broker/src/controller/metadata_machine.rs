@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// A batch of this size takes well below a millisecond.
 const BYTES_AT_ONCE: usize = 8 << 10;
 
-/// Owned by the quorum's task. Its state depends only on the batches and their order.
+/// Applies the metadata log. Owned by the quorum's task. Its state depends only on the batches and their order.
 pub(crate) struct MetadataMachine {
     state: State,
     image: watch::Sender<Arc<Image>>,

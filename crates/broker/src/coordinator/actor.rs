@@ -74,7 +74,7 @@ enum AppendFailure {
 struct Actor<M: Machine> {
     setup: Setup<M>,
     seat: Seat,
-    /// `None` until it is loaded.
+    /// The state machine; `None` until it is loaded.
     state: Option<M>,
     pending: BTreeMap<Slot, oneshot::Sender<M::Response>>,
     next_slot: u64,

@@ -105,7 +105,7 @@ impl<M: Machine> Coordinators<M> {
         let Some(topic) = image.topic_by_name(M::TOPIC) else { return false };
         let running = self.table.borrow();
         let node = Some(self.controller.node());
-        // One that has ended stays in the table for a moment.
+        // A coordinator that has ended stays in the table for a moment.
         let is_running = |index: i32| running.get(&index).is_some_and(|handle| !handle.queue.is_closed());
         let missing = topic.partitions().any(|(index, p)| p.leader == node && !is_running(index.0));
         missing

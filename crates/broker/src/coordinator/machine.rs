@@ -60,9 +60,9 @@ pub(crate) trait Machine: Sized + Send + 'static {
     /// The event for the outcome of an append: the offset of its first record, or why it is not in the log.
     fn appended(token: AppendToken, result: Result<Offset, ErrorCode>) -> Self::Event;
     fn deadline_reached() -> Self::Event;
-    /// `None` if the state does not depend on the existing topics.
+    /// The event for deleted topics. `None` if the state does not depend on the existing topics.
     fn topics_deleted() -> Option<Self::Event>;
-    /// `None` if the state does not depend on new topics and partitions.
+    /// The event for changed topics. `None` if the state does not depend on new topics and partitions.
     fn topics_changed(_changes: TopicChanges) -> Option<Self::Event> {
         None
     }

@@ -17,7 +17,7 @@ use crate::metrics::Metrics;
 /// Pause between two measurements. Appends reduce the last measured value in the meantime.
 const MEASURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Shared by the partitions of one data directory. Clones are cheap.
+/// The free space of a disk. Shared by the partitions of one data directory. Clones are cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct FreeSpace(Arc<Shared>);
 

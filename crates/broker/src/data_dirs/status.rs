@@ -16,7 +16,7 @@ pub(crate) struct DataDirs(Vec<DataDir>);
 
 pub(crate) struct DataDir {
     path: String,
-    /// Its index among the open directories, and its handle. `None` if the start could not open it.
+    /// The directory's index among the open directories, and its handle. `None` if the start could not open it.
     open: Option<(usize, LogDir)>,
     /// Permits one query of the volume at a time, so that queries do not accumulate while the disk hangs.
     query: Budget,

@@ -14,7 +14,8 @@ pub(crate) struct UnavailableDirs {
 }
 
 impl UnavailableDirs {
-    /// Without missing directories that no replica needs any more, after an unclean election or the deletion of their topics.
+    /// Lists the directories. Omits missing directories that no replica needs any more, after an unclean election or the
+    /// deletion of their topics.
     pub fn iter(&self) -> impl Iterator<Item = &(String, String)> {
         let image = self.images.borrow().clone();
         self.at_start

@@ -28,12 +28,12 @@ pub enum MigrationError {
 }
 
 impl MigrationError {
-    /// For an error of this disk.
+    /// The error for a failure of this disk.
     pub(crate) fn stopped(disk: &Disk, cause: impl ToString) -> MigrationError {
         MigrationError::Stopped { dir: disk.root().display().to_string(), cause: cause.to_string() }
     }
 
-    /// For a file or directory on this disk.
+    /// The error for a corrupt file or directory on this disk.
     pub(crate) fn corrupt(disk: &Disk, name: &str, what: impl ToString) -> MigrationError {
         MigrationError::Corrupt { path: format!("{}/{name}", disk.root().display()), what: what.to_string() }
     }

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 
 use crate::{controller::Controller, metrics::encode_nodes};
 
-/// Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of all nodes.
+/// The metrics of the cluster. Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of
+/// all nodes.
 pub(crate) struct ClusterMetrics {
     node: NodeId,
     images: watch::Receiver<Arc<Image>>,

@@ -11,12 +11,12 @@ use crate::effective_config::EffectiveConfig;
 #[derive(Default)]
 pub(super) struct FrozenTopics {
     image: Arc<Image>,
-    /// For the topics of that image, wherever their replicas are.
+    /// Why each frozen topic of the image is frozen, wherever its replicas are.
     causes: BTreeMap<TopicId, String>,
 }
 
 impl FrozenTopics {
-    /// The names of those with a replica on `node`, each with the cause.
+    /// The names of the frozen topics with a replica on `node`, each with the cause.
     pub fn on(
         &mut self,
         node: NodeId,
@@ -24,7 +24,7 @@ impl FrozenTopics {
         config: &EffectiveConfig,
     ) -> BTreeMap<String, String> {
         if !Arc::ptr_eq(image, &self.image) {
-            // It may have thousands of new topics.
+            // The image may have thousands of new topics.
             task::compute(true, || self.follow(node, image, config));
         }
         let here = |(id, cause): (&TopicId, &String)| {

@@ -20,7 +20,7 @@ pub enum StartStep {
     TakePorts,
     OpenDirectories,
     RecoverMetadata,
-    /// Only if the metadata log is corrupt or missing.
+    /// This step runs only if the metadata log is corrupt or missing.
     RepairMetadata,
     JoinQuorum,
     FindLogs,

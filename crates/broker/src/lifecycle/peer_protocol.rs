@@ -6,7 +6,7 @@ use tracing::warn;
 
 use crate::{config::Config, error::BrokerError};
 
-/// The warning for the log and for health, if the settings are such.
+/// The warning for the log and for health, if the settings ask for an unsupported protocol between nodes.
 pub(crate) fn warning(config: &Config) -> Option<String> {
     let quorum = config.quorum.as_ref()?;
     let listener = &quorum.listener.name;
@@ -18,7 +18,7 @@ pub(crate) fn warning(config: &Config) -> Option<String> {
     ))
 }
 
-/// Fails for a new node with such settings, and logs the warning for another one.
+/// Fails for a new node with an unsupported protocol, and logs the warning for another one.
 pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError> {
     let Some(quorum) = &config.quorum else { return Ok(()) };
     // A refused start has created the directories, and has written neither of these.

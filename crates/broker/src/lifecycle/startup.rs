@@ -111,7 +111,7 @@ async fn open_dirs(config: &Config, progress: &Progress) -> Result<OpenDirs, Bro
     }
 }
 
-/// Returns the broker also if its ports could not be opened, with the error: the caller has to close it.
+/// Starts the components. Returns the broker also if its ports could not be opened, with the error: the caller has to close it.
 async fn start_in_order(
     mut config: Config,
     progress: Progress,

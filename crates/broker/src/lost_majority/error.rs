@@ -7,7 +7,7 @@ use norn_quorum::QuorumError;
 
 use crate::{controller::StoredMetadataError, error::BrokerError};
 
-/// The messages are for operators. The recovery can be repeated after each of them.
+/// Why a recovery has failed. The messages are for operators. The recovery can be repeated after each of them.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error("{dirs} has no data of a cluster: pass the settings with which the node is started, above all node.id and log.dirs")]

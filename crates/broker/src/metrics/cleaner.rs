@@ -44,14 +44,14 @@ pub(crate) struct LastPass {
 pub(crate) struct CleanerStatus {
     pub logs: BTreeMap<LogId, LogStatus>,
     pub last_pass: LastPass,
-    /// When it has last looked for work.
+    /// When the cleaner has last looked for work.
     pub ran_at: Option<Instant>,
 }
 
 /// Names a cleaner: its data directory, and whether it has the internal topics.
 pub(crate) type CleanerId = (usize, bool);
 
-/// Each cleaner writes its own entry. Never locked across an await.
+/// The status of each cleaner. Each cleaner writes its own entry. Never locked across an await.
 #[derive(Clone, Debug, Default)]
 struct Statuses(Arc<Mutex<BTreeMap<CleanerId, CleanerStatus>>>);
 
@@ -114,8 +114,8 @@ fn gauges(statuses: &BTreeMap<CleanerId, CleanerStatus>) -> [(&'static str, &'st
     let logs = || statuses.values().flat_map(|status| status.logs.values());
     let passes = || statuses.values().map(|status| status.last_pass);
     let max = |values: &mut dyn Iterator<Item = f64>| values.fold(0.0, f64::max);
-    let (read, written) =
-        passes().fold((0, 0), |sum, pass| (sum.0 + pass.bytes_read, sum.1 + pass.bytes_written));
+    let read: u64 = passes().map(|pass| pass.bytes_read).sum();
+    let written: u64 = passes().map(|pass| pass.bytes_written).sum();
     let ran_at = statuses.values().filter_map(|status| status.ran_at).min();
     [
         (
@@ -165,10 +165,12 @@ impl Collector for Statuses {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let statuses = self.lock();
         encode_gauges(&mut encoder, gauges(&statuses))?;
+
         let mut awaited: BTreeMap<NodeId, i64> = BTreeMap::new();
         for node in statuses.values().flat_map(|status| status.logs.values()).flat_map(|log| &log.awaited) {
             *awaited.entry(*node).or_default() += 1;
         }
+
         let help = "Partitions led here whose tombstones stay until their replica on that node is compacted";
         let mut family =
             encoder.encode_descriptor("norn_cleaner_awaited_replicas", help, None, MetricType::Gauge)?;

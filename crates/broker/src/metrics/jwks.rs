@@ -13,7 +13,7 @@ struct ListenerLabel {
     listener: String,
 }
 
-/// Clones share their values.
+/// The metrics of JWKS fetches. Clones share their values.
 #[derive(Clone, Default)]
 pub(crate) struct JwksMetrics {
     keys: Family<ListenerLabel, Gauge>,

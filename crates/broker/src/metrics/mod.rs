@@ -56,6 +56,13 @@ struct RequestLabel {
     request: &'static str,
 }
 
+/// The request metrics of one API.
+struct ApiMetrics {
+    key: i16,
+    count: Counter,
+    seconds: RequestTimes,
+}
+
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
     bytes_in: Counter,
@@ -89,7 +96,7 @@ pub(crate) struct Metrics {
     pub share_coordinators: ShareCoordinatorMetrics,
     requests: Family<RequestLabel, Counter>,
     request_seconds: Family<RequestLabel, RequestTimes>,
-    by_api: Vec<(i16, Counter, RequestTimes)>,
+    by_api: Vec<ApiMetrics>,
     unknown_api: Counter<u64, AtomicU64>,
 }
 
@@ -104,7 +111,7 @@ impl Metrics {
                 let label = RequestLabel { request };
                 let count = requests.get_or_create(&label).clone();
                 let seconds = request_seconds.get_or_create(&label).clone();
-                (key as i16, count, seconds)
+                ApiMetrics { key: key as i16, count, seconds }
             })
             .collect();
         let metrics = Metrics {
@@ -254,10 +261,10 @@ impl Metrics {
     /// Counts a request and starts its timer. `key` is its API key, the first two bytes of its frame.
     pub(crate) fn request_started(&self, key: Option<&[u8]>) -> RequestTimer {
         let key = key.and_then(|bytes| bytes.try_into().ok()).map(i16::from_be_bytes);
-        let entry = key.and_then(|key| self.by_api.binary_search_by_key(&key, |(k, ..)| *k).ok());
+        let entry = key.and_then(|key| self.by_api.binary_search_by_key(&key, |api| api.key).ok());
         match entry {
             Some(at) => {
-                let (_, count, seconds) = &self.by_api[at];
+                let ApiMetrics { count, seconds, .. } = &self.by_api[at];
                 count.inc();
                 RequestTimer { started: clock::now(), seconds: Some(seconds.clone()) }
             }
@@ -363,7 +370,7 @@ pub(crate) struct RequestTimer {
 }
 
 impl RequestTimer {
-    /// For bytes that are no response of their own.
+    /// A timer that records nothing, for bytes that are no response of their own.
     pub fn none() -> Self {
         RequestTimer { started: clock::now(), seconds: None }
     }

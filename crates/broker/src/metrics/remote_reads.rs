@@ -52,7 +52,7 @@ impl RemoteReadMetrics {
         self.failure.lock()
     }
 
-    /// `None` once a read that had failed succeeds.
+    /// Records the latest failure. `None` once a read that had failed succeeds.
     pub fn set_failure(&self, cause: Option<String>) {
         *self.failure() = cause.map(|cause| (clock::now(), cause));
     }

@@ -20,7 +20,7 @@ pub(crate) enum RecordSource {
 pub(super) struct ReplicationMetrics {
     pub bytes_in: Counter,
     pub bytes_out: Counter,
-    /// The same by [`RecordSource`].
+    /// The bytes sent to followers, by [`RecordSource`].
     pub bytes_from: [Counter; 3],
     under_replicated: Gauge<i64, AtomicI64>,
     pub under_min_isr: Gauge<i64, AtomicI64>,

@@ -15,7 +15,7 @@ use prometheus_client::{
 const BOUNDS: [f64; 13] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0, f64::MAX];
 
-/// Clones share the counts.
+/// A histogram of request times. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestTimes(Arc<Counts>);
 

@@ -9,9 +9,9 @@ use norn_quorum::{Quorum, QuorumConfig};
 use super::MigrationError;
 use crate::controller::MetadataMachine;
 
-/// Records in one entry, at most ...
+/// The most records in one entry.
 const ENTRY_RECORDS_MAX: usize = 10_000;
-/// ... and their bytes, unless a single record is longer: what one message to another node carries.
+/// The most bytes in one entry, unless a single record is longer. One message to another node carries this much.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// How long the election, one entry or the end of the quorum may take. Each is a few syncs.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

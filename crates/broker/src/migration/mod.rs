@@ -29,7 +29,7 @@ use crate::{
 
 /// One of `log.dirs` that has been used before.
 pub(crate) struct UsedDir {
-    /// It is the first of `log.dirs`, which has the metadata log.
+    /// Whether this is the first of `log.dirs`, which has the metadata log.
     pub is_first: bool,
     pub disk: Disk,
     pub meta: Meta,
@@ -151,7 +151,7 @@ async fn find_logs(used: &[UsedDir]) -> Result<BTreeMap<LogId, Uuid>, MigrationE
 
 async fn stage(dir: &OlderDir, plan: Plan) -> Result<(), MigrationError> {
     let stopped = |error| MigrationError::stopped(dir.disk(), error);
-    // The first release may have run since an earlier attempt.
+    // Version 0.1 may have run since an earlier attempt.
     dir.unstage().await.map_err(stopped)?;
     dir.stage_logs(plan.logs).await.map_err(stopped)?;
     match plan.metadata {

@@ -134,14 +134,14 @@ fn only_frame(bytes: &Bytes) -> Option<Bytes> {
     frames::scan(bytes, 0, Some(1)).frames.pop().map(|frame| frame.payload)
 }
 
-/// A missing file is empty.
+/// Reads a file. A missing file is empty.
 async fn read(disk: &Disk, path: &str) -> Result<Bytes, MigrationError> {
     let bytes = disk.read_file(path).await;
     let failed = |error| MigrationError::stopped(disk, format!("reading {path} failed: {error}"));
     Ok(bytes.map_err(failed)?.unwrap_or_default())
 }
 
-/// A missing directory is empty.
+/// Lists a directory. A missing directory is empty.
 pub(super) async fn list(disk: &Disk, dir: &str) -> Result<Vec<DirEntry>, MigrationError> {
     match disk.list(dir).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(vec![]),

@@ -34,7 +34,7 @@ pub(crate) struct Meter {
     /// `log.dir.min.free.bytes`
     min_free_bytes: u64,
     founds_alone: bool,
-    /// Each plan needs them beside the usage.
+    /// Each plan needs these replication factors beside the usage.
     pub(super) internal_factors: InternalFactors,
 }
 

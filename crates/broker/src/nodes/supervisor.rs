@@ -145,7 +145,7 @@ async fn take_step(controller: &Controller, node: NodeId, step: Step) -> Result<
     Ok(controller.change_members(change, clock::now() + STEP_TIMEOUT).await?)
 }
 
-/// Fails also if one of the request's moves does.
+/// Sends a request to the controller. Fails also if one of the request's moves does.
 async fn ask(controller: &Controller, request: NodeRequest) -> Result<(), Failure> {
     match controller.request(Request::ChangeNodes(request), clock::now() + STEP_TIMEOUT).await? {
         Response::Items(results) => results.into_iter().collect(),
@@ -175,7 +175,7 @@ impl Warnings {
         self.0 = present;
     }
 
-    /// Also pauses, if anything has failed.
+    /// Logs the failures, and pauses, if anything has failed.
     async fn retry_after(&mut self, failed: Vec<String>) {
         self.set(failed);
         if !self.0.is_empty() {

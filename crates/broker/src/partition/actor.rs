@@ -164,7 +164,7 @@ impl Actor {
             return Some(reason);
         }
 
-        // It arrived while the log was truncated or repaired. Nothing else may happen for minutes.
+        // The assignment arrived while the log was truncated or repaired. Nothing else may happen for minutes.
         if self.state.leadership.has_deferred() {
             return None;
         }

@@ -6,7 +6,7 @@ use norn_env::sync::Mutex;
 use norn_protocol::types::PartitionId;
 use tokio::sync::Notify;
 
-/// Has each partition at most once, so a sender never waits. Clones are cheap.
+/// The partitions that a cleaner has to check. Has each partition at most once, so a sender never waits. Clones are cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CleanerInbox(Arc<Shared>);
 

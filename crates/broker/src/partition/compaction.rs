@@ -36,7 +36,7 @@ pub(super) struct Compaction {
 pub(super) struct Milestone {
     /// The segments that begin at or below the last stable offset.
     stable_segments: usize,
-    /// Of an internal topic, in multiples of [`INTERNAL_ACTIVE_BYTES`].
+    /// The size of the active segment of an internal topic, in multiples of [`INTERNAL_ACTIVE_BYTES`].
     active_size: u64,
     rules: Rules,
     everywhere: Offset,
@@ -99,7 +99,7 @@ impl Compaction {
         })
     }
 
-    /// Must be called after a view with this milestone was published.
+    /// Wakes the cleaner if the milestone is new. Must be called after a view with this milestone was published.
     pub fn published(&mut self, context: &PartitionContext, milestone: Option<Milestone>) {
         if std::mem::replace(&mut self.woken_at, milestone) != milestone {
             context.cleaner.add(context.id.partition_id());

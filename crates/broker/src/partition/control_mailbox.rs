@@ -50,7 +50,7 @@ pub(super) struct Announcement {
 pub(super) struct ControlMessages {
     /// The partition's state in the metadata image.
     pub assignment: Option<Arc<metadata::Partition>>,
-    /// Its tier in the same image, if it has one. It counts only together with an assignment.
+    /// The partition's tier in the same image, if it has one. It counts only together with an assignment.
     pub tier: Option<Box<Tier>>,
     /// The offset below which the leader of this epoch need not keep tiered records.
     pub local_start: Option<(LeaderEpoch, Offset)>,
@@ -111,7 +111,8 @@ impl ControlMailbox {
         self.added.notify_one();
     }
 
-    /// Both arrive together: a replica that is elected must not compare its log with the tier of a later leader.
+    /// Passes an assignment and its tier. Both arrive together: a replica that is elected must not compare its log with the
+    /// tier of a later leader.
     pub(super) fn assign(&self, partition: Arc<metadata::Partition>, tier: Option<Tier>) {
         let mut messages = self.messages();
         messages.assignment = Some(partition);
@@ -125,7 +126,7 @@ impl ControlMailbox {
         self.added.notify_one();
     }
 
-    /// If two coordinators wait for a reply, the older one gets none: its channel closes.
+    /// Announces a coordinator. If two coordinators wait for a reply, the older one gets none: its channel closes.
     pub(super) fn announce(&self, announcement: Announcement) {
         let mut messages = self.messages();
         let newest = messages.announcement.as_ref().map(|other| other.incarnation);

@@ -38,7 +38,7 @@ impl ReadState {
         self.leader_link = None;
     }
 
-    /// Must be called for each message to another replica.
+    /// Tracks which messages to repeat. Must be called for each message to another replica.
     pub fn note_sent(&mut self, context: &PartitionContext, to: NodeId, message: &Message) {
         let has_only_bounds = matches!(&message.body, Body::Append(append) if append.end == append.prev.end);
         if has_only_bounds && context.limits.is_rack_aware {
@@ -48,8 +48,8 @@ impl ReadState {
         };
     }
 
-    /// Must be called after each event. Returns whether the view changes. An isolated node may have left the ISR long ago, and so
-    /// may the followers of an isolated leader.
+    /// Updates which replicas serve consumers. Must be called after each event. Returns whether the view changes. An isolated
+    /// node may have left the ISR long ago, and so may the followers of an isolated leader.
     pub fn update(
         &mut self,
         context: &PartitionContext,

@@ -37,9 +37,9 @@ pub(super) enum LogOrder {
     DeleteRecords {
         start: Offset,
     },
-    /// Not of the core: valid records for corrupt ones.
+    /// Replaces corrupt records by valid ones. This order does not come from the core.
     Repair(Box<Repair>),
-    /// The same as a new generation of their segment.
+    /// Replaces corrupt records by writing a new generation of their segment.
     Rewrite(Box<Rewrite>),
     /// Rebuilds the producers' states after repairs.
     Replay,
@@ -59,7 +59,7 @@ pub(super) struct LogState {
 }
 
 impl LogState {
-    /// Of a log that was just opened, which has made all recovered records durable.
+    /// The state of a log that was just opened, which has made all recovered records durable.
     pub fn new(log: &PartitionLog) -> Self {
         LogState {
             snapshot: log.snapshot(log.start()),

@@ -81,7 +81,7 @@ pub(crate) struct Produce {
 pub(crate) struct MirroredAppend {
     pub epoch: LeaderEpoch,
     pub run: Run,
-    /// For the memory of the records, which stay in the queue of a hanging disk after their sender has timed out.
+    /// Covers the memory of the records, which stay in the queue of a hanging disk after their sender has timed out.
     pub permit: Arc<Permit>,
     pub deadline: Instant,
     pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
@@ -93,7 +93,7 @@ pub(crate) struct ReceivedAppend {
     pub from: NodeId,
     pub message: ReplicaMessage,
     pub batches: Vec<Batch>,
-    /// For the memory of the records, until they are written.
+    /// Covers the memory of the records, until they are written.
     pub permit: Option<Permit>,
 }
 

@@ -26,7 +26,7 @@ impl Publisher {
         Publisher { published, freshness: Freshness::Stale, count }
     }
 
-    /// Must be called after each change of something that the view contains.
+    /// Marks the view as stale. Must be called after each change of something that the view contains.
     pub fn invalidate(&mut self) {
         self.freshness = Freshness::Stale;
     }

@@ -17,7 +17,7 @@ use crate::{
 
 /// Pause before replicas that do not answer are asked again.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
-/// How long another replica may take to read them.
+/// How long another replica may take to read the records.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much longer a search waits for a replica that has the records, and first compacts them.
 const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
@@ -30,14 +30,14 @@ pub(super) enum SearchEnd {
     Valid(Offset),
     Found(Box<Repair>),
     Rewritten(Box<Rewrite>),
-    /// Another replica has them, and their segment can be rewritten once it is closed and committed.
+    /// Another replica has the records, and their segment can be rewritten once it is closed and committed.
     Later {
         offset: Offset,
         needs_roll: bool,
     },
-    /// No other replica has them, or can be asked.
+    /// No other replica has the records, or can be asked.
     Missing(Offset),
-    /// The leader has not provided them, and may have them. Their range begins at `first`.
+    /// The leader has not provided the records, and may have them. Their range begins at `first`.
     NotProvided {
         offset: Offset,
         first: Offset,
@@ -55,7 +55,7 @@ pub(super) struct Repair {
     /// The part of the corrupt range that the replacement leaves.
     pub rest: Option<CorruptRange>,
     pub source: NodeId,
-    /// For the memory of the records.
+    /// Covers the memory of the records.
     pub _permit: Permit,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Rewrite {
     /// The log when the search began.
     pub view: LogView,
     pub step: CleaningStep,
-    /// The highest of the source's, which this log inherits with its records.
+    /// The highest sparse end of the source, which this log inherits with its records.
     pub sparse_end: Offset,
     /// Whether the source's records have to be cleaned again, although they lie below this log's cleaned offset.
     pub is_dirty: bool,
@@ -94,13 +94,13 @@ pub(super) struct Searcher {
 enum Answer {
     End(SearchEnd),
     Silence,
-    /// It compacts its log as far as this one first.
+    /// The replica compacts its log as far as this one first.
     Cleaning,
-    /// It lacks the records too.
+    /// The replica lacks the records too.
     Nothing,
-    /// Its batches do not fit in.
+    /// The replica's batches do not fit in.
     Others,
-    /// They fit only into a new generation of the segment, which cannot be written yet.
+    /// The batches fit only into a new generation of the segment, which cannot be written yet.
     TooEarly,
 }
 
@@ -230,7 +230,7 @@ impl Searcher {
         Ok(Answer::End(SearchEnd::Rewritten(Box::new(rewrite))))
     }
 
-    /// `None` if the replica cannot answer now. The permit covers the memory of the batches.
+    /// Reads batches from another replica. `None` if the replica cannot answer now. The permit covers the memory of the batches.
     async fn read(
         &self,
         node: NodeId,

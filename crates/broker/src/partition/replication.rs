@@ -64,7 +64,7 @@ impl Replication {
         !self.tail.is_empty()
     }
 
-    /// Must be called after each event.
+    /// Drops the kept batches that no follower waits for. Must be called after each event.
     pub fn trim_tail(&mut self, replica: &Replica) {
         if self.has_tail() {
             self.tail.trim(replica.unsent());
@@ -142,7 +142,7 @@ impl Replication {
         self.altering.len()
     }
 
-    /// Waits for the answer to one of them. Pending forever if there is none. Cancel-safe.
+    /// Waits for the answer to an AlterPartition request. Pending forever if there is none. Cancel-safe.
     pub async fn next_answer(&mut self, context: &PartitionContext) -> Event {
         let Some((request, outcome)) = self.altering.next().await else {
             return std::future::pending().await;
@@ -164,7 +164,7 @@ impl Replication {
         &self.paces
     }
 
-    /// Must be called after each event.
+    /// Updates the followers' throttles. Must be called after each event.
     pub fn update_paces(&mut self, context: &PartitionContext, replica: &Replica) {
         self.paces.update(context, replica);
     }

@@ -48,7 +48,8 @@ pub(super) struct ReplicaLimits {
 }
 
 impl ReplicaLimits {
-    /// The consumers that are sent to followers would wait as long as their high watermark does.
+    /// How long a new high watermark waits for records to carry it. The consumers that are sent to followers would wait as long
+    /// as their high watermark does.
     pub fn high_watermark_delay(&self) -> Duration {
         if self.is_rack_aware {
             Duration::ZERO

@@ -18,8 +18,15 @@ pub(super) struct StallDetector {
     operation: Option<Instant>,
     /// The starts of the syncs in progress, oldest first. Syncs end in this order.
     syncs: VecDeque<Instant>,
-    /// While the disk is stalled: the start of the operation that exceeded the timeout.
-    stalled: Option<(Instant, StalledPartition, DirStall)>,
+    stalled: Option<Stalled>,
+}
+
+/// Counts the partition as stalled, in the metrics and in its data directory, until it is dropped.
+struct Stalled {
+    /// The start of the operation that exceeded the timeout.
+    since: Instant,
+    _in_metrics: StalledPartition,
+    _in_dir: DirStall,
 }
 
 /// A change of the disk's state.
@@ -75,10 +82,13 @@ impl StallDetector {
     pub fn check(&mut self, now: Instant) -> Option<Stall> {
         let oldest = self.oldest();
         let is_overdue = oldest.is_some_and(|oldest| oldest + self.timeout <= now);
-        match self.stalled.as_ref().map(|(since, ..)| *since) {
+        match self.stalled.as_ref().map(|stalled| stalled.since) {
             None if is_overdue => {
-                self.stalled = oldest
-                    .map(|since| (since, StalledPartition::new(self.metrics.clone()), self.dir.begin()));
+                self.stalled = oldest.map(|since| Stalled {
+                    since,
+                    _in_metrics: StalledPartition::new(self.metrics.clone()),
+                    _in_dir: self.dir.begin(),
+                });
                 Some(Stall::Began)
             }
             Some(since) if !is_overdue => {

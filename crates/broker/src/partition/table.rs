@@ -18,8 +18,8 @@ use super::Partition;
 /// The number of views that are read in well below a millisecond.
 const VIEWS_AT_ONCE: usize = 1000;
 
-/// Contains a partition once its task has become leader or follower, so that no request meets an error only because the
-/// partition is starting.
+/// The partitions of this broker. Contains a partition once its task has become leader or follower, so that no request meets an
+/// error only because the partition is starting.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PartitionTable {
     by_id: OrdMap<PartitionId, Arc<Partition>>,

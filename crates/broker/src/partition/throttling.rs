@@ -50,7 +50,7 @@ impl Paces {
         Some(pace.clone())
     }
 
-    /// Must be called after each event.
+    /// Updates the followers' throttles. Must be called after each event.
     pub fn update(&mut self, context: &PartitionContext, replica: &Replica) {
         if self.followers.is_empty() {
             return;

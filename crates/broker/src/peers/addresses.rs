@@ -22,9 +22,10 @@ pub(super) struct Addresses {
     servers: Vec<Endpoint>,
     /// The nodes here have seen another process run with this one's data directory. They forget that when they restart.
     refused_as_copy: Vec<Endpoint>,
-    /// The newest in this node's log or in a Hello.
+    /// The newest members in this node's log or in a Hello.
     members: Members,
-    /// By data directory, so that a second process with a member's node id does not take its place.
+    /// The addresses from greetings. They are kept by data directory, so that a second process with a member's node id does not
+    /// take its place.
     greeted: BTreeMap<Member, Endpoint>,
     reached: BTreeMap<u64, Endpoint>,
     /// Nodes whose last failure was at another address than the stated one.
@@ -48,8 +49,8 @@ impl Addresses {
         self.stated.keys().copied().collect()
     }
 
-    /// Whether the voters in this node's settings contradict those that a member has `listed`: these have the member at another address
-    /// than it `claims`, and those lack the `own` node.
+    /// Whether this node's voters contradict `listed`, the voters in a member's settings. They do if `listed` lacks this node, and
+    /// this node expects the member at another address than the one in `claims`.
     pub fn contradicts(&self, own: u64, member: &Member, claims: &Endpoint, listed: &BTreeSet<u64>) -> bool {
         let is_left_out = self.stated.contains_key(&own) && !listed.is_empty() && !listed.contains(&own);
         let is_elsewhere = self.stated(member.node).is_some_and(|stated| stated != claims);
@@ -85,7 +86,8 @@ impl Addresses {
                 return None;
             }
             let stated = self.stated(member.node)?;
-            (stored(members, member)? != *stated).then(|| (member.node, stated.clone()))
+            let stored_address = stored(members, member)?;
+            (stored_address != *stated).then(|| (member.node, stated.clone()))
         };
         members.raft_ids().filter_map(|raft_id| elsewhere(members.get(raft_id)?)).collect()
     }
@@ -102,12 +104,14 @@ impl Addresses {
         if self.greeted.get(member).is_some_and(|greeted| *greeted != ours) {
             return false;
         }
+
         let may_be_outdated = |theirs: &Members| {
             theirs.last_raft_id() < self.members.last_raft_id() && self.members.has_moved(member.node)
         };
-        let theirs =
-            theirs.filter(|theirs| !may_be_outdated(theirs)).and_then(|theirs| stored(theirs, member));
-        expected.into_iter().chain(&theirs).any(|at| *at != ours && Some(at) != self.stated(member.node))
+        let theirs = theirs.filter(|theirs| !may_be_outdated(theirs));
+        let their_address = theirs.and_then(|theirs| stored(theirs, member));
+        let is_unknown = |address: &Endpoint| *address != ours && Some(address) != self.stated(member.node);
+        expected.is_some_and(is_unknown) || their_address.as_ref().is_some_and(is_unknown)
     }
 
     pub fn members(&self) -> &Members {
@@ -131,7 +135,8 @@ impl Addresses {
                 || *other == member
                 || members.raft_id(other.node, other.directory).is_some()
         });
-        self.greeted.insert(member, endpoint.clone()) != Some(endpoint)
+        let previous = self.greeted.insert(member, endpoint.clone());
+        previous != Some(endpoint)
     }
 
     /// Notes the outcome of a question that this node, which says `own`, has sent to `node`.
@@ -154,10 +159,10 @@ impl Addresses {
     pub fn failed(&mut self, node: u64, endpoint: &Endpoint) {
         self.reached.retain(|other, reached| *other != node || *reached != *endpoint);
         if self.stated.get(&node).is_some_and(|stated| stated != endpoint) {
-            self.stated_is_next.insert(node)
+            self.stated_is_next.insert(node);
         } else {
-            self.stated_is_next.remove(&node)
-        };
+            self.stated_is_next.remove(&node);
+        }
     }
 
     /// The address of the node's voter, or else of its newest data directory.
@@ -191,7 +196,8 @@ impl Addresses {
 
 /// The address that these members have for one of them.
 fn stored(members: &Members, member: &Member) -> Option<Endpoint> {
-    let Address { host, port } = members.address(members.raft_id(member.node, member.directory)?)?;
+    let raft_id = members.raft_id(member.node, member.directory)?;
+    let Address { host, port } = members.address(raft_id)?;
     Some(Endpoint { host: host.clone(), port: *port })
 }
 

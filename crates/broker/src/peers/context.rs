@@ -64,9 +64,9 @@ pub(crate) struct PeerContext {
     /// Where other nodes connect to this one.
     pub endpoint: Endpoint,
     pub transport: PeerTransport,
-    /// Receivers wake only for a new address in a greeting.
+    /// The addresses of other nodes. Receivers wake only for a new address in a greeting.
     pub(super) addresses: watch::Sender<Addresses>,
-    /// Whoever borrows both borrows `addresses` first.
+    /// The process of each member. A caller that also borrows `addresses` borrows that first.
     pub(super) processes: watch::Sender<Processes>,
     pub image: watch::Receiver<Arc<Image>>,
     /// What this node says of itself now.
@@ -152,7 +152,7 @@ impl PeerContext {
         image.broker(NodeId(node as i32)).filter(|broker| !broker.fenced).map(|broker| broker.incarnation)
     }
 
-    // Locked only to read or replace the value, never across an await.
+    // This node's present Hello. Locked only to read or replace the value, never across an await.
     pub(super) fn hello(&self) -> Hello {
         let mut hello = self.hello.lock().clone();
         hello.from.protocol = self.levels.protocol();
@@ -184,7 +184,7 @@ impl PeerContext {
         known.or_else(|| self.registered_endpoint(node))
     }
 
-    /// The same for one data directory of a node.
+    /// The endpoint of one data directory of a node.
     pub(super) fn endpoint_of_member(&self, member: &Member) -> Option<Endpoint> {
         let known = self.addresses.borrow().of_member(member);
         known.or_else(|| self.registered_endpoint(member.node))
@@ -246,7 +246,7 @@ impl PeerContext {
         self.greeted.subscribe()
     }
 
-    /// Drops the report if the queue is full.
+    /// Passes a report to the controller. Drops the report if the queue is full.
     pub(super) fn report(&self, report: PeerReport) {
         let _ = self.reports.try_send(report);
     }

@@ -19,7 +19,7 @@ use crate::security::tls::PeerTransport;
 #[derive(Clone, Debug)]
 pub(super) struct Greeting {
     pub hello: Hello,
-    /// Where it accepts connections itself.
+    /// Where the connecting node accepts connections itself.
     pub endpoint: Endpoint,
     pub company: Company,
     /// The node only asks who answers, which changes nothing there.

@@ -31,14 +31,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Voter(u64),
-    /// By its place among the bootstrap servers. Any node may answer there.
+    /// A server, by its place among the bootstrap servers. Any node may answer there.
     Server(usize),
 }
 
 /// A question to an endpoint, with its answer.
 type Asked = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)>;
 
-/// Owns the decision; see the module.
+/// Asks other nodes, and decides how this node takes part in the quorum.
 pub(crate) struct Joining {
     founding: Founding,
     context: Arc<PeerContext>,
@@ -60,11 +60,11 @@ pub(crate) struct Joining {
 
 /// How the node takes part.
 pub(crate) enum Joined {
-    /// With these founders, under this Raft id.
+    /// The node is a member with these founders, under this Raft id.
     Member { founders: Founders, raft_id: u64 },
-    /// Its metadata log is missing, and with it its votes: the data directory needs a new id.
+    /// The node's metadata log is missing, and with it its votes: the data directory needs a new id.
     LogMissing,
-    /// It does not, for this reason.
+    /// The node does not take part, for this reason.
     Refused(QuorumError),
     /// A node that the settings name knows another process with this data directory, and says this.
     Copy(String),

@@ -35,7 +35,7 @@ impl Levels {
         ProtocolVersions { min: self.own.min.max(self.image.borrow().feature_level().0), ..self.own }
     }
 
-    /// Must be called with the Hello of each other node.
+    /// Records a node's highest level. Must be called with the Hello of each other node.
     pub(super) fn heard(&self, from: &Identity) {
         if self.image.borrow().cluster_id().is_none() {
             self.heard.send_modify(|heard| {

@@ -22,7 +22,7 @@ const BURST: u32 = 16;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Question {
     pub number: u64,
-    /// Until when its answers are waited for.
+    /// The deadline for the answers.
     open_until: Option<Instant>,
     /// When all questions so far would have been asked at the average rate.
     paced_until: Option<Instant>,
@@ -74,6 +74,7 @@ impl Liveness {
         self.question.send_if_modified(|question| question.ask(processes, now));
         let Question { number, open_until, .. } = *self.question.borrow();
         let Some(open_until) = open_until.filter(|until| now < *until) else { return };
+
         let mut answers = self.answers.subscribe();
         let all = answers.wait_for(|answers| answers.values().all(|answer| *answer >= number));
         let all = clock::timeout_at(open_until, all);

@@ -1,7 +1,7 @@
 //! The registered brokers that are known to name their incarnation.
 //!
-//! An older build names none, and has to be believed while it is part of the cluster. Once a node's registered process has named
-//! itself, one that does not is a copy of that node with an older build.
+//! A node before version 0.4 names none, and has to be believed while it is part of the cluster. Once a node's registered
+//! process has named itself, one that does not is a copy of that node with an older build.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -15,7 +15,7 @@ pub(super) struct Processes(BTreeMap<Member, Process>);
 #[derive(Debug)]
 struct Process {
     incarnation: Uuid,
-    /// Where it has answered, until a connection to it ends or fails.
+    /// Where the process has answered, until a connection to it ends or fails.
     reached_at: Option<Endpoint>,
 }
 
@@ -55,7 +55,9 @@ impl Processes {
 
     /// Notes where the member's process has answered.
     pub fn reached(&mut self, member: &Member, endpoint: Endpoint) {
-        self.0.entry(member.clone()).and_modify(|process| process.reached_at = Some(endpoint));
+        if let Some(process) = self.0.get_mut(member) {
+            process.reached_at = Some(endpoint);
+        }
     }
 
     /// Notes that the chosen members are no longer reached.

@@ -100,7 +100,7 @@ impl PeerContext {
         Some(Refusal { reason, is_copy: false })
     }
 
-    /// Where the member runs as far as this node knows. The settings decide for a process that `claims` their address, since
+    /// Where the member runs as far as this node knows. The settings decide for a process that claims their address, since
     /// the stored one is that of the original if this node is a copy too.
     fn place_of(&self, member: &Member, claims: Option<&Endpoint>) -> Option<Endpoint> {
         let reached = self.processes.borrow().reached_at(member).cloned();

@@ -60,7 +60,7 @@ pub(super) enum Value {
 
 /// What one entry is made of.
 pub(super) enum Piece {
-    /// Its length is only a guess.
+    /// A manifest, whose length is only a guess.
     Manifest {
         bytes: u64,
     },
@@ -77,7 +77,7 @@ impl Piece {
         Piece::Chunk(chunk, aborted)
     }
 
-    /// Its bytes in the object; `None` for all.
+    /// The piece's bytes in the object; `None` for all.
     fn range(&self) -> Option<Range<u64>> {
         match self {
             Piece::Manifest { .. } => None,
@@ -151,7 +151,7 @@ impl Load {
         self.pieces.iter().map(|(_, piece)| piece.memory()).sum()
     }
 
-    /// `charges` has the memory of each piece.
+    /// Loads the pieces from the store. `charges` has the memory of each piece.
     pub async fn run(self, store: ObjectStore, charges: Vec<Charge>, deadline: Instant) -> Outcome {
         let Load { topic, name, pieces } = self;
         let ranges: Option<Vec<Range<u64>>> = pieces.iter().map(|(_, piece)| piece.range()).collect();

@@ -34,7 +34,7 @@ pub(crate) fn is_remote(view: &View, offset: Offset) -> bool {
 pub(crate) enum OnMiss<'a> {
     Nothing,
     Load,
-    /// It is loaded, and then this slot is added to the set.
+    /// The entry is loaded, and then this slot is added to the set.
     Wake(&'a Arc<ReadySet>, u32),
 }
 

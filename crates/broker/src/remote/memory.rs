@@ -55,14 +55,14 @@ impl Memory {
     }
 }
 
-/// Dropping it frees its bytes.
+/// Memory of the cache that is in use. Dropping it frees its bytes.
 pub(super) struct Charge {
     memory: Arc<Memory>,
     pub bytes: u64,
 }
 
 impl Charge {
-    /// For memory that is in use already, so the limit does not apply.
+    /// Raises the charge for memory that is in use already, so the limit does not apply.
     pub fn raise_to(&mut self, bytes: u64) {
         self.memory.used.inc_by(bytes.saturating_sub(self.bytes) as i64);
         self.bytes = self.bytes.max(bytes);

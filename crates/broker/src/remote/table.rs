@@ -63,11 +63,12 @@ pub(super) struct Key {
 enum Rank {
     /// A reader has passed its end.
     Spent,
-    /// It is partly read, or was read ahead.
+    /// The entry is partly read, or was read ahead.
     Useful,
     /// The reader that has asked for it has not got it yet, and may have left.
     Offered,
-    /// The same, but it was evicted unread before. Manifests and footers begin here: they are small, and a chunk's load needs both.
+    /// As `Offered`, but the entry was evicted unread before. Manifests and footers begin here: they are small, and a chunk's
+    /// load needs both.
     Awaited,
 }
 
@@ -89,7 +90,7 @@ struct Entry<V> {
     state: State<V>,
     bytes: u64,
     failures: Failures,
-    /// With the time of its last use. `None` while it is loading.
+    /// The entry's rank, with the time of its last use. `None` while it is loading.
     rank: Option<(Rank, Instant)>,
 }
 
@@ -157,7 +158,7 @@ impl<V: Clone> Table<V> {
         self.above(source, kind, offset).next().filter(|key| key.first <= offset)
     }
 
-    /// Counts as a use.
+    /// Looks up an entry, which counts as a use.
     pub fn get(&mut self, source: Source, kind: Kind, offset: Offset, now: Instant) -> Lookup<V> {
         let Some(key) = self.key_at(source, kind, offset) else { return Lookup::Missing };
         let value = match &self.entries[&key].state {
@@ -313,7 +314,7 @@ impl<V: Clone> Table<V> {
         assert!(self.entries.insert(key, entry).is_none(), "an entry is removed before it is replaced");
     }
 
-    /// Wakes the entry's waiters.
+    /// Removes an entry, and wakes its waiters.
     fn remove(&mut self, key: Key) -> Option<Entry<V>> {
         let entry = self.entries.remove(&key)?;
         self.needed_bytes -= entry.needed_bytes();

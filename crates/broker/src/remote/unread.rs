@@ -6,7 +6,7 @@ use norn_env::clock::{Duration, Instant};
 
 /// A slow reader may need three requests to get back to its chunk, by way of the manifest and the footer.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// They take about 3 MB, and stand for 16 GiB of chunks.
+/// The most keys that are remembered. They take about 3 MB, and stand for 16 GiB of chunks.
 const KEYS_MAX: usize = 16 << 10;
 
 pub(super) struct Unread<K> {
@@ -25,7 +25,7 @@ impl<K: Copy + Ord> Unread<K> {
                 break;
             }
             self.oldest_first.pop_front();
-            // It may have been taken, and added again since.
+            // The key may have been taken, and added again since.
             if self.evicted_at.get(&oldest) == Some(&at) {
                 self.evicted_at.remove(&oldest);
             }

@@ -19,7 +19,7 @@ use super::links::ToReplica;
 
 /// Parts of one partition that the follower has not acknowledged. A part has up to 1 MiB.
 const PARTS_MAX: usize = 8;
-/// The same for all partitions of all connections to a broker, which drops what exceeds its memory for records.
+/// Unacknowledged parts of all partitions of all connections to a broker, which drops what exceeds its memory for records.
 const ALL_PARTS_MAX: usize = 32;
 /// Many lanes do not divide that further, since one partition could no longer keep its connection busy.
 const LANE_PARTS_MIN: usize = 4;

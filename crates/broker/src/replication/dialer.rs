@@ -49,7 +49,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
     let mut backoff = Backoff::default();
     let reach = context.reachability.track(node, Link::Replication, 0);
     loop {
-        // An older broker takes each connection for the successor of the one before.
+        // A broker before version 0.3 takes each connection for the successor of the one before.
         let knows_lanes = context.images.borrow().has_level(FeatureLevel::GROUPS);
         let count = if knows_lanes { context.threads.lanes } else { 1 };
         let error = match connect_all(node, count, &context).await {

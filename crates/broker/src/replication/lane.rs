@@ -22,8 +22,6 @@ impl Lane {
 
 /// The lane of a partition among `count`. Both brokers compute it, so it is part of their protocol.
 ///
-/// The index of a partition's lane, among `count` lanes.
-///
 /// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a remainder would not.
 pub(super) fn lane_of(id: PartitionId, count: usize) -> usize {
     let (topic, partition) = id;

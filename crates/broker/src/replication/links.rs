@@ -168,7 +168,7 @@ pub(super) struct Link {
     partition_count: AtomicUsize,
 }
 
-/// Both by the index of the lane.
+/// The queues of both directions, by the index of the lane.
 #[derive(Debug, Default)]
 struct Queues {
     /// The connections to the broker, for leaders here.

@@ -35,7 +35,7 @@ struct IdentityFields {
     /// The number of lanes less one. So both fields are 0, and not encoded, for a broker's only connection.
     #[prost(uint32, tag = "6")]
     last_lane: u32,
-    /// Empty from an older build.
+    /// The id of the process; empty from a node before version 0.4.
     #[prost(bytes = "vec", tag = "7")]
     incarnation: Vec<u8>,
 }
@@ -53,10 +53,10 @@ struct MessageFields {
     attempt: u32,
     #[prost(uint32, tag = "5")]
     kind: u32,
-    /// Of a position, or the partition's leader epoch or partition epoch.
+    /// The epoch of a position, or the partition's leader epoch or partition epoch.
     #[prost(int32, tag = "6")]
     epoch: i32,
-    /// Of a position, or the flushed offset.
+    /// The offset of a position, or the flushed offset.
     #[prost(int64, tag = "7")]
     offset: i64,
     #[prost(int64, tag = "8")]

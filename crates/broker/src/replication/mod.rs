@@ -73,7 +73,7 @@ fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
 pub(crate) struct Identity {
     pub node: NodeId,
     pub broker_epoch: BrokerEpoch,
-    /// `None` from an older build.
+    /// The id of the process; `None` from a node before version 0.4.
     pub incarnation: Option<Uuid>,
     pub cluster_id: String,
 }

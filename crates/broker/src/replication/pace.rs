@@ -66,7 +66,7 @@ fn bucket_id(limit: Limit, follower: NodeId) -> BucketId {
 pub(crate) struct Buckets(Arc<Mutex<BTreeMap<BucketId, Bucket>>>);
 
 impl Buckets {
-    // Locked only for one operation on a bucket.
+    // Runs an operation on the bucket of a limit. Locked only for one operation on a bucket.
     pub(super) fn with<T>(
         &self,
         limit: Limit,

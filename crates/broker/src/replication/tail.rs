@@ -32,7 +32,8 @@ pub(crate) struct TailMemory {
 }
 
 impl TailMemory {
-    /// `scale` is that of the machine. TLS has to encrypt records in memory, so with it all batches are copied.
+    /// Creates the shared budget. `scale` is that of the machine. TLS has to encrypt records in memory, so with it all batches
+    /// are copied.
     pub fn new(scale: usize, has_tls: bool) -> TailMemory {
         let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..20_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);

@@ -21,10 +21,10 @@ pub(super) struct Throttler<'a> {
     /// The lanes to that broker, which share what a bucket saves up.
     lanes: u64,
     pub context: &'a Connections,
-    /// With the index of the image that they are from.
+    /// The rates, with the index of the image that they are from.
     rates: Option<(u64, Rates)>,
     sources: Sources,
-    /// The index of the image in which they were counted, and when.
+    /// The index of the image in which the leaders were counted, and when.
     counted: Option<(u64, Instant)>,
     /// What each bucket must have paid before the next message.
     totals: BTreeMap<Limit, u64>,

@@ -45,8 +45,8 @@ struct State {
     sent: u32,
     /// For each write, when its oldest message was queued, and the number of its last one.
     writes: VecDeque<(Instant, u32)>,
-    /// The longest time of a message in the last receipt, whose answer may still be due. `None` before the first receipt, which an
-    /// older broker never sends.
+    /// The longest time of a message in the last receipt, whose answer may still be due. `None` before the first receipt, which a
+    /// broker before version 0.3 never sends.
     last_transit: Option<Duration>,
 }
 

@@ -45,7 +45,7 @@ pub(crate) enum Address {
     OfPeers,
 }
 
-/// After an error it is unknown whether the request was executed.
+/// The result of a call. After an error it is unknown whether the request was executed.
 pub(crate) type Answer<M> = Result<<M as Method>::Response, Status>;
 
 /// Answers the calls of a method, those of this node too.
@@ -76,7 +76,8 @@ impl Calls {
         })
     }
 
-    /// A call to this node needs no socket, no encoding and no permit, and leaves the deadline to its handler.
+    /// Calls a method on any node. A call to this node needs no socket, no encoding and no permit, and leaves the deadline to
+    /// its handler.
     pub async fn call<M: Method>(&self, node: NodeId, request: M, deadline: Instant) -> Answer<M> {
         self.call_with_permit(node, request, deadline).await.map(|(response, _)| response)
     }

@@ -77,8 +77,9 @@ impl Clients {
         }
     }
 
-    /// An idle connection outlives a node that has lost power, and breaks at the next call. That call says nothing about the node's
-    /// present process, so it is made once more on a new connection, if its method allows that.
+    /// Calls a method on another node. An idle connection outlives a node that has lost power, and breaks at the next call.
+    /// That call says nothing about the node's present process, so it is made once more on a new connection, if its method
+    /// allows that.
     pub async fn call<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
         let (node, _) = to;
         let earlier = if M::IS_REPEATABLE { self.channels().get(&node).cloned() } else { None };

@@ -23,9 +23,9 @@ pub(crate) use services::{Service, Services, Slot};
 /// The headers with the addressee of a call. The cluster is missing until the caller knows its id.
 const TO_NODE: &str = "norn-node-id";
 const TO_CLUSTER: &str = "norn-cluster-id";
-/// The header with the caller's node id and incarnation, separated by a slash. Older builds send none.
+/// The header with the caller's node id and incarnation, separated by a slash. Nodes before version 0.4 send none.
 const FROM: &str = "norn-caller";
-/// The status of a call that has reached another node than its addressee, and was not carried out.
+/// The status of a call that has reached another node than its addressee, and was not executed.
 const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;
 /// The longest message without records. A request for thousands of topics is far below it.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;

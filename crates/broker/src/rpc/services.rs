@@ -46,7 +46,7 @@ impl<A: 'static, R: 'static> Slot<A, R> {
             task::wait(|| format!("the start of {name}"), self.0.subscribe().wait_for(Option::is_some)).await;
     }
 
-    /// `None` while the broker starts or stops.
+    /// Calls the handler. `None` while the broker starts or stops.
     pub async fn call(&self, arguments: A) -> Option<R> {
         let handler = self.0.borrow().as_ref()?.upgrade()?;
         let result = handler(arguments);

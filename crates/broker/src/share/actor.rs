@@ -68,7 +68,7 @@ pub(super) struct Actor {
     reads: Reads,
     /// The waiting members are woken when this changes.
     supply: Supply,
-    /// The same when the current read began.
+    /// The supply when the current read began.
     supply_of_read: Supply,
 }
 

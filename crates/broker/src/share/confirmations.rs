@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 
 type Reply = oneshot::Sender<Result<(), AckError>>;
 
-/// In the order of their writes. Each belongs to a request that still waits, which bounds their number.
+/// The replies that wait for a write, in the order of their writes. Each belongs to a request that still waits, which bounds
+/// their number.
 #[derive(Default)]
 pub(super) struct Confirmations(VecDeque<(WriteNumber, Reply)>);
 
@@ -33,7 +34,7 @@ impl Confirmations {
         }
     }
 
-    /// Their outcome is unknown: a write may have succeeded before its repetition was rejected.
+    /// Drops all replies. Their outcome is unknown: a write may have succeeded before its repetition was rejected.
     pub fn abandon(&mut self) {
         self.0.clear();
     }

@@ -15,7 +15,7 @@ use crate::{
     status::Board,
 };
 
-/// All tasks share one.
+/// The services that the tasks of all share-partitions use.
 pub(super) struct ShareContext {
     pub controller: Controller,
     pub board: Arc<Board>,
@@ -34,7 +34,7 @@ pub(super) struct Led {
 }
 
 impl Led {
-    /// For messages. The group's id is a user's text, and may be long.
+    /// The share-partition's name for messages. The group's id is a user's text, and may be long.
     pub fn name(&self) -> String {
         let group: String = self.key.group.chars().take(100).collect();
         format!("{}-{} of {group:?}", self.partition.topic(), self.key.partition)

@@ -26,7 +26,7 @@ pub(crate) enum LinkError {
 }
 
 impl Link {
-    /// Also returns the first message for the task.
+    /// Creates a link. Also returns the first message for the task.
     pub(super) fn new(holder: Holder, waker: Waker, queue: mpsc::Sender<Message>) -> (Link, Message) {
         let (_present, present) = oneshot::channel();
         (Link { holder, queue, _present }, Message::Join(Join { holder, waker, present }))
@@ -44,7 +44,7 @@ impl Link {
         }
     }
 
-    /// The receiver gets success once the acknowledgements are stored.
+    /// Sends acknowledgements. The receiver gets success once the acknowledgements are stored.
     pub async fn acknowledge(
         &self,
         acks: Acks,

@@ -12,11 +12,11 @@ struct Member {
     waker: Waker,
     /// The member gets records after this write, which fails if the state was reset.
     admission: WriteNumber,
-    /// Since when its requests wait for a write.
+    /// Since when the member's requests wait for a write.
     postponed_at: Option<Instant>,
 }
 
-/// Bounded by `group.share.max.share.sessions`.
+/// The members of a share-partition. Bounded by `group.share.max.share.sessions`.
 #[derive(Default)]
 pub(super) struct Members {
     members: BTreeMap<Holder, Member>,
@@ -84,7 +84,7 @@ impl Members {
         }
     }
 
-    /// The member that has waited longest is woken first, so that they take turns.
+    /// Wakes the waiting members. The member that has waited longest is woken first, so that they take turns.
     pub fn wake_waiting(&mut self) {
         self.is_waiting.clear();
         for holder in std::mem::take(&mut self.waiting) {

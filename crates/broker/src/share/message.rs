@@ -61,7 +61,7 @@ pub(crate) struct Want {
     /// The client's wish for the length of acquired ranges.
     pub batch_size: usize,
     pub bytes_max: u64,
-    /// Fewer are not acquired, if they are all that the partition has.
+    /// Fewer bytes are not acquired, if they are all that the partition has.
     pub bytes_min: u64,
     /// Whether the response has no records yet. Its first batch may exceed `bytes_max` (KIP-74).
     pub at_least_one_batch: bool,
@@ -91,6 +91,6 @@ pub(crate) enum Offer {
 pub(crate) struct Delivery {
     pub batches: Vec<Part<File>>,
     pub acquired: Vec<(Offsets, i16)>,
-    /// They are near the delivery limit, so the response gets no others.
+    /// Whether the records are near the delivery limit, so the response gets no others.
     pub is_apart: bool,
 }

@@ -40,35 +40,47 @@ enum Home {
     Tier(Arc<Records>),
 }
 
+/// A range of bytes within one read.
+#[derive(Clone, Copy)]
+struct ByteRange {
+    /// The index of the read in `Found::homes`.
+    read: usize,
+    pos: u64,
+    len: u64,
+}
+
 /// The batches within a plan.
 #[derive(Default)]
 pub(super) struct Found {
     pub spans: Vec<Span>,
-    /// For each span: the index of its read in `homes`, its position and its length.
-    places: Vec<(usize, u64, u64)>,
+    /// Where the batch of each span is.
+    places: Vec<ByteRange>,
     homes: Vec<Home>,
     /// The records within the plan, and the bytes of their batches.
     pub records: usize,
     pub bytes: u64,
     /// Whether a limit has ended the search, and not the plan's end.
     pub is_full: bool,
-    /// Whether it has ended at tiered records that the cache lacks.
+    /// Whether the search has ended at tiered records that the cache lacks.
     pub is_uncached: bool,
 }
 
 impl Found {
     /// The batches of these spans.
     pub fn parts(&self, spans: &[usize]) -> Vec<Part<File>> {
-        let mut ranges: Vec<(usize, u64, u64)> = vec![];
-        for (read, pos, len) in spans.iter().map(|index| self.places[*index]) {
+        let mut ranges: Vec<ByteRange> = vec![];
+        for index in spans {
+            let next = self.places[*index];
             match ranges.last_mut() {
-                Some(last) if last.0 == read && last.1 + last.2 == pos => last.2 += len,
-                _ => ranges.push((read, pos, len)),
+                Some(last) if last.read == next.read && last.pos + last.len == next.pos => {
+                    last.len += next.len
+                }
+                _ => ranges.push(next),
             }
         }
         ranges
             .into_iter()
-            .map(|(read, pos, len)| match &self.homes[read] {
+            .map(|ByteRange { read, pos, len }| match &self.homes[read] {
                 Home::File(file) => Part::File { file: file.clone(), pos, len },
                 Home::Tier(records) => Part::Bytes(records.part(pos as usize..(pos + len) as usize)),
             })
@@ -88,7 +100,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// After some batches, an error only ends the search. The next request meets it.
+    /// Finds the batches of the plan. After some batches, an error only ends the search. The next request meets it.
     pub async fn find(self) -> Result<Found, ErrorCode> {
         let mut found = Found::default();
         let mut scanned = 0;
@@ -229,7 +241,7 @@ impl Reader {
             next = offsets.end;
             if planned > 0 {
                 found.spans.push(Span { offsets, has_records });
-                found.places.push((read, pos, len));
+                found.places.push(ByteRange { read, pos, len });
             }
             pos += len;
             if found.records >= self.plan.records_max {

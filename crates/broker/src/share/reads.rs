@@ -25,7 +25,7 @@ const BYTES_PER_RECORD: u64 = 128;
 type Read = BoxFuture<'static, Result<Found, ErrorCode>>;
 
 pub(super) struct Reads {
-    /// Each belongs to a session that still waits, which bounds their number.
+    /// The requests that wait for a read. Each belongs to a session that still waits, which bounds their number.
     queued: VecDeque<Acquire>,
     current: Option<(Acquire, Read)>,
     bytes_per_record: u64,

@@ -45,7 +45,7 @@ const SHARE_PARTITIONS_MAX: u64 = 100_000;
 /// The partitions in all share sessions of one broker. Clients may name any, and each takes about 200 bytes.
 const SESSION_PARTITIONS_MAX: u64 = 1_000_000;
 
-/// The tasks end when this is dropped.
+/// The share-partitions of this broker. The tasks end when this is dropped.
 pub(crate) struct Shares {
     context: Arc<ShareContext>,
     /// `group.share.max.share.sessions`
@@ -123,7 +123,8 @@ impl Shares {
         Ok(link)
     }
 
-    /// Also returns the link's first message, unless a new task has got it.
+    /// Links to a share-partition's task, which it starts if needed. Also returns the link's first message, unless a new task
+    /// has got it.
     fn find_or_start(&self, led: Led, waker: Waker) -> Result<(Link, Option<Message>), LinkError> {
         let mut tasks = self.tasks.lock();
         tasks.holders += 1;

@@ -23,9 +23,9 @@ use crate::partition::View;
 
 /// A call that takes longer is repeated, and health reports the share-partition until it succeeds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between a call that has failed and the next one.
+/// The pause between a call that has failed and the next one.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// For the search of a start offset by time.
+/// The timeout for the search of a start offset by time.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The end of a call.

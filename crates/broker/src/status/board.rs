@@ -27,7 +27,8 @@ pub(crate) struct Report {
     pub redirected: Option<Arc<Image>>,
 }
 
-/// Each part has one writer: the watcher, the partition or share-partition that an entry names, the check of removals, and the shutdown.
+/// The status that components publish. Each part has one writer: the watcher, the partition or share-partition that an entry
+/// names, the check of removals, and the shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     report: watch::Sender<Arc<Report>>,
@@ -65,7 +66,7 @@ impl Board {
         self.stuck.lock()
     }
 
-    /// These followers of the partition make no progress, and no others.
+    /// Replaces the list of the partition's followers that make no progress.
     pub fn set_stuck(&self, log: &LogId, followers: Vec<NodeId>) {
         if followers.is_empty() {
             self.stuck().remove(log)

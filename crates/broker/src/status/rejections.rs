@@ -31,7 +31,7 @@ impl Rejected {
 pub(crate) struct Rejections(Mutex<BTreeMap<Rejected, (Instant, String)>>);
 
 impl Rejections {
-    /// `text` is a line for the operator, with advice.
+    /// Records a rejection. `text` is a line for the operator, with advice.
     pub fn note(&self, kind: Rejected, text: String) {
         self.0.lock().insert(kind, (clock::now(), text));
     }

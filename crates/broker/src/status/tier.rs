@@ -43,7 +43,7 @@ impl TierFailures {
         self.0.lock()
     }
 
-    /// `subject` names the work for the operator, such as by its partition.
+    /// Records a failure. `subject` names the work for the operator, such as by its partition.
     pub fn failed(&self, work: TierWork, subject: &str, cause: &dyn Display) {
         let mut all = self.all();
         let cause = cause.to_string().replace(char::is_control, " ");

@@ -158,7 +158,10 @@ impl HangingTransactions {
         let mut resolved = Ok(());
         for suspect in partition.ask_leader(epoch, question, deadline).await? {
             // The coordinator of the next producer may be available.
-            resolved = resolved.and(self.resolve(partition, epoch, suspect, deadline).await);
+            let outcome = self.resolve(partition, epoch, suspect, deadline).await;
+            if resolved.is_ok() {
+                resolved = outcome;
+            }
             if clock::now() >= deadline {
                 break;
             }

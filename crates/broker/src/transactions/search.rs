@@ -28,11 +28,11 @@ pub(super) async fn testimony(
     let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
     let Some(states) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else { return Ok(Testimony::default()) };
     let mut by_leader: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
-    let mut denial = Ok(Testimony::default());
+    let mut fallback = Ok(Testimony::default());
     for (index, state) in states.partitions() {
         match state.leader {
             Some(leader) => by_leader.entry(leader).or_default().push(index.0),
-            None => denial = Err(ErrorCode::CoordinatorNotAvailable),
+            None => fallback = Err(ErrorCode::CoordinatorNotAvailable),
         }
     }
 
@@ -49,6 +49,7 @@ pub(super) async fn testimony(
         };
         calls.push(Question::FindOpen(question).ask(controller.calls(), node, deadline));
     }
+
     while let Some(answer) = calls.next().await {
         match answer.and_then(|answer| answer.testimony()) {
             Ok(found) if found == Testimony::default() => {}
@@ -56,8 +57,8 @@ pub(super) async fn testimony(
                 let aborted_until = if is_complete { found.aborted_until } else { None };
                 return Ok(Testimony { aborted_until, ..found });
             }
-            Err(error) => denial = Err(error),
+            Err(error) => fallback = Err(error),
         }
     }
-    denial
+    fallback
 }

@@ -77,7 +77,7 @@ pub(crate) async fn run(
 }
 
 struct Pass<'a, H> {
-    /// Without the segments that are replaced already.
+    /// The log, without the segments that are replaced already.
     log: LogView,
     resources: Resources,
     host: &'a mut H,

@@ -62,7 +62,7 @@ pub(super) struct ConsumerLag {
 
 #[derive(Default)]
 struct Lags {
-    /// By group and topic.
+    /// The lags, by group and topic.
     named: Vec<([String; 2], u64)>,
     rest: u64,
     /// Whether the offsets of a coordinator, or the high watermark of a partition, are missing.
@@ -75,7 +75,7 @@ impl ConsumerLag {
         ConsumerLag { controller, groups, series_max, measuring, latest: Mutex::default() }
     }
 
-    /// If another measurement is under way, waits for that one instead.
+    /// Measures the lags. If another measurement is under way, waits for that one instead.
     pub async fn measure(&self) {
         let Some(_permit) = self.measuring.try_acquire(1) else {
             let _ = clock::timeout_at(clock::now() + 2 * STEP_TIMEOUT, self.measuring.acquire(1)).await;

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The groups that a coordinator lists at once, in less than a millisecond.
 const GROUPS_AT_ONCE: usize = 1024;
 
-/// By type and state.
+/// The numbers of groups, by type and state.
 type Counts = BTreeMap<(&'static str, &'static str), i64>;
 
 pub(super) struct GroupCounts {

@@ -27,7 +27,7 @@ use crate::{
     partition::PartitionTable,
 };
 
-/// The broker owns it. The metrics outlive the broker, and must not keep its logs open.
+/// The sources of the load metrics. The broker owns them, since the metrics outlive it and must not keep its logs open.
 pub(crate) struct Load {
     topics: TopicMetrics,
     lag: ConsumerLag,

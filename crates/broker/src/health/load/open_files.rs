@@ -38,11 +38,9 @@ impl OpenFileMetrics {
             }
             Ok::<(), fmt::Error>(())
         };
-        counter("norn_log_file_reopens", "Closed segment files that were opened again", |counts| {
-            counts.reopens
-        })?;
-        counter("norn_log_file_write_backs", "Syncs of files so that they can be closed", |counts| {
-            counts.write_backs
-        })
+        let help = "Closed segment files that were opened again";
+        counter("norn_log_file_reopens", help, |stats| stats.reopens)?;
+        let help = "Syncs of files so that they can be closed";
+        counter("norn_log_file_write_backs", help, |stats| stats.write_backs)
     }
 }

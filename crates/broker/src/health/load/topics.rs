@@ -45,7 +45,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// `news` has each topic with a replica here. If there are too many, only those with traffic get a series.
+    /// Adds new traffic. `news` has each topic with a replica here. If there are too many, only those with traffic get a series.
     fn add(&mut self, news: BTreeMap<Arc<str>, Traffic>, series_max: usize) {
         self.named.retain(|topic, _| news.contains_key(topic));
         let all_fit = news.len() <= series_max;
@@ -86,7 +86,8 @@ impl TopicMetrics {
     fn encode_traffic(&self, table: &PartitionTable, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let mut news: BTreeMap<Arc<str>, Traffic> = BTreeMap::new();
         for partition in table.iter() {
-            news.entry(partition.topic().clone()).or_default().add(partition.traffic().take());
+            let traffic = partition.traffic().take();
+            news.entry(partition.topic().clone()).or_default().add(traffic);
         }
         let mut totals = self.totals.lock();
         totals.add(news, self.series_max);
@@ -104,8 +105,10 @@ impl TopicMetrics {
         for &((topic, _), size) in &partitions {
             *topics.entry(topic).or_default() += size;
         }
+
         let (topics, rest) = largest(topics.into_iter().collect(), self.series_max);
         TOPIC_SIZE.encode(encoder, topics.into_iter().map(|(topic, size)| ([topic], size)), rest)?;
+
         let (partitions, rest) = largest(partitions, self.series_max);
         let series = partitions
             .into_iter()

@@ -15,11 +15,11 @@ use crate::{controller::Controller, metrics::Metrics};
 /// What the broker knew of a log before it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// It is on a disk.
+    /// The log is on a disk.
     Found,
-    /// The start did not find it. It may never have been created.
+    /// The start did not find the log. It may never have been created.
     Missing,
-    /// Its partition was created since the start, or a move has added the replica.
+    /// The log's partition was created since the start, or a move has added the replica.
     New,
 }
 
@@ -38,7 +38,7 @@ impl ReplicaToOpen {
         ReplicaToOpen { origin, is_replicated, controller, metrics }
     }
 
-    /// Must be called before a log is created, which would hide that it was missing.
+    /// Reports a missing log. Must be called before a log is created, which would hide that it was missing.
     pub async fn report_missing(&self, log: &LogId) {
         if self.origin == Origin::Missing && self.is_replicated {
             self.resign_eligibility(log).await;

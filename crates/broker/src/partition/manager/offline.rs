@@ -19,11 +19,11 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 /// Why a partition is offline, which decides when its log is opened again.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OfflineCause {
-    /// Its log has failed, or its data directory is missing.
+    /// The partition's log has failed, or its data directory is missing.
     Failed,
     /// A full disk is the only cause.
     DiskFull,
-    /// Its log has lost records, and waits for another replica to be elected.
+    /// The partition's log has lost records, and waits for another replica to be elected.
     LostRecords,
 }
 

@@ -16,7 +16,7 @@ impl PartitionManager {
     /// Reconciles all partitions that changed between the last image and this one.
     pub(super) fn reconcile_image(&mut self, image: Arc<Image>) {
         if !Arc::ptr_eq(&image, &self.image) {
-            // It may have thousands of new partitions.
+            // The image may have thousands of new partitions.
             task::compute(true, || self.reconcile_changes(image));
         }
     }

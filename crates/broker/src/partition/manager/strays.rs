@@ -27,7 +27,7 @@ pub(super) fn unassigned(
     on_disk.iter().filter(|(log, _)| is_unassigned(log)).map(|(log, dir)| (log.clone(), *dir)).collect()
 }
 
-/// Keeps such a log as a stray. A recovery from a lost majority may have forgotten the move that brought the only copy here.
+/// Keeps an unassigned log as a stray. A recovery from a lost majority may have forgotten the move that brought the only copy here.
 pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
     let explanation = "which the metadata do not assign to this node. They were recovered from a lost majority, and may lack a move";
     rename_stray(dir, log, explanation, "which is not assigned to this node").await;

@@ -5,7 +5,7 @@ use crate::partition::{
     state::PartitionState,
 };
 
-/// The reply channel closes unless this replica leads in the request's epoch.
+/// Answers a question for the leader. The reply channel closes unless this replica leads in the request's epoch.
 pub(in crate::partition) fn serve_leader_request(state: &mut PartitionState, request: LeaderRequest) {
     if state.leader_epoch() != Ok(request.epoch) {
         return;

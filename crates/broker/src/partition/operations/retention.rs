@@ -78,8 +78,8 @@ async fn delete_before(
     }
 }
 
-/// If the topic becomes tiered meanwhile, its copier learns that only afterwards. It would otherwise copy the records that are being
-/// deleted, and bring them back.
+/// Handles other events during a deletion. If the topic becomes tiered meanwhile, its copier learns that only afterwards. It
+/// would otherwise copy the records that are being deleted, and bring them back.
 async fn serve_during_deletion<T>(
     state: &mut PartitionState,
     deletion: impl Future<Output = T>,

@@ -59,7 +59,8 @@ pub(super) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> boo
     state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()
 }
 
-/// Gets those producers from the leader, before its Append is written or acknowledged. Returns false if the Append has to be dropped.
+/// Gets the producers before the log start from the leader, before its Append is written or acknowledged. Returns false if the
+/// Append has to be dropped.
 pub(super) async fn seed_producers(
     log: &mut PartitionLog,
     state: &mut PartitionState,
@@ -88,7 +89,7 @@ pub(super) async fn seed_producers(
     is_following(state, epoch)
 }
 
-/// Handles other events while it waits, and gives up as soon as one of them needs the log.
+/// Asks the leader for its producers. Handles other events while it waits, and gives up as soon as one of them needs the log.
 async fn ask_leader(
     state: &mut PartitionState,
     leader: NodeId,
@@ -123,7 +124,7 @@ pub(super) fn earlier_producers(state: &PartitionState, end: Offset) -> Option<P
     state.tiering.is_on().then(|| state.producers.before(end))
 }
 
-/// Adds those producers to states that were rebuilt from the log.
+/// Adds the earlier producers to states that were rebuilt from the log.
 pub(super) fn keep_producers(
     log: &mut PartitionLog,
     state: &mut PartitionState,

@@ -29,7 +29,7 @@ pub(crate) struct ChangeRequest {
 /// The leader's decision. Without one, the call fails.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ChangeResponse {
-    /// Kafka's; 0 if the change is made.
+    /// Kafka's error code; 0 if the change is made.
     #[prost(int32, tag = "1")]
     pub error_code: i32,
     #[prost(string, tag = "2")]

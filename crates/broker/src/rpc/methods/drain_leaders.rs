@@ -11,7 +11,7 @@ impl Method for DrainRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct DrainRequest {
-    /// Each with its leader epoch.
+    /// The partitions, each with its leader epoch.
     #[prost(message, repeated, tag = "1")]
     pub leaders: Vec<PartitionValue>,
 }

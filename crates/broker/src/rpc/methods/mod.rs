@@ -25,7 +25,8 @@ pub(crate) use self::{
 };
 use super::services::Route;
 
-/// A node knows all methods before it serves any, since "unimplemented" tells a caller that the node has an older build.
+/// The routes of all methods. A node knows all methods before it serves any, since "unimplemented" tells a caller that the node
+/// has an older build.
 pub(super) fn all() -> Vec<Route> {
     vec![
         Route::of::<AwaitLeadersRequest>(),

@@ -13,10 +13,10 @@ pub(crate) struct ProbeStoreRequest {
     /// The id whose marker the broker reads. Without one, it conducts the whole probe.
     #[prost(bytes = "vec", tag = "1")]
     pub store: Vec<u8>,
-    /// Whether it also lists, puts and deletes.
+    /// Whether the broker also lists, puts and deletes.
     #[prost(bool, tag = "2")]
     pub tries_all: bool,
-    /// With the id of a topic, it only checks that the store has no objects of that topic.
+    /// With the id of a topic, the broker only checks that the store has no objects of that topic.
     #[prost(bytes = "vec", tag = "3")]
     pub topic: Vec<u8>,
 }

@@ -30,7 +30,7 @@ pub(crate) struct ReadRecordsRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ReadRecordsResponse {
-    /// As they are in the log. Empty if the replica lacks them too.
+    /// The batches as they are in the log. Empty if the replica lacks them too.
     #[prost(bytes = "bytes", tag = "1")]
     pub batches: Bytes,
     /// There are no batches yet, since the replica first cleans its log as far as asked.

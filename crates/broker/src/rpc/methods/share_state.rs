@@ -12,7 +12,7 @@ impl Method for ShareCall {
     const PATH: &str = "/norn.Broker/ShareState";
     const ADDRESS: Address = Address::OfPeers;
     const IS_OF_BROKERS: bool = true;
-    /// They share each connection with the calls to the controller, and must leave streams for those.
+    /// These calls share each connection with the calls to the controller, and must leave streams for those.
     const PERMITS: Option<(&str, u64)> = Some(("calls to the share coordinators of other nodes", 256));
     type Response = ShareAnswer;
 }
@@ -43,7 +43,7 @@ enum Kind {
     /// Whether the batches are wanted.
     #[prost(bool, tag = "4")]
     Read(bool),
-    /// With the version that it replaces.
+    /// A snapshot to write, with the version that it replaces.
     #[prost(message, tag = "5")]
     Write(WireSnapshot),
     #[prost(message, tag = "6")]

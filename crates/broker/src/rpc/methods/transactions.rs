@@ -46,7 +46,7 @@ pub(crate) enum Question {
     WriteMarkers(WriteMarkers),
     #[prost(message, tag = "3")]
     FindOpen(FindOpen),
-    /// Asks a partition's leader below which offset its producers have expired. Releases without this question refuse it.
+    /// Asks a partition's leader below which offset its producers have expired. Nodes before version 0.4 refuse it.
     #[prost(message, tag = "4")]
     ActiveFrom(Target),
 }
@@ -159,7 +159,7 @@ pub(crate) struct FindOpen {
     /// Partitions of `__transaction_state`.
     #[prost(int32, repeated, tag = "4")]
     pub coordinators: Vec<i32>,
-    /// The producer's ongoing transaction of this epoch is aborted first. Earlier releases ignore it.
+    /// The producer's ongoing transaction of this epoch is aborted first. Nodes before version 0.4 ignore it.
     #[prost(int32, optional, tag = "5")]
     pub abort_epoch: Option<i32>,
 }
@@ -169,13 +169,13 @@ pub(crate) struct TxnAnswer {
     /// Kafka's error codes: one for each target of markers, else one.
     #[prost(sint32, repeated, tag = "1")]
     errors: Vec<i32>,
-    /// Of a verification.
+    /// The coordinator's epoch, in the answer to a verification.
     #[prost(int32, tag = "2")]
     pub coordinator_epoch: i32,
-    /// Of a search.
+    /// Whether the transaction is open, in the answer to a search.
     #[prost(bool, tag = "3")]
     is_open: bool,
-    /// The rest of a search's [`Testimony`]. Earlier releases neither send nor read it.
+    /// The rest of a search's [`Testimony`]. Nodes before version 0.4 neither send nor read it.
     #[prost(int32, optional, tag = "4")]
     producer_epoch: Option<i32>,
     #[prost(bool, tag = "5")]

@@ -19,7 +19,7 @@ pub(crate) struct UsageResponse {
     total_bytes: Option<u64>,
     #[prost(uint64, optional, tag = "2")]
     free_bytes: Option<u64>,
-    /// Each with its size in bytes.
+    /// The node's logs, each with its size in bytes.
     #[prost(message, repeated, tag = "3")]
     logs: Vec<PartitionValue>,
     #[prost(bool, tag = "4")]

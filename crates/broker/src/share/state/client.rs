@@ -31,7 +31,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_m
 const REQUESTS_MAX: usize = 2048;
 const ID_BYTES_MAX: usize = 1 << 20;
 
-/// Each method repeats its calls until the deadline, after which the error is [`StateError::Unavailable`].
+/// The client of the share coordinators. Each method repeats its calls until the deadline, after which the error is
+/// [`StateError::Unavailable`].
 #[derive(Clone)]
 pub(crate) struct ShareStates {
     controller: Controller,
@@ -42,12 +43,12 @@ impl ShareStates {
         ShareStates { controller }
     }
 
-    /// A deposed coordinator may answer. Only a write that replaces the snapshot shows that it was the newest.
+    /// Reads a snapshot. A deposed coordinator may answer. Only a write that replaces the snapshot shows that it was the newest.
     pub async fn read(&self, key: &ShareKey, deadline: Instant) -> Result<Snapshot, StateError> {
         self.ask_one(key, Request::Read, deadline).await?.ok_or(StateError::Unavailable)
     }
 
-    /// Returns the new version once it is committed.
+    /// Writes a snapshot. Returns the new version once it is committed.
     pub async fn write(
         &self,
         key: &ShareKey,
@@ -135,7 +136,8 @@ impl ShareStates {
         }
     }
 
-    /// Ends without an answer when one of the coordinators moves, since a silent broker would take until the deadline.
+    /// Calls one broker. Ends without an answer when one of the coordinators moves, since a silent broker would take until the
+    /// deadline.
     async fn call(
         &self,
         node: NodeId,
