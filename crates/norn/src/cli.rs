@@ -35,13 +35,13 @@ use crate::user::{self, UserCommand};
 
 const EXAMPLES: &str = "\
 Examples:
-  norn serve                                  a broker on 127.0.0.1:9092, data in ./norn-data
-  norn serve --config server.properties       with Kafka's configuration file
+  norn serve                               127.0.0.1:9092, data in ./norn-data
+  norn serve --config server.properties    with Kafka's configuration file
   norn topic create orders --partitions 6
-  echo hello | norn topic produce orders      a record for each line
-  norn topic consume orders -e                print the records, and exit at their end
-  norn group describe billing                 members, offsets and lag
-  norn cluster health                         what is wrong, if anything
+  echo hello | norn topic produce orders   a record for each line
+  norn topic consume orders -e             print the records, and then exit
+  norn group describe billing              members, offsets and lag
+  norn cluster health                      what is wrong, if anything
 
 `norn COMMAND --help` explains a command.";
 
@@ -52,29 +52,37 @@ Settings have Kafka's names. Their sources, lowest precedence first:
   NORN_* variables    log.retention.ms is NORN_LOG_RETENTION_MS
   --set KEY=VALUE     may be repeated
 `norn settings` lists all settings with their defaults. The most common ones:
-  listeners             PLAINTEXT://127.0.0.1:9092   addresses to listen on; port 0 means any free one
-  advertised.listeners  as listeners                 addresses to which clients connect
-  log.dirs              ./norn-data                  data directories
-  http.port             9644                         /metrics, /healthz, /readyz, /stoppablez; -1 for none
-  flush.mode            sync                         async acknowledges records before they are on disk
-  num.partitions        1                            default for new topics
-  log.retention.hours   168                          -1 keeps records forever
+  listeners             PLAINTEXT://127.0.0.1:9092
+                                      addresses to listen on; port 0 picks one
+  advertised.listeners  as listeners  addresses to which clients connect
+  log.dirs              ./norn-data   data directories
+  http.port             9644          /metrics, /healthz, /readyz, /stoppablez;
+                                      -1 for none
+  flush.mode            sync          async acknowledges records before they
+                                      are on disk
+  num.partitions        1             default for new topics
+  log.retention.hours   168           -1 keeps records forever
 
-NORN_LOG filters the log: error, warn, info (default), debug, trace, or target=level,...
-When the broker has started, it prints the lines `kafka HOST:PORT` and `http HOST:PORT` to standard output.
+NORN_LOG filters the log: error, warn, info (default), debug,
+trace, or target=level,...
+
+When the broker has started, it prints the lines `kafka HOST:PORT` and
+`http HOST:PORT` to standard output.
 
 Examples:
-  norn serve --node-id 1 --cluster 1@a.example:5001,2@b.example:5001,3@c.example:5001
+  norn serve --node-id 1 \\
+             --cluster 1@a.example:5001,2@b.example:5001,3@c.example:5001
   norn serve --set listeners=PLAINTEXT://0.0.0.0:9092 \\
              --set advertised.listeners=PLAINTEXT://broker.example:9092
   NORN_LOG_DIRS=/var/lib/norn NORN_HTTP_PORT=0 norn serve --config norn.toml";
 
 const METADATA_HELP: &str = "\
-`log` and `image` read the disk of the node, change nothing there, and print one JSON object per line.
+`log` and `image` read the disk of the node, change nothing there, and print
+one JSON object per line.
 
 Example: all changes of partition 0 of a topic
-  norn metadata log /var/lib/norn | \
-    jq -c 'select(any(.records[].data; .topicId == \"ID\" and .partitionId == 0))'";
+  norn metadata log /var/lib/norn | jq -c \\
+        'select(any(.records[].data; .topicId == \"ID\" and .partitionId == 0))'";
 
 const COMPLETIONS_HELP: &str = "\
 Examples:
@@ -396,6 +404,26 @@ mod tests {
         Cli::command().debug_assert();
     }
 
+    /// Clap wraps each line by itself, so a longer one leaves its last words alone on the next line.
+    #[test]
+    fn the_text_below_each_help_fits_a_terminal_of_80_columns() {
+        let mut commands = vec![Cli::command()];
+        let mut checked = 0;
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            let Some(text) = command.get_after_help().map(ToString::to_string) else { continue };
+
+            let shown = command.term_width(80).render_long_help().to_string();
+            assert!(shown.contains(&text), "clap wraps the text below the options:\n{shown}");
+            for line in text.lines() {
+                let is_heading = line.ends_with(':');
+                assert!(is_heading || line.split_whitespace().count() != 1, "a line of one word: {line}");
+            }
+            checked += 1;
+        }
+        assert!(checked > 1, "no subcommand was checked");
+    }
+
     #[test]
     fn serve_and_list_need_no_arguments() {
         assert!(matches!(Cli::parse_from(["norn", "serve"]).command, Command::Serve(_)));
@@ -406,7 +434,9 @@ mod tests {
     #[test]
     fn the_help_contains_existing_settings_with_their_defaults() {
         let list = SERVE_HELP.lines().skip_while(|line| !line.contains("most common ones")).skip(1);
-        for line in list.take_while(|line| line.starts_with("  ")) {
+        let rows = list.take_while(|line| line.starts_with("  "));
+        // A line with a deeper indent continues the meaning of the setting above it.
+        for line in rows.filter(|line| !line.starts_with("   ")) {
             let mut words = line.split_whitespace();
             let name = words.next().unwrap_or_default();
             let default = words.next().unwrap_or_default();

@@ -6,12 +6,14 @@ use time::OffsetDateTime;
 /// The forms of a position, for help and errors.
 pub const FORMS: &str = "\
 A POSITION is one of:
-  start, end                the first record that exists; the offset after the last one
-  1500                      an offset
-  -10                       ten offsets before the end
-  90s, 15m, 2h, 7d          the first record since that long ago
-  2026-03-01T08:00:00Z      the first record since that time; also with +01:00, or a date alone (UTC)
-  @1772352000000            the same in milliseconds since 1970";
+  start                  the first record that exists
+  end                    the offset after the last record
+  1500                   an offset
+  -10                    ten offsets before the end
+  90s, 15m, 2h, 7d       the first record since that long ago
+  2026-03-01T08:00:00Z   the first record since that time; also with +01:00,
+                         or a date alone (UTC)
+  @1772352000000         the same in milliseconds since 1970";
 
 const UNITS_MS: [(&str, i64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];

@@ -22,13 +22,15 @@ const DEFAULT: &str = "<default>";
 
 const SET_HELP: &str = "\
 Each broker applies a quota by itself:
-  producer_byte_rate, consumer_byte_rate    bytes per second
-  request_percentage                        percent of one core
-  controller_mutation_rate                  partitions created or deleted per second
-  connection_creation_rate                  connections per second; only for addresses
+  producer_byte_rate          bytes per second
+  consumer_byte_rate          bytes per second
+  request_percentage          percent of one core
+  controller_mutation_rate    partitions created or deleted per second
+  connection_creation_rate    connections per second; only for addresses
 
 Examples:
-  norn quota set --user alice producer_byte_rate=1048576 consumer_byte_rate=2097152
+  norn quota set --user alice \\
+        producer_byte_rate=1048576 consumer_byte_rate=2097152
   norn quota set --default-user request_percentage=50";
 
 #[derive(Debug, Subcommand)]

@@ -24,9 +24,11 @@ One survivor:
 Several, on each of them:
   norn metadata recover --config server.properties --report > node-1.report
 and then, with the reports of all:
-  norn metadata recover --config server.properties --survivor node-1.report --survivor node-4.report
+  norn metadata recover --config server.properties \\
+        --survivor node-1.report --survivor node-4.report
 
-On a former node that returns later, the command lets it join the recovered cluster.";
+On a former node that returns later, the command lets it join
+the recovered cluster.";
 
 /// What the operator asks for.
 #[derive(Debug, clap::Args)]

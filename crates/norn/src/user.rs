@@ -28,11 +28,13 @@ const SALT_BYTES: usize = 32;
 const PASSWORD_BYTES_MAX: usize = 4096;
 
 const SET_HELP: &str = "\
-Without a flag for the password, the command asks for it on the terminal. The user can log in with PLAIN too.
+Without a flag for the password, the command asks for it on the terminal. The
+user can log in with PLAIN too.
 
 Examples:
   norn user set alice
-  openssl rand -hex 16 | tee alice.password | norn user set alice --password-stdin";
+  openssl rand -hex 16 | tee alice.password |
+        norn user set alice --password-stdin";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {

@@ -15,16 +15,19 @@ use check::CheckArgs;
 use selection::{principal, Resources, Selection};
 
 const ADD_HELP: &str = "\
-A denial overrides each grant. READ, WRITE, DELETE and ALTER also allow DESCRIBE.
+A denial overrides each grant. READ, WRITE, DELETE and ALTER
+also allow DESCRIBE.
 
 Examples:
   norn acl add --allow alice --producer --topic orders
   norn acl add --allow bob --consumer --topic orders --group billing
-  norn acl add --allow 'User:CN=app' --operation all --topic app. --group app. --prefixed
+  norn acl add --allow 'User:CN=app' --operation all \\
+        --topic app. --group app. --prefixed
   norn acl add --deny 'User:*' --host 10.0.0.7 --operation write --topic '*'";
 
 const REMOVE_HELP: &str = "\
-The arguments of an `add` remove what it has added. Without hosts, operations or resources, all of them match.
+The arguments of an `add` remove what it has added. Without hosts, operations
+or resources, all of them match.
 
 Example: all grants of a user
   norn acl remove --allow alice";

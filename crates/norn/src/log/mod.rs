@@ -16,8 +16,9 @@ Examples:
   norn log dump /var/lib/norn/orders-0 --records --from 1500 --until 1600";
 
 const VERIFY_HELP: &str = "\
-It reads each batch, and checks its CRC, its offsets and its leader epoch. It also checks the journal, the checkpoints and the
-metadata log. The exit status is 1 if anything is corrupt or missing.
+It reads each batch, and checks its CRC, its offsets and its leader epoch. It
+also checks the journal, the checkpoints and the metadata log. The exit status
+is 1 if anything is corrupt or missing.
 
 Example:
   norn log verify /disk1/norn /disk2/norn";

@@ -23,15 +23,17 @@ const DRY_RUN_SECONDS: u32 = 15;
 const PROMOTED: &str = "the topics are promoted and writable here; only the check for late records is left";
 
 const CREATE_HELP: &str = "\
-For TLS or SASL, leave out --from. Each broker then reads NAME.properties in its mirror.config.dir, with
-bootstrap.servers and the other properties of a Kafka client.
+For TLS or SASL, leave out --from. Each broker then reads NAME.properties
+in its mirror.config.dir, with bootstrap.servers and the other properties
+of a Kafka client.
 
 Example:
   norn mirror create old --from kafka-1:9092 --topics 'orders.*' --wait";
 
 const PROMOTE_HELP: &str = "\
-Stop the producers and consumers at the source first. The command waits until nothing would be lost or
-repeated, and says what it waits for. If it is interrupted, either all of the topics are promoted or none.";
+Stop the producers and consumers at the source first. The command waits until
+nothing would be lost or repeated, and says what it waits for. If it is
+interrupted, either all of the topics are promoted or none.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {

@@ -40,10 +40,9 @@ pub(crate) enum NodeCommand {
         at: Bootstrap,
     },
     /// Move the replicas off a living or dead node, then end its vote and its registration
-    #[command(
-        after_help = "A node that still runs shuts down by itself at the end. If this command is interrupted, the \
-                            removal goes on: repeat the command to wait for it, or cancel it."
-    )]
+    #[command(after_help = "A node that still runs shuts down by itself at the end. If this command is\n\
+                      interrupted, the removal goes on: repeat the command to wait for it,\n\
+                      or cancel it.")]
     Remove {
         /// The node's node.id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]

@@ -15,11 +15,14 @@ use crate::output::{note, printable, warn, Meter};
 use crate::target::Bootstrap;
 
 pub(super) const HELP: &str = "\
-The brokers need the old cluster's remote.log.storage.url. `norn tier list` shows that cluster's id.
+The brokers need the old cluster's remote.log.storage.url. `norn tier list`
+shows that cluster's id.
 
 Examples:
-  norn tier restore --from CLUSTER orders         a drill: the old cluster may go on running
-  norn tier restore --from CLUSTER --take-over    all topics of a cluster that is lost";
+  # A drill: the old cluster may go on running
+  norn tier restore --from CLUSTER orders
+  # All topics of a cluster that is lost
+  norn tier restore --from CLUSTER --take-over";
 
 /// The number of intervals without a renewal of its leases after which a cluster counts as gone. Up to three pass until
 /// another broker stands in for one that has lost the store.

@@ -26,10 +26,14 @@ use reader::{Ended, Range, Reader};
 
 pub const EXAMPLES: &str = "\
 Examples:
-  norn topic consume orders                         all records, and new ones until Ctrl-C
-  norn topic consume orders --from -10 -e --json    the last ten of each partition, with offsets, keys and headers
+  # All records, and new ones until Ctrl-C
+  norn topic consume orders
+  # The last ten of each partition, with offsets, keys and headers
+  norn topic consume orders --from -10 -e --json
+  # The records of one hour
   norn topic consume orders --from 2h --until 1h
-  norn topic consume orders --group audit -n 100    the next hundred of this group";
+  # The next hundred of this group
+  norn topic consume orders --group audit -n 100";
 
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeArgs {

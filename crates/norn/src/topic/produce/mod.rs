@@ -25,13 +25,16 @@ use producer::Producer;
 use transaction::Transaction;
 
 pub const HELP: &str = "\
-Each record is written once and in order, also through a failover, and acknowledged by all replicas in sync. A key selects the
-same partition as in Java's producer. A broker that creates topics automatically creates this one.
-Lines end with LF or CRLF, and a byte order mark at their start is dropped, unless --raw is given.
+Each record is written once and in order, also through a failover, and
+acknowledged by all replicas in sync. A key selects the same partition as in
+Java's producer. A broker that creates topics automatically creates this one.
+Lines end with LF or CRLF, and a byte order mark at their start is dropped,
+unless --raw is given.
 
 Examples:
   echo hello | norn topic produce greetings
-  printf 'alice:7\\nbob:3\\n' | norn topic produce scores --key-separator : --header source=manual
+  printf 'alice:7\\nbob:3\\n' | norn topic produce scores \\
+        --key-separator : --header source=manual
   norn topic consume orders -e --json | norn topic produce orders-copy --json";
 
 /// Ctrl-C also ends the program that writes into a pipe, and the end of the input can be noticed before the signal.
