@@ -77,7 +77,7 @@ impl<'a> SetUp<'a> {
     /// Creates the topics of the guests and of the throttled client, if the plan has those.
     pub async fn create_topics(&mut self, plan: &Plan) {
         let has = |acts_as| plan.clients.iter().any(|client| client.role == Role::Access { acts_as });
-        let mut names = Vec::new();
+        let mut names: Vec<&str> = Vec::new();
         if has(AccessRole::Guest) {
             names.extend(GUEST_TOPICS);
         }

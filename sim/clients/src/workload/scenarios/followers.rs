@@ -30,7 +30,7 @@ pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
     let features = session.call(3, &versions).await?.finalized_features;
     if features.iter().any(|feature| feature.name.as_str() == "norn.version" && feature.max_version_level < 2)
     {
-        // Below feature level 2, the follower may run Norn 0.1.
+        // Below feature level 2, the follower may run Norn 0.2.
         return Ok(());
     }
 
