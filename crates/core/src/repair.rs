@@ -50,7 +50,7 @@ enum Completeness {
     Complete,
     /// From the opening of an incomplete log until it has all that its leader has.
     Restoring,
-    /// The same, and the leader may have records that the searches since the last pause have not got.
+    /// The log is being restored, and the leader may have records that the searches since the last pause have not got.
     LacksLeadersRecords,
 }
 
@@ -97,7 +97,7 @@ impl Loss {
         let bounds = replica.bounds();
         let start = replica.followers_log_start().map(|start| start.min(bounds.high_watermark));
         Loss {
-            resigns_in: replica.leads_in().filter(|_| offset >= bounds.high_watermark),
+            resigns_in: if offset >= bounds.high_watermark { replica.leads_in() } else { None },
             log_start: start.filter(|start| *start > offset.max(bounds.start)),
         }
     }
@@ -178,7 +178,8 @@ impl CorruptRecords {
     /// Takes the next step. `others` are the partition's other replicas.
     pub fn plan(&mut self, replica: &Replica, mut others: Vec<NodeId>, now: Instant) -> Next {
         // Until a follower has its leader's start and end, some of what it lacks may be deleted or never committed.
-        let leader = replica.followed().filter(|_| self.is_restoring()).map(|followed| followed.leader);
+        let followed = if self.is_restoring() { replica.followed() } else { None };
+        let leader = followed.map(|followed| followed.leader);
         if self.is_restoring() && leader.is_none() && replica.leads_in().is_none() {
             return Next::Wait;
         }
@@ -192,7 +193,10 @@ impl CorruptRecords {
         self.deadline = None;
         let hidden_from = self.hidden_from();
         let has_all = self.missing.is_empty();
-        self.hidden = hidden_from.filter(|_| !has_all).map_or(Hidden::None, Hidden::Missing);
+        self.hidden = match hidden_from {
+            Some(offset) if !has_all => Hidden::Missing(offset),
+            _ => Hidden::None,
+        };
         let log = match self.completeness {
             Completeness::Complete => false,
             Completeness::Restoring => true,

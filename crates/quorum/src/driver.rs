@@ -92,7 +92,7 @@ struct SnapshotTasks {
     loading: Option<Loading>,
 }
 
-/// The driver's state; see the module.
+/// The state of the task that passes events to the core and executes its actions.
 pub(crate) struct Driver<S> {
     core: Core<S>,
     dir: String,
@@ -347,12 +347,14 @@ impl<S: StateMachine> Driver<S> {
                     self.snapshot_tasks.loading = Some((chunks, task::spawn("metadata-restore", load)));
                 }
                 Action::Answer(token, outcome) => {
-                    let reply = self.proposals.remove(&token);
-                    let _ = reply.map(|reply| reply.send(outcome));
+                    if let Some(reply) = self.proposals.remove(&token) {
+                        let _ = reply.send(outcome);
+                    }
                 }
                 Action::AnswerRead(token, outcome) => {
-                    let reply = self.reads.remove(&token);
-                    let _ = reply.map(|reply| reply.send(outcome));
+                    if let Some(reply) = self.reads.remove(&token) {
+                        let _ = reply.send(outcome);
+                    }
                 }
             }
         }

@@ -1,9 +1,9 @@
 //! Replicates commands to a state machine: Raft over the metadata WAL.
 //!
 //! The commands are opaque: this crate knows bytes, not topics. A proposal is answered once its command is durable
-//! and applied here. The [`core`] decides as a pure state machine. The [`driver`] is the task around it, which never
-//! waits for the disk. The [`writer`] task owns the WAL, and a [`snapshot`] is written by a task of its own.
-//! [`transport`] is the interface to other nodes. The broker has the connections.
+//! and applied here. The `core` decides as a pure state machine. The `driver` is the task around it, which never
+//! waits for the disk. The `writer` task owns the WAL, and a `snapshot` is written by a task of its own.
+//! `transport` is the interface to other nodes. The broker has the connections.
 
 mod bootstrap;
 mod config;

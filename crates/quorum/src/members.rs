@@ -187,7 +187,8 @@ impl Members {
         let mut members = self.successor();
         members.retain(|raft_id| voters.contains(&raft_id) || learners.contains(&raft_id));
         members.voters = voters.iter().copied().collect();
-        (members.voters != self.voters || members.by_raft_id != self.by_raft_id).then_some(members)
+        let is_changed = members.voters != self.voters || members.by_raft_id != self.by_raft_id;
+        is_changed.then_some(members)
     }
 
     /// The members without a learner, which may be admitted again.
@@ -261,8 +262,10 @@ impl Members {
     pub(crate) fn encode(&self) -> Bytes {
         let founder = |(node, directory): (&u64, &Uuid)| fields(0, *node, *directory);
         let member = |(raft_id, member): (&u64, &Member)| {
-            let (host, port) =
-                self.address(*raft_id).map(|it| (it.host.clone(), it.port)).unwrap_or_default();
+            let (host, port) = self
+                .address(*raft_id)
+                .map(|address| (address.host.clone(), address.port))
+                .unwrap_or_default();
             MemberFields { host, port: port.into(), ..fields(*raft_id, member.node, member.directory) }
         };
         let all = MembersFields {

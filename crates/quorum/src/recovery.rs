@@ -38,7 +38,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// `None` for the id of a log that no recovery has begun.
+    /// The lineage in a log's id; `None` for the id of a log that no recovery has begun.
     pub fn of(id: Uuid) -> Option<Lineage> {
         let [a, b, c, d, founders, _, version, ..] = id.into_bytes();
         (version >> 4 == CUSTOM_VERSION)
@@ -80,13 +80,14 @@ impl Members {
 }
 
 /// Writes a log into the empty `config.dir`, durably, of which this node is the only member. It begins with a snapshot of these chunks
-/// of the state machine, which follows the entry `(term, index)`.
+/// of the state machine, which follows the entry whose term and index are `last_entry`.
 pub async fn begin_log(
     config: &QuorumConfig,
     disk: &Disk,
-    (term, index): (u64, u64),
+    last_entry: (u64, u64),
     chunks: impl Iterator<Item = Bytes> + Send + 'static,
 ) -> Result<(), QuorumError> {
+    let (term, index) = last_entry;
     let members = Members::founded_by(&[(config.node_id, config.directory_id)].into());
     let mut metadata = SnapshotMetadata { index: index + 1, term: term + 1, ..SnapshotMetadata::default() };
     metadata.mut_conf_state().voters = members.raft_ids().collect();

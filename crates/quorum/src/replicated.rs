@@ -6,7 +6,7 @@ use crate::members::Members;
 use crate::StateMachine;
 use bytes::Bytes;
 
-/// See the module.
+/// The members of the quorum, together with the user's state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Replicated<S> {
     pub members: Members,

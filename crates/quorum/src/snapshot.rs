@@ -200,16 +200,17 @@ async fn write(
     let path = format!("{dir}/{}", file_name(metadata.index));
     let file = disk.open_file(temporary, Open::Create).await.map_err(disk_error("creating", temporary))?;
     file.truncate(0).await.map_err(disk_error("truncating", temporary))?;
-    let mut count = 0_u64;
     let mut at = 0;
     let mut sequence = FIRST_SEQUENCE;
-    let counted = chunks.inspect(|_| count += 1).map(|chunk| [Bytes::from_static(&[CHUNK]), chunk]);
-    for pieces in std::iter::once(head(&metadata)).chain(counted) {
+    let chunk_frames = chunks.map(|chunk| [Bytes::from_static(&[CHUNK]), chunk]);
+    for pieces in std::iter::once(head(&metadata)).chain(chunk_frames) {
         at = write_frame(&file, temporary, at, sequence, pieces).await?;
         sequence += 1;
         norn_env::sometimes!("chunk of a local snapshot written, before the next");
     }
 
+    // Each frame so far is a chunk, except for the head.
+    let count = sequence - FIRST_SEQUENCE - 1;
     let mut end = BytesMut::new();
     end.put_u8(END);
     end.put_u64_le(count);
@@ -278,7 +279,9 @@ fn received_name(metadata: &SnapshotMetadata) -> String {
 
 /// The index of a received snapshot, from its name.
 fn received_index(name: &str) -> Option<u64> {
-    name.strip_prefix(RECEIVED)?.split_once('-')?.0.parse().ok()
+    let position = name.strip_prefix(RECEIVED)?;
+    let (index, _term) = position.split_once('-')?;
+    index.parse().ok()
 }
 
 /// Gives a received snapshot its final name, durably, unless it has it already.

@@ -19,7 +19,7 @@ pub struct StoredLog {
     pub committed: u64,
     /// Term of the last entry, which may be in the snapshot.
     pub last_term: u64,
-    /// Those that take part after the last entry that is known to be committed.
+    /// The nodes that take part after the last entry that is known to be committed.
     pub members: Members,
     /// The entries that are still in the log, by index. The first may be older than the snapshot.
     pub entries: Vec<StoredEntry>,

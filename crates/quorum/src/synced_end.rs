@@ -18,7 +18,7 @@ use uuid::Uuid;
 /// The note's file, in the root of the data directory.
 const FILE: &str = ".metadata-log-end";
 
-/// The note of one log; see the module.
+/// The note of how far one log is known to be synced.
 pub(crate) struct SyncedEnd {
     /// `None` until the first write, and while the disk has no space for the file.
     file: Option<File>,

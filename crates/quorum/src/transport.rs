@@ -30,7 +30,7 @@ impl RaftMessage {
         matches!(self.0.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
     }
 
-    /// `None` if the bytes are no message of Raft.
+    /// Decodes a message from another node; `None` if the bytes are no message of Raft.
     pub fn decode(bytes: &[u8]) -> Option<RaftMessage> {
         Message::parse_from_bytes(bytes).ok().map(RaftMessage)
     }

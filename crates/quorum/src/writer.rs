@@ -40,7 +40,7 @@ pub(crate) enum Done {
     Recorded(SnapshotMetadata),
 }
 
-/// The writer's state; see the module.
+/// The state of the task that owns the WAL.
 pub(crate) struct Writer {
     pub disk: Disk,
     pub dir: String,

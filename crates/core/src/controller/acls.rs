@@ -47,7 +47,9 @@ impl AclError {
 pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, ControllerError> {
     let image = draft.image();
     image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
-    acls.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+    for acl in &acls {
+        acl.validate().map_err(AclError::from)?;
+    }
 
     // A mirror's copy becomes a local ACL, which stays when the source removes it.
     let copies = acls.iter().filter(|acl| image.mirror_of_acl(acl).is_some()).cloned();
@@ -87,7 +89,10 @@ pub(super) fn delete(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
 /// Checks a change of the mode for one broker, or for all where `node` is `None`.
 pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(), ControllerError> {
     image.require_level(FeatureLevel::SECURITY, "Changing authorizer.mode")?;
-    node.map_or(Ok(()), |_| Err(AclError::ModeOfOneBroker.into()))
+    if node.is_some() {
+        return Err(AclError::ModeOfOneBroker.into());
+    }
+    Ok(())
 }
 
 /// Rejects a broker that would let every client in, once the operator has told the cluster to enforce its ACLs.

@@ -66,7 +66,9 @@ pub(super) fn check_topic(
     assignments: &[Vec<NodeId>],
     configs: &[(String, String)],
 ) -> Result<(), ControllerError> {
-    configs.iter().try_for_each(|(_, value)| check_value(value))?;
+    for (_, value) in configs {
+        check_value(value)?;
+    }
     check_image(image, size_of_topic(name, partitions(assignments), configs))
 }
 
@@ -75,7 +77,7 @@ pub(super) fn check_partitions(image: &Image, assignments: &[Vec<NodeId>]) -> Re
     check_image(image, partitions(assignments))
 }
 
-/// Checks that the image stays within its bound with so many more replicas.
+/// Checks that the image stays within its bound with `added` more replicas.
 pub(super) fn check_replicas(image: &Image, added: usize) -> Result<(), ControllerError> {
     check_image(image, size_of_partition(added) - size_of_partition(0))
 }
@@ -86,7 +88,9 @@ pub(super) fn check_configs(
     present: &ConfigMap,
     changes: &[ConfigChange],
 ) -> Result<(), ControllerError> {
-    changes.iter().filter_map(|change| change.value.as_ref()).try_for_each(|value| check_value(value))?;
+    for value in changes.iter().filter_map(|change| change.value.as_ref()) {
+        check_value(value)?;
+    }
     let mut more = 0;
     let mut less = 0_usize;
     for ConfigChange { name, value } in changes {
@@ -113,7 +117,9 @@ pub(super) fn check_group(
     after: &ConfigMap,
 ) -> Result<(), ControllerError> {
     check_text("the group id", group, NAME_LEN_MAX)?;
-    after.values().try_for_each(|value| check_value(value))?;
+    for value in after.values() {
+        check_value(value)?;
+    }
     let groups = image.configured_groups().len() + usize::from(before.is_empty() && !after.is_empty());
     check_count("the list of groups with settings", groups, CONFIGURED_GROUPS_MAX)?;
     check_image(image, size_of_group(group, after).saturating_sub(size_of_group(group, before)))

@@ -71,7 +71,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     }
     match former {
         Some(former) => end_incarnation(draft, &former, &asked),
-        // An older build has left them at a removal.
+        // Norn 0.3 left a node's settings behind when it removed the node.
         None => clear_settings(draft, asked.node),
     }
 
@@ -203,7 +203,7 @@ pub(super) fn assign_directories(
 ) -> Result<Response, ControllerError> {
     draft.image().broker_in(node, epoch)?;
     let assign = |(topic, index, directory): &(TopicId, PartitionIndex, Uuid)| {
-        assign_directory(draft, node, (*topic, *index), *directory).map_err(Failure::from)
+        assign_directory(draft, node, *topic, *index, *directory).map_err(Failure::from)
     };
     Ok(Response::Items(replicas.iter().map(assign).collect()))
 }
@@ -211,7 +211,8 @@ pub(super) fn assign_directories(
 fn assign_directory(
     draft: &mut Draft<'_>,
     node: NodeId,
-    (topic, index): (TopicId, PartitionIndex),
+    topic: TopicId,
+    index: PartitionIndex,
     directory: Uuid,
 ) -> Result<(), ControllerError> {
     let image = draft.image();
@@ -228,9 +229,11 @@ fn assign_directory(
 
     // The partition may have no leader because the former directory is missing.
     let image = draft.image();
-    let elected =
-        elect_returned(image, partition(image, topic, index)?, node).filter(|_| image.is_alive(node));
-    if let Some(next) = elected {
+    let present = partition(image, topic, index)?;
+    if !image.is_alive(node) {
+        return Ok(());
+    }
+    if let Some(next) = elect_returned(image, present, node) {
         change(draft, topic, index, next)?;
     }
     Ok(())

@@ -103,7 +103,7 @@ fn elect(
             change(draft, topic, index, next).map(drop)
         }
         Election::Unclean => {
-            let records = unclean_records(image, sessions, (topic, index), partition);
+            let records = unclean_records(image, sessions, topic, index, partition);
             draft.write(&records.ok_or(ControllerError::EligibleLeadersNotAvailable)?)
         }
     }
@@ -132,7 +132,8 @@ fn unclean(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<P
 fn unclean_records(
     image: &Image,
     sessions: &Sessions,
-    (topic, index): (TopicId, PartitionIndex),
+    topic: TopicId,
+    index: PartitionIndex,
     partition: &Partition,
 ) -> Option<Vec<Record>> {
     let is_online = |node| !sessions.is_offline(node, (topic, index));
@@ -146,17 +147,24 @@ fn unclean_records(
             partition.moved_to(node, Uuid::nil())?.elect_uncleanly(node)
         }
     };
-    records.push(record_of_change((topic, index), partition, next, min_insync_replicas(image, topic)));
+    records.push(record_of_change(topic, index, partition, next, min_insync_replicas(image, topic)));
     Some(records)
 }
 
 /// The replica that the partition waits for, if its broker is back without the replica's data directory. `None` if another replica
 /// has every committed record: an empty leader would erase them.
 fn last_in_sync_without_directory(image: &Image, partition: &Partition) -> Option<NodeId> {
-    let node = *partition.isr.first().filter(|_| partition.isr.len() == 1 && partition.elr.is_empty())?;
+    if partition.isr.len() != 1 || !partition.elr.is_empty() {
+        return None;
+    }
+
+    let node = *partition.isr.first()?;
     let can_begin_anew =
         image.broker(node).is_some_and(|broker| broker.is_active() && !broker.directories.is_empty());
-    (can_begin_anew && !image.has_directory(partition, node)).then_some(node)
+    if !can_begin_anew || image.has_directory(partition, node) {
+        return None;
+    }
+    Some(node)
 }
 
 impl Leadership {
@@ -176,7 +184,7 @@ impl Leadership {
                 continue;
             }
             for (index, partition) in leaderless {
-                changes.extend(unclean_records(&image, &self.sessions, (topic.id, index), partition));
+                changes.extend(unclean_records(&image, &self.sessions, topic.id, index, partition));
             }
         }
         self.write(

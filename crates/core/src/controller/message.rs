@@ -147,7 +147,7 @@ impl Request {
 /// How long a broker may take to say that it lives, while another process wants to register under its node id.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// So many topics or partitions take well below a millisecond.
+/// A number of topics or partitions that the controller handles in well below a millisecond.
 const ITEMS_AT_ONCE: usize = 32;
 
 /// Identifies a request until it is answered. The caller chooses the number.
@@ -206,7 +206,7 @@ pub enum Request {
         node: NodeId,
         broker_epoch: BrokerEpoch,
         /// The broker serves no clients any more, and is to be fenced. A field and not a request of its own, since a controller of
-        /// an earlier build ignores the one and rejects the other.
+        /// Norn 0.2 ignores the one and rejects the other.
         #[serde(default)]
         fence: bool,
     },
@@ -339,7 +339,8 @@ pub struct IsrChange {
 }
 
 impl From<IsrChange> for Request {
-    fn from(IsrChange { topic, partition, leader_epoch, partition_epoch, isr }: IsrChange) -> Request {
+    fn from(change: IsrChange) -> Request {
+        let IsrChange { topic, partition, leader_epoch, partition_epoch, isr } = change;
         Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr }
     }
 }

@@ -101,7 +101,8 @@ pub(super) fn decide(
         MirrorRequest::Halt { topic, reason } => halt(draft, topic, &reason),
         MirrorRequest::Force { topics } => promote(draft, topics, true)?,
         MirrorRequest::Supervised { mirror, epoch, step } => {
-            let found = draft.image().mirrors().find(|it| (it.id, it.epoch) == (mirror, epoch)).cloned();
+            let found =
+                draft.image().mirrors().find(|known| known.id == mirror && known.epoch == epoch).cloned();
             let mirror = found.ok_or(MirrorError::Fenced)?;
             match step {
                 MirrorStep::Claim(node) if draft.image().mirror_supervisor() == Some(node) => {
@@ -260,7 +261,9 @@ fn replace_acls(
     removed: Vec<Acl>,
 ) -> Result<(), ControllerError> {
     let image = draft.image();
-    added.iter().try_for_each(Acl::validate).map_err(AclError::from)?;
+    for acl in &added {
+        acl.validate().map_err(AclError::from)?;
+    }
     let is_grant = |acl: &Acl| acl.permission == Permission::Allow;
     // Denials come first and go last, so that no batch in between allows what neither set does.
     let added = added.into_iter().filter(|acl| !image.acls().contains(acl));
@@ -293,7 +296,10 @@ fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Re
             return Err(MirrorError::Changed.into());
         }
 
-        let Some(topic) = image.topic(id).filter(|_| seen.insert(id)) else { continue };
+        let Some(topic) = image.topic(id) else { continue };
+        if !seen.insert(id) {
+            continue;
+        }
         let Some(origin) = topic.mirrored() else { continue };
         // The offsets of a halted topic say nothing about those of the source.
         let ends = if origin.is_copying() { ends } else { vec![Offset::NONE; ends.len()] };
@@ -325,8 +331,11 @@ pub(super) fn protect(image: &Image, topic: &str, what: &str) -> Result<(), Fail
     Err(Failure { code: ErrorCode::PolicyViolation, message })
 }
 
-/// The same for changes of settings. A local `cleanup.policy` could remove records that the source keeps.
+/// Rejects changes of a mirrored topic's copied settings. A local `cleanup.policy` could remove records that the source keeps.
 pub(super) fn protect_settings(image: &Image, topic: &str, changes: &[ConfigChange]) -> Result<(), Failure> {
     let copied = changes.iter().find(|change| COPIED_SETTINGS.contains(&change.name.as_str()));
-    copied.map_or(Ok(()), |change| protect(image, topic, &change.name))
+    match copied {
+        Some(change) => protect(image, topic, &change.name),
+        None => Ok(()),
+    }
 }

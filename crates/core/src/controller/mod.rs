@@ -175,7 +175,7 @@ impl Controller {
             }
             Event::Session { node, broker_epoch, event } => {
                 if let Some(leadership) = &mut self.leadership {
-                    leadership.session_event(&self.config, (node, broker_epoch), event, actions);
+                    leadership.session_event(&self.config, node, broker_epoch, event, actions);
                 }
             }
         }
@@ -241,7 +241,7 @@ impl Leadership {
             _ => None,
         };
         // Outcomes are kept per incarnation, and a registration ends one. Repeating a registration is harmless.
-        let header = header.filter(|_| registers.is_none());
+        let header = if registers.is_some() { None } else { header };
         if let Some(response) = header.and_then(|header| self.known(&header)) {
             self.answer(Answer { ticket, response, confirm: true }, actions);
             return;
@@ -412,9 +412,9 @@ fn decide(
         Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
         Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
             let replica = (topic, partition);
-            let leader = (node, broker_epoch);
             let offline = |other| (other == node && is_offline) || sessions.is_offline(other, replica);
-            let resigned = replication::resign(draft, topic, partition, leader, leader_epoch, offline)?;
+            let resigned =
+                replication::resign(draft, topic, partition, node, broker_epoch, leader_epoch, offline)?;
             if is_offline {
                 sessions.replica_offline(draft.image(), node, replica);
             }
@@ -422,10 +422,13 @@ fn decide(
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
             let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
-            elected.inspect(|_| sessions.replica_online(node, (topic, partition)))
+            if elected.is_ok() {
+                sessions.replica_online(node, (topic, partition));
+            }
+            elected
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
-            replication::replica_lost(draft, topic, partition, (node, broker_epoch))
+            replication::replica_lost(draft, topic, partition, node, broker_epoch)
         }
         Request::ElectLeaders { election, partitions } => {
             Ok(elections::elect_leaders(draft, sessions, election, &partitions))

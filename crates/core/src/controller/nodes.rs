@@ -25,7 +25,7 @@ pub enum NodeRequest {
     Remove {
         node: NodeId,
     },
-    /// The same for a broker that must have no replicas, and therefore stops at once (UnregisterBroker).
+    /// Removes a broker that must have no replicas, and therefore stops at once (UnregisterBroker).
     RemoveEmpty {
         node: NodeId,
     },
@@ -160,7 +160,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::TakeBack { partitions } => take_back(draft, |id, _| partitions.contains(&id)),
     }
 
-    changes.moves.retain(|id, target| draft.image().moving_to(*id, target).is_some());
+    changes.moves.retain(|(topic, index), target| draft.image().moving_to(*topic, *index, target).is_some());
     if changes != *image.node_changes() {
         draft.write_last(&Record::NodeChanges(changes));
     }
@@ -170,7 +170,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
 /// Removes the dynamic settings of a node, so that no later node with its id inherits them.
 pub(super) fn clear_settings(draft: &mut Draft<'_>, node: NodeId) {
     let names: Vec<String> =
-        draft.image().broker_configs(node).into_iter().flat_map(|it| it.keys().cloned()).collect();
+        draft.image().broker_configs(node).into_iter().flat_map(|configs| configs.keys().cloned()).collect();
     for name in names {
         draft.write_splitting(&Record::Config { resource: ConfigResource::Broker(node), name, value: None });
     }

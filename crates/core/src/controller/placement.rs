@@ -22,19 +22,19 @@ const LEVELLED_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct Placement {
     brokers: BTreeMap<NodeId, Load>,
-    /// How many partitions were placed.
+    /// The number of partitions that were placed.
     placed: usize,
-    /// The same with those that were rejected afterwards.
+    /// The number of partitions that were assigned, including those that were rejected afterwards.
     attempted: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Load {
-    /// Whether it can lead and join an ISR now.
+    /// Whether the broker can lead and join an ISR now.
     active: bool,
     rack: Option<String>,
     replicas: ReplicaCount,
-    /// Its replicas of the topic that is being assigned.
+    /// The broker's replicas of the topic that is being assigned.
     of_topic: ReplicaCount,
     /// How many replicas each of its working data directories has.
     directories: Vec<(Uuid, usize)>,
@@ -62,7 +62,7 @@ impl Placement {
         Placement { brokers, placed: 0, attempted: 0 }
     }
 
-    /// How many partitions were placed through it.
+    /// How many partitions were placed since the load was read from the image.
     pub fn placed(&self) -> usize {
         self.placed
     }
@@ -95,9 +95,10 @@ impl Placement {
 
         let mut assigned: Vec<_> = (0..partitions).map(|_| scratch.next(factor)).collect();
         // Without racks, slightly unequal shares serve to even out the totals of the brokers.
-        let totals = || self.active().map(|(_, load)| load.replicas.all);
+        let most = self.active().map(|(_, load)| load.replicas.all).max().unwrap_or(0);
+        let fewest = self.active().map(|(_, load)| load.replicas.all).min().unwrap_or(0);
         let has_racks = self.active().any(|(_, load)| load.rack.is_some());
-        if has_racks || totals().max() <= totals().min().map(|fewest| fewest + 1) {
+        if has_racks || most <= fewest + 1 {
             scratch.level(&mut assigned[partitions.saturating_sub(LEVELLED_MAX)..]);
         }
         Ok(assigned)
@@ -121,7 +122,7 @@ impl Placement {
             let mut visited = BTreeSet::new();
             for node in self.active().map(|(node, _)| node).collect::<Vec<_>>() {
                 while self.brokers[&node].of_topic.all > share && !visited.contains(&node) {
-                    if self.pass_on(node, assigned, (share, fixed), &mut visited) {
+                    if self.pass_on(node, assigned, share, fixed, &mut visited) {
                         visited.clear();
                     }
                 }
@@ -135,7 +136,8 @@ impl Placement {
         &mut self,
         from: NodeId,
         assigned: &mut [Vec<NodeId>],
-        (share, fixed): (usize, usize),
+        share: usize,
+        fixed: usize,
         visited: &mut BTreeSet<NodeId>,
     ) -> bool {
         visited.insert(from);
@@ -144,9 +146,11 @@ impl Placement {
             let Some(place) = place.filter(|place| *place >= fixed) else { continue };
             while let Some(to) = self.substitute(from, &assigned[index], visited) {
                 self.move_follower(&mut assigned[index][place], to);
-                if self.brokers[&to].of_topic.all <= share
-                    || self.pass_on(to, assigned, (share, fixed), visited)
-                {
+                if self.brokers[&to].of_topic.all <= share {
+                    return true;
+                }
+                let has_passed_on = self.pass_on(to, assigned, share, fixed, visited);
+                if has_passed_on {
                     return true;
                 }
                 self.move_follower(&mut assigned[index][place], from);
@@ -186,15 +190,14 @@ impl Placement {
         load.replicas.all += 1;
         load.replicas.preferred += usize::from(is_preferred);
         let emptiest = load.directories.iter_mut().min_by_key(|(_, count)| *count);
-        emptiest.map_or(Uuid::nil(), |(id, count)| {
-            *count += 1;
-            *id
-        })
+        let Some((directory, count)) = emptiest else { return Uuid::nil() };
+        *count += 1;
+        *directory
     }
 
     fn count_for_topic(&mut self, replicas: &[NodeId]) {
         for (index, node) in replicas.iter().enumerate() {
-            for load in self.brokers.get_mut(node) {
+            if let Some(load) = self.brokers.get_mut(node) {
                 load.count_for_topic(index == 0);
             }
         }
@@ -246,6 +249,7 @@ impl Placement {
             .filter(|(_, load)| load.active)
             .partition(|(_, load)| own.rack.is_some() && load.rack == own.rack);
         let candidates = if other_racks.is_empty() { same_rack } else { other_racks };
-        candidates.get(own.replicas.preferred.checked_rem(candidates.len())?).copied()
+        let next = own.replicas.preferred.checked_rem(candidates.len())?;
+        candidates.get(next).copied()
     }
 }

@@ -15,8 +15,12 @@ pub(super) fn allocate(
     count: i32,
 ) -> Result<Response, ControllerError> {
     draft.image().broker_in(node, broker_epoch)?;
+    if count <= 0 {
+        return Err(ControllerError::ProducerIdsExhausted);
+    }
+
     let first = draft.image().next_producer_id();
-    let next = first.0.checked_add(i64::from(count)).filter(|_| count > 0);
+    let next = first.0.checked_add(i64::from(count));
     let next = ProducerId(next.ok_or(ControllerError::ProducerIdsExhausted)?);
     draft.write(&[Record::ProducerIds { node, broker_epoch, next }])?;
     Ok(Response::ProducerIds { first, count })

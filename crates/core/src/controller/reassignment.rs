@@ -69,7 +69,7 @@ impl PartitionMove {
             Some(target) => {
                 check_target(image, target)?;
                 if let Some(node) =
-                    target.iter().find(|it| image.is_leaving(**it) && !present.replicas.contains(it))
+                    target.iter().find(|node| image.is_leaving(**node) && !present.replicas.contains(node))
                 {
                     return Err(NodeError::LeavingReplica { node: *node }.into());
                 }
@@ -133,7 +133,8 @@ pub(super) fn record_of_move(
     bounds::check_replicas(image, added.len())?;
     check_capacity(image, None, &[added])?;
     let next = present.moving_to(&target, |node| placement.place_replica(node, false));
-    Ok(Some(record_of_change(id, present, next, min_insync_replicas(image, id.0))))
+    let (topic, index) = id;
+    Ok(Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic))))
 }
 
 /// The partition under a replica of its target, for a leader that is moved away and asks for the ISR `members` without
@@ -162,7 +163,7 @@ pub(super) fn complete_ready(draft: &mut Draft<'_>) {
         let min_isr = min_insync_replicas(&image, topic.id);
         if partition.move_wait(min_isr).is_none() {
             let same = Partition::clone(partition);
-            draft.write_splitting(&record_of_change((topic.id, index), partition, same, min_isr));
+            draft.write_splitting(&record_of_change(topic.id, index, partition, same, min_isr));
         }
     }
 }

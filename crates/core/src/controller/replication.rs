@@ -55,7 +55,8 @@ pub(super) fn alter_partition(
 
 /// Decides on each change as [`alter_partition`] does.
 pub(super) fn alter_partitions(draft: &mut Draft<'_>, changes: Vec<IsrChange>) -> Response {
-    let decide = |IsrChange { topic, partition, leader_epoch, partition_epoch, isr }: IsrChange| {
+    let decide = |change: IsrChange| {
+        let IsrChange { topic, partition, leader_epoch, partition_epoch, isr } = change;
         let altered = alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr);
         // The outcome stays in the metadata, and no leader reads the texts.
         altered.map(drop).map_err(|error| Failure { message: String::new(), ..Failure::from(error) })
@@ -71,7 +72,8 @@ pub(super) fn resign(
     draft: &mut Draft<'_>,
     topic: TopicId,
     index: PartitionIndex,
-    (node, broker_epoch): (NodeId, BrokerEpoch),
+    node: NodeId,
+    broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
     is_offline: impl Fn(NodeId) -> bool,
 ) -> Result<Response, ControllerError> {
@@ -94,7 +96,8 @@ pub(super) fn replica_lost(
     draft: &mut Draft<'_>,
     topic: TopicId,
     index: PartitionIndex,
-    (node, broker_epoch): (NodeId, BrokerEpoch),
+    node: NodeId,
+    broker_epoch: BrokerEpoch,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
@@ -120,7 +123,10 @@ pub(super) fn replica_online(
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
     let partition = partition(image, topic, index)?;
-    match elect_returned(image, partition, node).filter(|_| image.is_alive(node)) {
+    if !image.is_alive(node) {
+        return Ok(Response::Done);
+    }
+    match elect_returned(image, partition, node) {
         Some(next) => change(draft, topic, index, next),
         None => Ok(Response::Done),
     }
@@ -173,7 +179,7 @@ pub(super) fn change(
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
     let present = partition(image, topic, index)?;
-    let record = record_of_change((topic, index), present, next, min_insync_replicas(image, topic));
+    let record = record_of_change(topic, index, present, next, min_insync_replicas(image, topic));
     draft.write(&[record])?;
     let Partition { leader_epoch, partition_epoch, .. } = **partition(draft.image(), topic, index)?;
     Ok(Response::PartitionChanged { leader_epoch, partition_epoch })
@@ -181,7 +187,8 @@ pub(super) fn change(
 
 /// The record that changes a partition to `next`, and completes its move if `next` is ready for that.
 pub(super) fn record_of_change(
-    (topic, index): (TopicId, PartitionIndex),
+    topic: TopicId,
+    index: PartitionIndex,
     present: &Partition,
     next: Partition,
     min_insync_replicas: usize,
@@ -204,7 +211,7 @@ pub(super) fn change_partitions(
         let min_isr = LazyCell::new(|| min_insync_replicas(&image, topic.id));
         for (index, partition) in topic.partitions() {
             if let Some(next) = next(&image, topic, partition) {
-                draft.write_splitting(&record_of_change((topic.id, index), partition, next, *min_isr));
+                draft.write_splitting(&record_of_change(topic.id, index, partition, next, *min_isr));
             }
         }
     }

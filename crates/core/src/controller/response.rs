@@ -195,7 +195,10 @@ fn response(kind: Kind) -> Option<Response> {
             Response::Topics(topics.items.into_iter().map(created).collect::<Option<_>>()?)
         }
         Kind::Items(items) => {
-            let item = |item: Item| item.failure.map_or(Ok(()), |failure| Err(failed(failure)));
+            let item = |item: Item| match item.failure {
+                Some(failure) => Err(failed(failure)),
+                None => Ok(()),
+            };
             Response::Items(items.items.into_iter().map(item).collect())
         }
         Kind::ProducerIds(ids) => Response::ProducerIds { first: ProducerId(ids.first), count: ids.count },

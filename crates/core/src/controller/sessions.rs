@@ -51,7 +51,7 @@ struct Session {
     epoch: BrokerEpoch,
     /// Ticks since the broker was last [heard](SessionEvent::Heard), or since this controller was elected.
     unheard_ticks: u32,
-    /// The same for frames of any kind.
+    /// Ticks since the broker's last frame of any kind.
     silent_ticks: u32,
     /// Set while the controller dials the broker, because its stream has ended.
     suspicion: Option<Suspicion>,
@@ -100,7 +100,7 @@ impl Sessions {
     }
 
     /// The registration's session, if it has one.
-    fn of(&mut self, node: NodeId, epoch: BrokerEpoch) -> Option<&mut Session> {
+    fn session_mut(&mut self, node: NodeId, epoch: BrokerEpoch) -> Option<&mut Session> {
         self.sessions.get_mut(&node).filter(|session| session.epoch == epoch)
     }
 
@@ -109,7 +109,7 @@ impl Sessions {
         if image.broker(node).is_none_or(|broker| broker.epoch != epoch) {
             return;
         }
-        match self.of(node, epoch) {
+        match self.session_mut(node, epoch) {
             Some(session) => {
                 session.unheard_ticks = 0;
                 session.silent_ticks = 0;
@@ -186,7 +186,8 @@ impl Leadership {
     pub(super) fn session_event(
         &mut self,
         config: &ControllerConfig,
-        (node, epoch): (NodeId, BrokerEpoch),
+        node: NodeId,
+        epoch: BrokerEpoch,
         event: SessionEvent,
         actions: &mut Vec<Action>,
     ) {
@@ -196,13 +197,13 @@ impl Leadership {
         match event {
             SessionEvent::Heard => self.sessions.heard(self.state.image(), node, epoch),
             SessionEvent::Runs => {
-                for session in self.sessions.of(node, epoch) {
+                if let Some(session) = self.sessions.session_mut(node, epoch) {
                     session.silent_ticks = 0;
                 }
             }
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
                 self.sessions.heard(self.state.image(), node, epoch);
-                for session in self.sessions.of(node, epoch) {
+                if let Some(session) = self.sessions.session_mut(node, epoch) {
                     session.suspicion = None;
                 }
             }
@@ -211,7 +212,7 @@ impl Leadership {
             // The end was announced. A dial may never be refused: a container takes its address with it.
             SessionEvent::StreamEnded if shutting_down => self.end_session(config, node, epoch, actions),
             SessionEvent::StreamEnded => {
-                if let Some(session) = self.sessions.of(node, epoch) {
+                if let Some(session) = self.sessions.session_mut(node, epoch) {
                     session.suspicion = Some(Suspicion::default());
                     actions.push(Action::Dial { node, broker_epoch: epoch, pause: Duration::ZERO });
                 }
@@ -219,14 +220,16 @@ impl Leadership {
             SessionEvent::DialRefused => self.dial_refused(config, node, epoch, actions),
             SessionEvent::Probed { answered: true } => {
                 self.sessions.heard(self.state.image(), node, epoch);
-                let successor = self.sessions.of(node, epoch).and_then(|session| session.successor.take());
+                let successor =
+                    self.sessions.session_mut(node, epoch).and_then(|session| session.successor.take());
                 if let Some(Asked { ticket, .. }) = successor {
                     let response = Response::Failed(ControllerError::DuplicateRegistration { node }.into());
                     self.answer(Answer { ticket, response, confirm: true }, actions);
                 }
             }
             SessionEvent::Probed { answered: false } => {
-                let successor = self.sessions.of(node, epoch).and_then(|session| session.successor.take());
+                let successor =
+                    self.sessions.session_mut(node, epoch).and_then(|session| session.successor.take());
                 if let Some(successor) = successor {
                     self.execute(config, successor, actions);
                 }
@@ -244,7 +247,7 @@ impl Leadership {
         epoch: BrokerEpoch,
         actions: &mut Vec<Action>,
     ) {
-        let Some(session) = self.sessions.of(node, epoch) else { return };
+        let Some(session) = self.sessions.session_mut(node, epoch) else { return };
         let Some(suspicion) = &mut session.suspicion else { return };
         let contradictions = suspicion.contradictions + u8::from(suspicion.is_heard);
         let pause = match suspicion {
@@ -295,7 +298,7 @@ impl Leadership {
         let node = *node;
         let broker_epoch = present.epoch;
         let incarnation = present.incarnation;
-        let Some(session) = self.sessions.of(node, broker_epoch) else { return false };
+        let Some(session) = self.sessions.session_mut(node, broker_epoch) else { return false };
 
         // The newest one counts; the sender of an earlier one may retry.
         match session.successor.replace(asked.clone()) {

@@ -87,8 +87,10 @@ fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
     let index = asked.partition;
     let topic = image.topic(asked.topic).ok_or(ErrorCode::UnknownTopicId)?;
     let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let leader = partition.leader.filter(|_| partition.leader_epoch == asked.leader_epoch);
-    let leader = leader.ok_or(ErrorCode::FencedLeaderEpoch)?;
+    if partition.leader_epoch != asked.leader_epoch {
+        return Err(ErrorCode::FencedLeaderEpoch);
+    }
+    let leader = partition.leader.ok_or(ErrorCode::FencedLeaderEpoch)?;
     let present = topic.tier(index);
     let tier = present.and_then(|present| present.committed(asked)).ok_or(ErrorCode::InvalidUpdateVersion)?;
     if present == Some(tier) {
@@ -107,7 +109,8 @@ fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
                 Partition { leader_epoch: known.max(partition.leader_epoch), ..Partition::clone(partition) };
             let min_isr = min_insync_replicas(image, topic.id);
             records.push(record_of_change(
-                (topic.id, index),
+                topic.id,
+                index,
                 partition,
                 later.elect_uncleanly(leader),
                 min_isr,

@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 /// The most partitions that one request may add, to all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_MAX: usize = 10_000;
 
-/// The same with those of rejected topics. Partitions are assigned before a full broker rejects them, which takes the controller's time.
+/// The most partitions that one request may have assigned, including those of rejected topics. Partitions are assigned before a full
+/// broker rejects them, which takes the controller's time.
 const ATTEMPTED_PARTITIONS_MAX: usize = 10 * PARTITIONS_MAX;
 
 /// A topic to create.

@@ -92,7 +92,9 @@ impl UserChange {
             if self.credentials[..place].iter().any(|(earlier, _)| earlier == mechanism) {
                 return Err(CredentialError::Repeated);
             }
-            credential.as_ref().map_or(Ok(()), |credential| check_credential(*mechanism, credential))?;
+            if let Some(credential) = credential {
+                check_credential(*mechanism, credential)?;
+            }
         }
         Ok(())
     }
@@ -143,7 +145,8 @@ fn alter(draft: &mut Draft<'_>, change: UserChange) -> Result<(), Failure> {
     Ok(draft.write(&records)?)
 }
 
-fn records(image: &Image, UserChange { user, credentials }: UserChange) -> Result<Vec<Record>, Failure> {
+fn records(image: &Image, change: UserChange) -> Result<Vec<Record>, Failure> {
+    let UserChange { user, credentials } = change;
     let users = image.users();
     let mut records = vec![];
     let mut added = 0;

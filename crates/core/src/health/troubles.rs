@@ -206,7 +206,7 @@ impl<'a> Facts<'a> {
             add(Subject::Unreachable(*node, *link), 1, text);
         }
 
-        // Those of a fenced broker are no news.
+        // The stuck replicas of a fenced broker are no news.
         for (node, partitions) in self.stuck.iter().filter(|(node, _)| self.image.is_alive(**node)) {
             let text = format!(
                 "the replicas of {partitions} on node {node} make no progress: check its log, its disks and the link to it"
@@ -226,7 +226,10 @@ impl<'a> Facts<'a> {
     }
 
     fn stalled_shares(&self) -> Option<Trouble> {
-        let stalled = Some(&self.stalled_shares).filter(|stalled| stalled.count > 0)?;
+        let stalled = &self.stalled_shares;
+        if stalled.count == 0 {
+            return None;
+        }
         let text = format!(
             "share consumers get no records of {stalled}, since this node cannot read or store that state: check that the \
              partitions of __share_group_state have leaders, and enough replicas in sync"

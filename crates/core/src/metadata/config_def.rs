@@ -122,7 +122,10 @@ pub struct ConfigDef {
 impl ConfigDef {
     /// A warning for someone who sets this value, if it has no effect and is not the default.
     pub fn warning_for(&self, value: &str) -> Option<String> {
-        let reason = self.without_effect.filter(|_| self.default != Some(value.trim()))?;
+        let reason = self.without_effect?;
+        if self.default == Some(value.trim()) {
+            return None;
+        }
         Some(format!("{}={value} has no effect: {reason}", self.name))
     }
 
@@ -166,7 +169,7 @@ impl ConfigDef {
         ConfigDef { hidden: true, ..self }
     }
 
-    /// Its value must not be shown.
+    /// Whether the setting's value must not be shown.
     pub fn is_sensitive(&self) -> bool {
         self.kind == ConfigType::Password
     }

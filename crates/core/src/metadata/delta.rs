@@ -72,7 +72,7 @@ impl ImageDelta {
     }
 }
 
-/// `None` for an ordinary topic.
+/// Whether a mirror copies the topic now; `None` for an ordinary topic.
 fn is_copying(topic: &Topic) -> Option<bool> {
     topic.mirrored().map(|origin| origin.is_copying())
 }

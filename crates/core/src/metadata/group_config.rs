@@ -95,12 +95,13 @@ impl GroupDefaults {
     /// Checks a change of a group's own settings. Values that stay are not checked, so that any change can correct them.
     pub(crate) fn check(&self, before: &ConfigMap, after: &ConfigMap) -> Result<(), ConfigError> {
         let is_changed = |def: &ConfigDef| before.get(def.name) != after.get(def.name);
-        let new_value = |def: &ConfigDef| after.get(def.name).filter(|_| is_changed(def));
+        let new_value = |def: &ConfigDef| if is_changed(def) { after.get(def.name) } else { None };
         let invalid = |def: &ConfigDef, value: String, allowed: String| {
             Err(ConfigError::Value { name: def.name, value, allowed })
         };
         for (def, Bounded { min, max, .. }) in self.bounds() {
-            let is_outside = |value: &&String| !value.parse().is_ok_and(|it: i32| (min..=max).contains(&it));
+            let is_outside =
+                |value: &&String| !value.parse().is_ok_and(|number: i32| (min..=max).contains(&number));
             if let Some(value) = new_value(def).filter(is_outside) {
                 let (kind, name) = def.name.split_once('.').unwrap_or_default();
                 let allowed = format!("{min} to {max} (group.{kind}.min.{name} and group.{kind}.max.{name})");

@@ -55,7 +55,7 @@ impl Image {
         self.applied
     }
 
-    /// `None` until the cluster is formed.
+    /// The cluster's id; `None` until the cluster is formed.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
     }
@@ -125,17 +125,22 @@ impl Image {
 
     /// The moves under way that a removal or a balance has begun, and that nobody has redirected.
     pub(crate) fn planned_moves(&self) -> impl Iterator<Item = ((TopicId, PartitionIndex), &Partition)> {
-        self.node_changes.moves.iter().filter_map(|(id, target)| Some((*id, self.moving_to(*id, target)?)))
+        self.node_changes.moves.iter().filter_map(|(&(topic, index), target)| {
+            let partition = self.moving_to(topic, index, target)?;
+            Some(((topic, index), partition))
+        })
     }
 
     /// The partition, if it is on its way to this target.
     pub(crate) fn moving_to(
         &self,
-        (topic, index): (TopicId, PartitionIndex),
+        topic: TopicId,
+        index: PartitionIndex,
         target: &[NodeId],
     ) -> Option<&Partition> {
         let partition: &Partition = self.topic(topic)?.partition(index)?;
-        (partition.reassignment.as_ref()?.target == target).then_some(partition)
+        let reassignment = partition.reassignment.as_ref()?;
+        (reassignment.target == target).then_some(partition)
     }
 
     /// Whether the partition's move takes a replica off a leaving node.
@@ -303,8 +308,8 @@ impl Image {
     }
 
     /// Updates the size after a part of the image has changed.
-    pub(super) fn resize(&mut self, Resize { before, after }: Resize) {
-        self.bytes = (self.bytes + after).saturating_sub(before);
+    pub(super) fn resize(&mut self, resize: Resize) {
+        self.bytes = (self.bytes + resize.after).saturating_sub(resize.before);
     }
 
     /// Recomputes the size, and the counts of partitions and replicas.

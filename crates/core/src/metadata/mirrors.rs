@@ -26,7 +26,7 @@ pub struct MirrorOptions {
     pub from: Option<String>,
     /// A pattern for the whole names of topics.
     pub topics: String,
-    /// The same for groups. The empty one selects none.
+    /// A pattern for the whole names of groups. The empty one selects none.
     pub groups: String,
     #[serde(default)]
     pub acls: bool,
@@ -133,7 +133,7 @@ impl Topic {
         self.origin.as_deref()
     }
 
-    /// The same until the topic is promoted. Clients cannot write to such a topic.
+    /// The topic's origin in a mirror, until it is promoted. Clients cannot write to such a topic.
     pub fn mirrored(&self) -> Option<&Mirrored> {
         self.origin().filter(|origin| !matches!(origin.stage, MirrorStage::Promoted { .. }))
     }

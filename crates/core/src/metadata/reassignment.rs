@@ -88,8 +88,9 @@ impl Partition {
     pub(crate) fn move_wait(&self, min_insync_replicas: usize) -> Option<MoveWait> {
         let target = &self.reassignment.as_ref()?.target;
         if let Some(node) = self.adding().find(|node| !self.isr.contains(node)) {
-            return Some(self.leader.map_or(MoveWait::Leader, |_| MoveWait::Copy(node)));
+            return Some(if self.leader.is_some() { MoveWait::Copy(node) } else { MoveWait::Leader });
         }
+        // A move that removes no replica has nothing more to wait for.
         self.removing().next()?;
         let Some(leader) = self.leader else { return Some(MoveWait::Leader) };
 

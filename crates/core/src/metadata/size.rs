@@ -52,7 +52,7 @@ pub(super) fn partition(partition: &Partition) -> usize {
     partition_of(partition.replicas.len())
 }
 
-/// A partition with so many replicas.
+/// The size of a partition with the given number of replicas.
 pub(crate) fn partition_of(replicas: usize) -> usize {
     PARTITION + REPLICA * replicas
 }

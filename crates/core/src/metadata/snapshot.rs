@@ -132,7 +132,7 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
     let id = topic.id;
     let shared = topic.clone();
     let origin =
-        topic.origin().map(|it| Record::Mirror(MirrorRecord::Topic { id, origin: Some(it.clone()) }));
+        topic.origin().map(|origin| Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin.clone()) }));
     let head = Record::Topic { id, name: topic.name.clone() };
     let partitions = topic.partitions.clone().into_iter().map(move |(index, partition)| Record::Partition {
         topic: id,
@@ -191,7 +191,10 @@ impl Restore {
         if found != computed {
             return Err(RestoreError::Checksum { found, computed });
         }
-        records(body)?.iter().try_for_each(|record| self.record(record))
+        for record in &records(body)? {
+            self.record(record)?;
+        }
+        Ok(())
     }
 
     fn record(&mut self, record: &Record) -> Result<(), RestoreError> {

@@ -34,7 +34,10 @@ impl State {
     /// If the index does not rise: a batch is applied once.
     pub fn apply(&mut self, index: u64, batch: &Batch) -> Result<(), ApplyError> {
         self.image.advance(index);
-        batch.records.iter().try_for_each(|record| self.apply_record(record))
+        for record in &batch.records {
+            self.apply_record(record)?;
+        }
+        Ok(())
     }
 
     /// Applies one record.

@@ -19,7 +19,7 @@ pub(super) const TIER_BYTES: usize = 128;
 pub struct Tier {
     /// The records below this offset are deleted. See [`Tier::log_start`].
     pub start: Offset,
-    /// The tiered end: the offset after the last record in the store.
+    /// The remote log end offset: the offset after the last record in the store.
     pub end: Offset,
     /// The leader epoch of that record; `NONE` if it is unknown.
     pub end_epoch: LeaderEpoch,
@@ -115,7 +115,7 @@ impl TiersImage {
 }
 
 impl Image {
-    /// `None` until the first topic is tiered.
+    /// The cluster's object store; `None` until the first topic is tiered.
     pub fn tier_store(&self) -> Option<TierStore> {
         self.tiers.store
     }

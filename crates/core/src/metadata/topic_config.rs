@@ -56,7 +56,7 @@ pub struct TopicConfig {
     pub retention_bytes: Option<i64>,
     /// `None`: no limit.
     pub retention_ms: Option<i64>,
-    /// Of one segment file; `internal.segment.bytes` if that is set, as in Kafka's own tests.
+    /// The size limit of one segment file; `internal.segment.bytes` if that is set, as in Kafka's own tests.
     pub segment_bytes: i32,
     pub segment_index_bytes: i32,
     pub segment_jitter_ms: i64,
@@ -132,7 +132,9 @@ impl TopicConfig {
 
     /// As [`TopicConfig::resolve`], for settings that are stored. One that this build does not know is an error too.
     pub fn resolve_stored(layers: &ConfigLayers<'_>) -> Result<TopicConfig, ConfigError> {
-        layers.topic.keys().try_for_each(|name| TOPIC_CONFIGS.get(name).map(drop))?;
+        for name in layers.topic.keys() {
+            TOPIC_CONFIGS.get(name)?;
+        }
         TopicConfig::resolve(layers)
     }
 

@@ -73,8 +73,11 @@ impl Topic {
 
     /// What the object store has of a partition. It has no records once the topic is no longer tiered.
     pub fn tier(&self, index: PartitionIndex) -> Option<Tier> {
-        let initial = || (self.is_tiered() && self.partitions.contains_key(&index)).then(Tier::default);
-        self.tiers.get(&index).map(|tier| **tier).or_else(initial)
+        if let Some(tier) = self.tiers.get(&index) {
+            return Some(**tier);
+        }
+        let is_tiered = self.is_tiered() && self.partitions.contains_key(&index);
+        is_tiered.then(Tier::default)
     }
 
     /// All tiers, by index.
@@ -123,7 +126,10 @@ impl TopicsImage {
 
     /// Another topic whose metrics would have the same name.
     pub fn colliding(&self, name: &str) -> Option<&TopicName> {
-        let other = has_collisions(name).then(|| self.collisions.get(&collision_key(name)))??;
+        if !has_collisions(name) {
+            return None;
+        }
+        let other = self.collisions.get(&collision_key(name))?;
         (**other != *name).then_some(other)
     }
 

@@ -23,7 +23,7 @@ pub enum ScramMechanism {
 impl ScramMechanism {
     pub const ALL: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
 
-    /// Its name in SASL.
+    /// The mechanism's name in SASL.
     pub fn name(self) -> &'static str {
         match self {
             ScramMechanism::Sha256 => "SCRAM-SHA-256",
@@ -31,7 +31,7 @@ impl ScramMechanism {
         }
     }
 
-    /// Its number in Kafka's protocol, and in records.
+    /// The mechanism's number in Kafka's protocol, and in records.
     pub fn code(self) -> i8 {
         match self {
             ScramMechanism::Sha256 => 1,
@@ -72,7 +72,7 @@ impl ScramCredential {
     pub const ITERATIONS_MIN: u32 = 4096;
     pub const ITERATIONS_MAX: u32 = 16384;
 
-    /// Its size in the image, as a credential of `user`.
+    /// The size that this credential of `user` takes in the image.
     pub(crate) fn bytes(&self, user: &str) -> usize {
         CREDENTIAL_BYTES + user.len() + self.salt.len() + self.stored_key.len() + self.server_key.len()
     }

@@ -11,11 +11,8 @@ fn covers(acl: &Acl, topics: &[&Topic]) -> bool {
 
 /// The mirror's promoted topics, and its others.
 fn by_stage<'a>(image: &'a Image, mirror: &str) -> (Vec<&'a Topic>, Vec<&'a Topic>) {
-    image
-        .topics_of_mirror(mirror)
-        .into_iter()
-        .map(|(topic, _)| topic)
-        .partition(|topic| topic.mirrored().is_none())
+    let topics = image.topics_of_mirror(mirror).into_iter().map(|(topic, _)| topic);
+    topics.partition(|topic| topic.mirrored().is_none())
 }
 
 /// The ACLs to add, and those to remove.

@@ -15,7 +15,7 @@ pub const MARKER_PRODUCER: ProducerId = ProducerId(i64::MAX);
 
 /// The offsets of one batch, and of one segment.
 const BATCH_OFFSETS_MAX: i64 = 1 << 31;
-/// One conversion ends after so many offsets, so that a write creates few segments.
+/// The most offsets that one conversion covers, so that a write creates few segments.
 const STEP_OFFSETS_MAX: i64 = 8 * BATCH_OFFSETS_MAX;
 /// A million records each second for two years. The gap below a higher offset would take too many segments.
 const OFFSET_MAX: Offset = Offset(1 << 46);
@@ -183,7 +183,8 @@ fn add(
     Ok(())
 }
 
-fn validate(Batch { header, bytes }: &Batch) -> Result<(), ConvertError> {
+fn validate(batch: &Batch) -> Result<(), ConvertError> {
+    let Batch { header, bytes } = batch;
     verify_crc(bytes)?;
     header.compression()?;
     if header.record_count - 1 > header.last_offset_delta {
@@ -222,7 +223,8 @@ impl AbortedProducers {
     }
 
     /// Notes the next batch. Returns whether it has aborted records.
-    fn visit(&mut self, Batch { header, bytes }: &Batch) -> bool {
+    fn visit(&mut self, batch: &Batch) -> bool {
+        let Batch { header, bytes } = batch;
         while let Some((producer, _)) = self.ahead.pop_if(|(_, first)| *first <= header.last_offset()) {
             self.current.insert(producer);
         }

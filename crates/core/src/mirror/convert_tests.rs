@@ -85,13 +85,17 @@ impl Source {
                 assert_eq!(batch.header.base_offset, at.end);
                 assert_eq!(batch.header.is_transactional(), batch.header.is_control());
                 assert_eq!(batch.header.producer_id.is_some(), batch.header.is_control());
-                records.extend(
-                    decode_records(&batch.bytes).unwrap().into_iter().filter(|_| !batch.header.is_control()),
-                );
+                let decoded = decode_records(&batch.bytes).unwrap();
+                if !batch.header.is_control() {
+                    records.extend(decoded);
+                }
                 at = Position { end: batch.header.next_offset(), epoch: source_epoch(&batch) };
                 let original =
                     self.batches.iter().find(|batch| batch.header.next_offset() == at.end && at.end > start);
-                assert_eq!(at.epoch, original.map_or(LeaderEpoch::NONE, |it| it.header.leader_epoch));
+                assert_eq!(
+                    at.epoch,
+                    original.map_or(LeaderEpoch::NONE, |original| original.header.leader_epoch)
+                );
             }
             assert_eq!(at, next, "a new leader finds the position in the log");
         }
@@ -184,7 +188,9 @@ fn the_logs_of_kafka_give_the_records_that_its_consumers_read() {
         for bytes in [0, 300, usize::MAX] {
             let copied = source.copy(Offset::ZERO, bytes).into_iter();
             assert_eq!(
-                copied.map(|it| (it.offset, it.timestamp, text(it.key), text(it.value))).collect::<Vec<_>>(),
+                copied
+                    .map(|record| (record.offset, record.timestamp, text(record.key), text(record.value)))
+                    .collect::<Vec<_>>(),
                 records
             );
         }

@@ -80,7 +80,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Also validates the name, which becomes that of a file, and the other options.
+    /// The selection that a mirror's options describe. Also validates the other options, and the name, which becomes a file name.
     pub fn of(name: &str, options: &MirrorOptions) -> Result<Selection, MirrorError> {
         let begins_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
         if !begins_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_name_char) {

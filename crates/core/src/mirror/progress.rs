@@ -86,8 +86,9 @@ impl Tracker {
         wall: Millis,
     ) {
         let is_reached = |(ends, _): &(Vec<Offset>, Millis)| {
-            let has =
-                |(end, copied): (&Offset, &Option<Copied>)| copied.as_ref().is_some_and(|it| it.end >= *end);
+            let has = |(end, copied): (&Offset, &Option<Copied>)| {
+                copied.as_ref().is_some_and(|copied| copied.end >= *end)
+            };
             ends.len() <= copied.len() && ends.iter().zip(copied).all(has)
         };
         let present = reading.ends.iter().copied().collect::<Option<Vec<_>>>().map(|ends| (ends, wall));
@@ -114,11 +115,11 @@ impl Tracker {
         let interval_ms = interval.as_millis() as i64;
         let is_due = age_ms >= interval_ms
             || (age_ms >= interval_ms / NOTES_MAX && outlasts_tombstones(topic, age_ms.saturating_mul(2)));
-        (is_due || (may_lack_tombstones && !origin.may_lack_tombstones)).then_some(TopicChange::CaughtUp {
-            id: topic.id,
-            at_ms: at.0,
-            may_lack_tombstones,
-        })
+        let has_new_risk = may_lack_tombstones && !origin.may_lack_tombstones;
+        if !is_due && !has_new_risk {
+            return None;
+        }
+        Some(TopicChange::CaughtUp { id: topic.id, at_ms: at.0, may_lack_tombstones })
     }
 
     /// The ends at which the topic may be promoted, or what it waits for. The last reading and `copied` are later than `began`.
@@ -153,7 +154,11 @@ impl Tracker {
         }
 
         // Equal ends do not prove equal records. A fetch from the source's present leader does.
-        match copied.iter().flatten().position(|it| it.since_fetch.is_none_or(|time| time > unchanged)) {
+        match copied
+            .iter()
+            .flatten()
+            .position(|partition| partition.since_fetch.is_none_or(|time| time > unchanged))
+        {
             Some(index) => {
                 Err(format!("partition {index} has not been compared with the source's leader yet"))
             }

@@ -34,7 +34,10 @@ pub struct Report {
 pub fn shortened(lines: impl IntoIterator<Item = String>) -> Vec<String> {
     let mut lines = lines.into_iter();
     let mut first: Vec<_> = lines.by_ref().take(LINES_MAX).map(|line| one_line(&line)).collect();
-    first.extend(Some(lines.count()).filter(|more| *more > 0).map(|more| format!("and {more} more")));
+    let more = lines.count();
+    if more > 0 {
+        first.push(format!("and {more} more"));
+    }
     first
 }
 
@@ -47,10 +50,15 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         let copied = copies.get(&topic.id).map_or(&[][..], Vec::as_slice);
         let source_ends = report.source_ends.get(&topic.id).map_or(&[][..], Vec::as_slice);
         topics.push(describe_topic(topic, origin, source_ends, copied));
-        let failing =
-            copied.iter().flatten().find_map(|it| it.error.as_ref()).filter(|_| origin.is_copying());
-        errors.extend(failing.map(|error| format!("topic {name}: {error}")));
-        if let skipped @ 1.. = copied.iter().flatten().map(|it| it.skipped).fold(0, u64::saturating_add) {
+
+        if origin.is_copying() {
+            if let Some(error) = copied.iter().flatten().find_map(|partition| partition.error.as_ref()) {
+                errors.push(format!("topic {name}: {error}"));
+            }
+        }
+
+        let skipped = copied.iter().flatten().map(|partition| partition.skipped).fold(0, u64::saturating_add);
+        if skipped > 0 {
             warnings.push(format!(
                 "topic {name}: the source has deleted {skipped} offsets before they were copied"
             ));
@@ -88,24 +96,26 @@ fn describe_topic(
             (TopicState::Copying, (0..topic.partitions().len()).map(end).collect())
         }
         MirrorStage::Halted { .. } => (TopicState::Halted, vec![None; topic.partitions().len()]),
-        MirrorStage::Promoted { is_forced, ends } => (
-            if *is_forced { TopicState::Forced } else { TopicState::Promoted },
-            ends.iter().map(|end| (*end != Offset::NONE).then_some(*end)).collect(),
-        ),
+        MirrorStage::Promoted { is_forced, ends } => {
+            let state = if *is_forced { TopicState::Forced } else { TopicState::Promoted };
+            let known_ends = ends.iter().map(|end| (*end != Offset::NONE).then_some(*end));
+            (state, known_ends.collect())
+        }
     };
     let mut lag = Some(0_u64);
     let mut behind = vec![];
     for partition in 0..ends.len().max(source_ends.len()) {
-        let fetched = copied.get(partition).and_then(|it| it.as_ref()?.source_end);
+        let fetched = copied.get(partition).and_then(|report| report.as_ref()?.source_end);
         let source_end = source_ends.get(partition).copied().flatten().max(fetched);
         // Of a partition that only the source has, nothing is copied.
-        match ends.get(partition).copied().unwrap_or(Some(Offset::ZERO)).zip(source_end) {
-            Some((Offset(copied), Offset(source_end))) if copied < source_end => {
-                lag = lag.map(|lag| lag.saturating_add(source_end.abs_diff(copied)));
-                behind.push(Behind { partition, copied, source_end });
-            }
-            Some(_) => {}
-            None => lag = None,
+        let end = ends.get(partition).copied().unwrap_or(Some(Offset::ZERO));
+        let (Some(Offset(copied)), Some(Offset(source_end))) = (end, source_end) else {
+            lag = None;
+            continue;
+        };
+        if copied < source_end {
+            lag = lag.map(|lag| lag.saturating_add(source_end.abs_diff(copied)));
+            behind.push(Behind { partition, copied, source_end });
         }
     }
 

@@ -131,7 +131,8 @@ pub fn copied_setting(name: &str, value: &str, is_own: bool) -> Option<String> {
     let def = TOPIC_CONFIGS.get(name).ok()?;
     let value: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_optional = OPTIONAL_SETTINGS.contains(&name) && is_own && def.check(&value).is_ok();
-    (COPIED_SETTINGS.contains(&name) || is_optional).then(|| def.canonical(&value))
+    let is_copied = COPIED_SETTINGS.contains(&name) || is_optional;
+    is_copied.then(|| def.canonical(&value))
 }
 
 /// The changes for a topic that is new or continued, with the source's settings if they could be read.
@@ -140,8 +141,9 @@ pub fn changes(
     name: &str,
     source: &SourceTopic,
     configs: Option<&ConfigMap>,
-    (now, new_id): (Millis, impl FnOnce() -> TopicId),
+    time_and_id: (Millis, impl FnOnce() -> TopicId),
 ) -> Vec<TopicChange> {
+    let (now, new_id) = time_and_id;
     let partitions = source.leaders.len() as i32;
     let Some(topic) = image.topic_by_name(name) else {
         // Under this cluster's defaults, the topic could lose records that the source keeps (KAFKA-12254).

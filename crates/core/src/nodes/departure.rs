@@ -60,7 +60,8 @@ pub fn check_removal(
     let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
     let before = tolerated(staying.len() + 1);
     let after = tolerated(staying.len());
-    let warning = (roster.voters.contains(&node) && after < before).then(|| {
+    let tolerates_fewer = roster.voters.contains(&node) && after < before;
+    let warning = tolerates_fewer.then(|| {
         format!(
             "with the voters {} the metadata quorum survives the failure of {after} of them instead of {before}: `norn node add` \
              makes another node a voter",

@@ -29,14 +29,16 @@ impl InternalFactors {
         image: &'a Image,
     ) -> impl Iterator<Item = (&'static str, &'a Topic, usize)> {
         self.0.iter().filter_map(move |(name, _)| {
-            Some((*name, &**image.topic_by_name(name)?, self.wanted(image, name)))
+            let topic: &Topic = image.topic_by_name(name)?;
+            Some((*name, topic, self.wanted(image, name)))
         })
     }
 
-    /// A replica that a move adds counts only once the move is complete.
+    /// The internal topics with too few replicas. A replica that a move adds counts only once the move is complete.
     pub fn short_topics(&self, image: &Image) -> Vec<ShortTopic> {
         let short = self.existing(image).map(|(name, topic, wanted)| {
-            let partitions = topic.partitions().filter(|(_, it)| it.replication_factor() < wanted).count();
+            let partitions =
+                topic.partitions().filter(|(_, partition)| partition.replication_factor() < wanted).count();
             ShortTopic { name, partitions, wanted }
         });
         short.filter(|topic| topic.partitions > 0).collect()

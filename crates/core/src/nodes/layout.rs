@@ -51,7 +51,7 @@ pub(super) struct Placed {
 pub struct Layout {
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) partitions: Vec<Placed>,
-    /// The topics that a balance raises to so many replicas.
+    /// The replication factor to which a balance raises each of these topics.
     pub(super) factors: BTreeMap<TopicId, usize>,
 }
 

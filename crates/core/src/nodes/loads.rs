@@ -11,7 +11,7 @@ use crate::metadata::ReplicaCount;
 const FULL_PERCENT: u64 = 85;
 /// A balance fills a disk up to this percentage. The gap to [`FULL_PERCENT`] keeps a growing replica from moving straight back.
 const FILL_PERCENT: u64 = 80;
-/// Where all disks are fuller than that, a balance may fill one by so many percentage points more than the one that it relieves.
+/// Where all disks exceed [`FILL_PERCENT`]: the percentage points by which a balance may fill one beyond the disk that it relieves.
 const FILL_MARGIN_PERCENT: u64 = 5;
 
 /// What moving one replica changes, in order of importance. Less is better.
@@ -72,11 +72,15 @@ impl<'a> Loads<'a> {
 
     fn count(&mut self, partition: &Placed, by: isize) {
         for (place, node) in partition.replicas.iter().enumerate() {
-            let of_topic = self.of_topics.entry((partition.topic, *node)).or_default();
-            for count in self.brokers.get_mut(node).map(|load| &mut load.count).into_iter().chain([of_topic])
-            {
+            let adjust = |count: &mut ReplicaCount| {
                 count.all = count.all.saturating_add_signed(by);
-                count.preferred = count.preferred.saturating_add_signed(if place == 0 { by } else { 0 });
+                if place == 0 {
+                    count.preferred = count.preferred.saturating_add_signed(by);
+                }
+            };
+            adjust(self.of_topics.entry((partition.topic, *node)).or_default());
+            if let Some(load) = self.brokers.get_mut(node) {
+                adjust(&mut load.count);
             }
         }
     }

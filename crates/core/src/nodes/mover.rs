@@ -21,8 +21,9 @@ const MOVES_MAX: usize = 1_000;
 const BLOCKED_MAX: Duration = Duration::from_secs(15);
 /// After this time the sizes on which a plan rests count as outdated.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(60);
-/// The least time between two plans on the same basis, after one that had moves and after one that had none.
+/// The least time between two plans on the same basis, after one that had moves.
 const REPLAN_PAUSE: Duration = Duration::from_millis(100);
+/// The least time between two plans on the same basis, after one that had no moves.
 const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
 
 /// What makes a plan void when it changes.
@@ -37,7 +38,7 @@ struct Basis {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum BrokerState {
     Active,
-    /// It is fenced or shuts down.
+    /// The broker is fenced or shuts down.
     Inactive,
     Leaving {
         is_active: bool,
@@ -47,10 +48,15 @@ enum BrokerState {
 impl Basis {
     fn of(image: &Image) -> Basis {
         let changes = image.node_changes();
-        let state = |broker: &Broker| match broker.is_active() {
-            is_active if image.is_leaving(broker.node) => BrokerState::Leaving { is_active },
-            true => BrokerState::Active,
-            false => BrokerState::Inactive,
+        let state = |broker: &Broker| {
+            let is_active = broker.is_active();
+            if image.is_leaving(broker.node) {
+                BrokerState::Leaving { is_active }
+            } else if is_active {
+                BrokerState::Active
+            } else {
+                BrokerState::Inactive
+            }
         };
         Basis {
             brokers: image.brokers().map(|broker| (broker.node, state(broker))).collect(),
@@ -91,7 +97,8 @@ impl Mover {
         };
         let pause = if planned.was_empty { IDLE_REPLAN_PAUSE } else { REPLAN_PAUSE };
         let is_spent = planned.queue.is_empty() && copying(image).is_empty();
-        now >= planned.at + if is_spent { pause } else { PLAN_AGE_MAX }
+        let lifetime = if is_spent { pause } else { PLAN_AGE_MAX };
+        now >= planned.at + lifetime
     }
 
     /// Takes the plan for this image.
@@ -159,11 +166,16 @@ fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMo
     let considered = queue.len().min(MOVES_MAX.saturating_sub(image.planned_moves().count()));
     for planned in queue.drain(..considered) {
         let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
-        let Some(leader) = partition.filter(|it| it.target() == planned.from).and_then(|it| it.leader) else {
+        let Some(partition) = partition else { continue };
+        let Some(leader) = partition.leader else { continue };
+        if partition.target() != planned.from {
             continue;
-        };
-        let sender = planned.added().next().map(|_| leader);
-        let busy: Vec<NodeId> = planned.added().chain(sender).collect();
+        }
+
+        let mut busy: Vec<NodeId> = planned.added().collect();
+        if !busy.is_empty() {
+            busy.push(leader);
+        }
         if busy.iter().all(|node| counts.get(node).is_none_or(|count| *count < MOVES_PER_BROKER)) {
             for node in busy {
                 *counts.entry(node).or_default() += 1;

@@ -107,7 +107,10 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
     let before = largest_first(layout);
     let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
     let mut loads = Loads::of(layout);
-    let stranded = after.iter_mut().flat_map(|partition| evacuate(&mut loads, partition)).collect();
+    let mut stranded = vec![];
+    for partition in &mut after {
+        stranded.extend(evacuate(&mut loads, partition));
+    }
     if balance {
         for partition in after.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
             let factor = layout.factors.get(&partition.topic).copied().unwrap_or(0);
@@ -129,7 +132,7 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
     Plan { moves, stranded }
 }
 
-/// The large topics choose first, while there is space and while their replicas can still be spread evenly.
+/// Sorts the partitions by size. Large topics choose first, while there is space and their replicas can still be spread evenly.
 fn largest_first(layout: &Layout) -> Vec<&Placed> {
     let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();
     for partition in &layout.partitions {
@@ -137,7 +140,9 @@ fn largest_first(layout: &Layout) -> Vec<&Placed> {
         *bytes = bytes.saturating_add(partition.bytes);
     }
     let mut partitions: Vec<&Placed> = layout.partitions.iter().collect();
-    partitions.sort_by_cached_key(|it| (Reverse(topics[&it.topic]), it.topic, Reverse(it.bytes), it.index));
+    partitions.sort_by_cached_key(|partition| {
+        (Reverse(topics[&partition.topic]), partition.topic, Reverse(partition.bytes), partition.index)
+    });
     partitions
 }
 
@@ -160,7 +165,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
     // The leader changes anyway, so the choice costs nothing.
     if partition.replicas.first().copied() != first {
         let places =
-            partition.replicas.iter().enumerate().filter(|(_, it)| loads.role(**it) == Role::Available);
+            partition.replicas.iter().enumerate().filter(|(_, node)| loads.role(**node) == Role::Available);
         let without_this = |place: usize, count: ReplicaCount| count.preferred - usize::from(place == 0);
         let best = places.min_by_key(|(place, node)| {
             (without_this(*place, loads.of_topic(topic, **node)), without_this(*place, loads.on(**node)))
@@ -178,7 +183,9 @@ fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<Node
         return Err(Obstacle::Leaderless);
     }
     let mut others = loads.available().filter(|node| !partition.replicas.contains(node)).peekable();
-    others.peek().ok_or(Obstacle::NoBroker)?;
+    if others.peek().is_none() {
+        return Err(Obstacle::NoBroker);
+    }
     let able = others.filter(|to| loads.can_take(*to, partition));
     able.min_by_key(|to| (loads.effect(partition, from, *to), loads.of_topic(partition.topic, *to).all))
         .ok_or(Obstacle::NoSpace)
@@ -206,7 +213,8 @@ fn even_out(
     for pass in PASSES {
         let goal = Goal::new(pass, count, loads);
         let mut has_changed = true;
-        while std::mem::take(&mut has_changed) {
+        while has_changed {
+            has_changed = false;
             for partition in partitions.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
                 has_changed |= step(loads, &goal, partition);
             }

@@ -73,14 +73,15 @@ pub fn describe_plan_for(
 
 fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<NodeStatus> {
     let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for leader in
-        image.topics().flat_map(|topic| topic.partitions()).filter_map(|(_, partition)| partition.leader)
-    {
+    let partitions = image.topics().flat_map(|topic| topic.partitions());
+    for leader in partitions.filter_map(|(_, partition)| partition.leader) {
         *leaders.entry(leader).or_default() += 1;
     }
 
     let mut ids: BTreeSet<NodeId> = image.registrations().map(|broker| broker.node).collect();
-    ids.extend(roster.members.iter().copied().chain(image.node_changes().leaving().map(|(node, _)| node)));
+    ids.extend(roster.members.iter().copied());
+    ids.extend(image.node_changes().leaving().map(|(node, _)| node));
+
     let status = |id: NodeId| {
         let broker = image.broker(id);
         NodeStatus {
@@ -102,7 +103,8 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
     ids.into_iter().map(status).collect()
 }
 
-fn address(Endpoint { host, port }: &Endpoint) -> String {
+fn address(endpoint: &Endpoint) -> String {
+    let Endpoint { host, port } = endpoint;
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -114,24 +116,31 @@ fn address(Endpoint { host, port }: &Endpoint) -> String {
 fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
     let mut waits = blocked_moves(image, |_| true);
     waits.extend(obstacles(image, &evacuation(image, usage)));
-    let leaving = image.node_changes().leaving();
-    waits.extend(
-        leaving.filter_map(|(node, _)| Some(check_remaining_voters(image, roster, node).err()?.to_string())),
-    );
+    for (node, _) in image.node_changes().leaving() {
+        if let Err(error) = check_remaining_voters(image, roster, node) {
+            waits.push(error.to_string());
+        }
+    }
     waits
 }
 
 /// The leaving nodes whose removals cannot go on, each with the reasons. Takes time in proportion to all partitions.
 pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeMap<NodeId, String> {
     let stranded = evacuation(image, usage).stranded;
-    let reasons = |(node, _): (NodeId, _)| {
-        let mut reasons = blocked_moves(image, |partition| partition.removing().any(|it| it == node));
-        let stranded = stranded.iter().copied().filter(|it| it.node == node).collect();
+    let mut blocked = BTreeMap::new();
+    for (node, _) in image.node_changes().leaving() {
+        let mut reasons =
+            blocked_moves(image, |partition| partition.removing().any(|removed| removed == node));
+        let stranded = stranded.iter().copied().filter(|replica| replica.node == node).collect();
         reasons.extend(obstacles(image, &Plan { moves: vec![], stranded }));
-        reasons.extend(check_remaining_voters(image, roster, node).err().map(|error| error.to_string()));
-        (!reasons.is_empty()).then(|| (node, reasons.join("; ")))
-    };
-    image.node_changes().leaving().filter_map(reasons).collect()
+        if let Err(error) = check_remaining_voters(image, roster, node) {
+            reasons.push(error.to_string());
+        }
+        if !reasons.is_empty() {
+            blocked.insert(node, reasons.join("; "));
+        }
+    }
+    blocked
 }
 
 /// The plan that empties the leaving brokers.
@@ -166,7 +175,9 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
             names.add(format_args!("{}-{}", topic.name, stranded.index));
         }
     }
-    let text = |((node, obstacle), names): ((NodeId, Obstacle), Partitions)| {
+
+    let mut lines = vec![];
+    for ((node, obstacle), names) in grouped {
         let reason = match obstacle {
             Obstacle::Leaderless => {
                 "there is no leader to copy from: start a broker with a replica that was in sync, or give up the records: \
@@ -175,7 +186,7 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
             Obstacle::NoBroker => "each other broker that runs has a replica already: start another one",
             Obstacle::NoSpace => "the other brokers lack disk space or memory: free some, or add a broker",
         };
-        format!("{names} cannot leave node {node}, since {reason}")
-    };
-    grouped.into_iter().map(text).collect()
+        lines.push(format!("{names} cannot leave node {node}, since {reason}"));
+    }
+    lines
 }

@@ -57,7 +57,11 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
             }
         }
         freed.extend(
-            planned.from.iter().filter(|it| !planned.to.contains(it)).map(|it| (*it, partition.bytes)),
+            planned
+                .from
+                .iter()
+                .filter(|node| !planned.to.contains(node))
+                .map(|node| (*node, partition.bytes)),
         );
         partition.replicas.clone_from(&planned.to);
     }
@@ -167,9 +171,9 @@ proptest! {
     fn a_removal_moves_what_has_to_go_and_names_what_cannot(layout in layouts()) {
         let planned = plan(&layout, false);
         let is_leaving = |node: &NodeId| layout.hosts[node].role == Role::Leaving;
-        for it in &planned.moves {
-            prop_assert!(it.from.iter().all(|node| is_leaving(node) || it.to.contains(node)), "{:?}", it);
-            prop_assert!(it.added().next().is_some(), "{:?}", it);
+        for step in &planned.moves {
+            prop_assert!(step.from.iter().all(|node| is_leaving(node) || step.to.contains(node)), "{:?}", step);
+            prop_assert!(step.added().next().is_some(), "{:?}", step);
         }
         prop_assert_eq!(cost(&after(&layout, &planned))[0], planned.stranded.len());
     }
@@ -196,7 +200,7 @@ proptest! {
         let next = after(&layout, &planned);
         prop_assert!(spread(&counts(&next, 3, |_| true)) <= 1);
         prop_assert!(spread(&counts(&next, 1, |_| true)) <= 2, "{:?}", counts(&next, 1, |_| true));
-        prop_assert!(planned.moves.iter().flat_map(|it| it.added()).all(|node| node > NodeId(3)));
+        prop_assert!(planned.moves.iter().flat_map(|step| step.added()).all(|node| node > NodeId(3)));
     }
 }
 
@@ -204,8 +208,8 @@ proptest! {
 fn a_new_broker_gets_its_share_of_the_large_topic_too() {
     let layout = founded(&[Role::Available; 4], &[(50, 0), (12, 100)]);
     let next = after(&layout, &plan(&layout, true));
-    assert_eq!(counts(&next, 3, |it| it.bytes > 0), [9; 4]);
-    assert_eq!(counts(&next, 1, |it| it.bytes > 0), [3; 4]);
+    assert_eq!(counts(&next, 3, |partition| partition.bytes > 0), [9; 4]);
+    assert_eq!(counts(&next, 1, |partition| partition.bytes > 0), [3; 4]);
 }
 
 #[test]
@@ -235,8 +239,9 @@ fn brokers_that_share_one_full_disk_are_balanced_too() {
 
 #[test]
 fn each_obstacle_is_named() {
-    let obstacles =
-        |layout: &Layout| plan(layout, false).stranded.iter().map(|it| it.obstacle).collect::<Vec<_>>();
+    let obstacles = |layout: &Layout| {
+        plan(layout, false).stranded.iter().map(|replica| replica.obstacle).collect::<Vec<_>>()
+    };
     let mut layout = founded(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
     assert_eq!(obstacles(&layout), [Obstacle::NoBroker]);
     layout
@@ -267,7 +272,7 @@ proptest! {
     fn only_a_balance_adds_replicas_and_it_adds_all_that_brokers_can_take(mut layout in layouts()) {
         let internal = TopicId(Uuid::from_u128(1));
         layout.factors.insert(internal, 3);
-        prop_assert!(plan(&layout, false).moves.iter().all(|it| it.to.len() == it.from.len()));
+        prop_assert!(plan(&layout, false).moves.iter().all(|step| step.to.len() == step.from.len()));
         let next = after(&layout, &plan(&layout, true));
         let is_unlimited = |host: &&Host| host.role == Role::Available && host.space.is_none() && host.spare_logs.is_none();
         let least = layout.hosts.values().filter(is_unlimited).count().min(3);

@@ -18,7 +18,7 @@ pub enum Name {
 }
 
 impl Name {
-    /// As in Kafka's protocol, where null means the default.
+    /// Converts a name of Kafka's protocol, where null means the default.
     pub fn of(name: Option<&str>) -> Name {
         name.map_or(Name::Default, |name| Name::Exact(name.to_owned()))
     }
@@ -43,7 +43,7 @@ pub enum Entity {
 }
 
 impl Entity {
-    /// `None` for a combination that cannot have quotas.
+    /// The entity with these names; `None` for a combination that cannot have quotas.
     pub(crate) fn of(user: Option<Name>, client: Option<Name>, ip: Option<Name>) -> Option<Entity> {
         match (user, client, ip) {
             (Some(user), None, None) => Some(Entity::User(user)),
@@ -54,7 +54,7 @@ impl Entity {
         }
     }
 
-    /// Its user, its client id and its address.
+    /// The entity's user, client id and address.
     pub(crate) fn names(&self) -> [Option<&Name>; 3] {
         match self {
             Entity::User(user) => [Some(user), None, None],

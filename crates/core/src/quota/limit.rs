@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rates::{QuotaKind, Rate};
 
-/// Client ids that are equal in so many bytes share a bucket. This bounds the memory of a bucket.
+/// The length of the prefix of a client id that selects its bucket. This bounds the memory of a bucket.
 const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// The client that a request is charged to.

@@ -86,8 +86,10 @@ impl Quotas {
             Ok(address) if kind == IP => address_name(address),
             _ => name.to_owned(),
         };
-        let filter: Vec<(&str, i8, Option<String>)> =
-            filter.iter().map(|&(kind, how, name)| (kind, how, name.map(|it| canonical(kind, it)))).collect();
+        let filter: Vec<(&str, i8, Option<String>)> = filter
+            .iter()
+            .map(|&(kind, how, name)| (kind, how, name.map(|name| canonical(kind, name))))
+            .collect();
         let matches = |entity: &Entity| {
             let has_all = filter.iter().all(|(wanted_kind, how, wanted)| {
                 let is_any = !matches!(*how, MATCH_EXACT | MATCH_DEFAULT);

@@ -84,8 +84,10 @@ fn an_address_has_one_name() {
 
 #[test]
 fn a_filter_selects_by_type_and_name() {
-    let table =
-        quotas(QuotaKind::Produce, precedence().into_iter().zip(1..).map(|(it, at)| (it.0, f64::from(at))));
+    let table = quotas(
+        QuotaKind::Produce,
+        precedence().into_iter().zip(1..).map(|(level, at)| (level.0, f64::from(at))),
+    );
     let found = |filter: &[(&str, i8, Option<&str>)], strict| {
         let rates = table.matching(filter, strict).into_iter().flat_map(|(_, rates)| rates.iter());
         let mut places: Vec<u8> = rates.map(|(_, rate)| rate.get() as u8).collect();

@@ -17,7 +17,7 @@ use crate::metadata::{
 
 /// How far epochs advance in one recovery: beyond what lost entries can have used. Leader epochs allow some 2,000 recoveries.
 const EPOCH_JUMP: i64 = 1_000_000;
-/// The same for producer ids, of which each start of a broker takes a block.
+/// The number of producer ids that a recovery skips. Each start of a broker takes a block.
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000_000;
 
 /// What becomes of a partition.

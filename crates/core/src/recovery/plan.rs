@@ -61,7 +61,7 @@ pub enum PlanError {
 }
 
 impl Plan {
-    /// The plan for these survivors, in any order. Unless it `is_forced`, it founds no quorum if one is known to exist.
+    /// The plan for these survivors, in any order. Without `is_forced`, the plan bootstraps no quorum if one is known to exist.
     pub fn new(reports: &[Report], is_forced: bool) -> Result<Plan, PlanError> {
         let survivors = by_node(reports)?;
         let newest = newest_copy(&survivors)?;
@@ -122,7 +122,7 @@ impl Plan {
                 .collect::<Vec<_>>()
         };
         let last = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
-        (reported.log_id, last(reported), ends(reported)) == (now.log_id, last(now), ends(now))
+        reported.log_id == now.log_id && last(reported) == last(now) && ends(reported) == ends(now)
     }
 }
 
@@ -132,17 +132,19 @@ fn by_node(reports: &[Report]) -> Result<BTreeMap<NodeId, &Report>, PlanError> {
         let node = report.node;
         let first = &reports[0];
         if report.cluster_id != first.cluster_id {
-            let [one, other] = [first, report].map(|report| (report.node, report.cluster_id.clone()));
+            let one = (first.node, first.cluster_id.clone());
+            let other = (node, report.cluster_id.clone());
             return Err(PlanError::TwoClusters { one, other });
         }
 
         let is_possible = |copy: &MetadataCopy| {
             (copy.state.image().applied()..u64::MAX).contains(&copy.last_index) && copy.last_term < u64::MAX
         };
-        if !report.metadata.as_ref().is_none_or(is_possible) {
+        if report.metadata.as_ref().is_some_and(|copy| !is_possible(copy)) {
             return Err(PlanError::Position { node });
         }
-        if survivors.insert(node, report).is_some_and(|other| other != report) {
+        let earlier = survivors.insert(node, report);
+        if earlier.is_some_and(|earlier| earlier != report) {
             return Err(PlanError::TwoReports { node });
         }
     }
@@ -155,7 +157,7 @@ fn newest_copy<'a>(
 ) -> Result<Option<(NodeId, &'a MetadataCopy)>, PlanError> {
     let copies =
         || survivors.values().copied().filter_map(|report| Some((report.node, report.metadata.as_ref()?)));
-    // Of equal ones, that of the lowest node id.
+    // Among equal logs, the one on the node with the lowest id wins.
     let newest = copies().rev().max_by_key(|(_, copy)| (copy.recovery, copy.last_term, copy.last_index));
     let Some((one, newest)) = newest else { return Ok(None) };
     match copies().find(|(_, copy)| copy.recovery == newest.recovery && copy.founders != newest.founders) {

@@ -54,7 +54,9 @@ fn log(index: i32, end: Option<(i32, i64)>) -> FoundLog {
 }
 
 fn report(node: i32, metadata: Option<MetadataCopy>, logs: Vec<FoundLog>) -> Report {
-    let (node, cluster_id, log_id) = (NodeId(node), "c".to_owned(), log_id(node));
+    let log_id = log_id(node);
+    let node = NodeId(node);
+    let cluster_id = "c".to_owned();
     Report { node, cluster_id, log_id, prepared_for: 0, heard_of: 0, problems: vec![], logs, metadata }
 }
 
@@ -173,7 +175,8 @@ proptest! {
 
         let again = Plan::new(&now, false).unwrap();
         prop_assert_eq!(again.recovery, plan.recovery);
-        prop_assert_eq!(&again.refounding, &plan.refounding.clone().filter(|_| left.contains(&founder)));
+        let expected = if left.contains(&founder) { plan.refounding.clone() } else { None };
+        prop_assert_eq!(&again.refounding, &expected);
         prop_assert!(left.iter().all(|node| again.strays[node] == plan.strays[node]));
         left.remove(&founder);
         prop_assert_eq!(again.joiners, left);

@@ -26,12 +26,12 @@ pub struct LeaderCleaned {
 }
 
 impl LeaderCleaned {
-    /// Of a log that was never cleaned.
+    /// The offsets of a log that was never cleaned.
     pub const NONE: LeaderCleaned = Cleaned::NONE.for_followers();
 }
 
 impl Cleaned {
-    /// Of a log that was never cleaned.
+    /// The offsets of a log that was never cleaned.
     pub const NONE: Cleaned = Cleaned {
         offset: Offset::ZERO,
         sparse_end: Offset::ZERO,

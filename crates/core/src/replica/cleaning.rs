@@ -38,8 +38,12 @@ impl Replica {
     /// this replica leads.
     pub fn followers_less_cleaned(&self) -> Vec<NodeId> {
         let Cleaned { offset, everywhere, .. } = self.cleaned();
-        let followers =
-            self.leader().filter(|_| everywhere < offset).into_iter().flat_map(|it| it.cleaned_offsets());
+        let Some(leader) = self.leader() else { return vec![] };
+        if everywhere >= offset {
+            return vec![];
+        }
+
+        let followers = leader.cleaned_offsets();
         followers.filter(|(_, cleaned)| *cleaned < Some(offset)).map(|(node, _)| node).collect()
     }
 }

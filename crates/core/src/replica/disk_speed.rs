@@ -77,7 +77,8 @@ impl DiskSpeed {
 
     fn compare(&mut self, time: Duration, settings: &Settings, now: Instant, actions: &mut Vec<Action>) {
         self.time = Some(time);
-        let Some(others) = self.others.filter(|_| settings.slow_disk_factor > 0) else {
+        let others = if settings.slow_disk_factor > 0 { self.others } else { None };
+        let Some(others) = others else {
             self.series = None;
             return;
         };
@@ -86,7 +87,8 @@ impl DiskSpeed {
         let Series { began, all, slow, .. } =
             series.unwrap_or(Series { began: now, last: now, all: 0, slow: 0 });
         let series = Series { began, last: now, all: all + 1, slow: slow + u64::from(is_slow) };
-        self.series = Some(series).filter(|series| series.slow * 4 >= series.all * 3);
+        let is_mostly_slow = series.slow * 4 >= series.all * 3;
+        self.series = is_mostly_slow.then_some(series);
         if !is_slow
             || self.series.is_none()
             || series.all < FLUSHES_MIN

@@ -62,7 +62,8 @@ impl Epochs {
     /// The largest epoch not above `epoch` that has records, and its end offset.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<EpochEnd> {
         let after = self.0.partition_point(|known| known.epoch <= epoch && known.start < log_end);
-        let known = self.0.get(after.checked_sub(1)?)?;
+        let index = after.checked_sub(1)?;
+        let known = self.0.get(index)?;
         let end = self.0.get(after).map_or(log_end, |next| next.start);
         Some(EpochEnd { epoch: known.epoch, end })
     }

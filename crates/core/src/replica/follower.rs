@@ -48,6 +48,14 @@ struct Exchange {
     is_stalled: bool,
 }
 
+/// The offsets that an Ack reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct AckedOffsets {
+    flushed: Offset,
+    log_start: Offset,
+    cleaned: Offset,
+}
+
 #[derive(Clone, Debug)]
 enum Stage {
     /// A write or a truncation is in progress. Its end determines the log end that Ready states.
@@ -58,8 +66,8 @@ enum Stage {
     Replicating {
         /// The high watermark and log start of the Append whose records are being written.
         appending: Option<(Offset, Offset)>,
-        /// The flushed offset, log start and cleaned offset of the last Ack.
-        acknowledged: Option<(Offset, Offset, Offset)>,
+        /// The offsets of the last Ack.
+        acknowledged: Option<AckedOffsets>,
     },
 }
 
@@ -85,8 +93,10 @@ pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, nod
 impl Follower {
     /// Sends Ready for an Open that need not wait any longer, and an Ack when one of its offsets has changed.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
-        if let Some(from) = self.copies_from.take_if(|_| shared.log.write.is_none()) {
-            self.copy_again(from, shared, now, actions);
+        if shared.log.write.is_none() {
+            if let Some(from) = self.copies_from.take() {
+                self.copy_again(from, shared, now, actions);
+            }
         }
 
         let has_opened = shared.partition.as_ref().is_some_and(|partition| {
@@ -117,8 +127,9 @@ impl Follower {
                 let flushed = acknowledged_offset(shared);
                 let log_start = shared.log.start;
                 let cleaned = shared.log.cleaned.offset;
-                if *acknowledged != Some((flushed, log_start, cleaned)) {
-                    *acknowledged = Some((flushed, log_start, cleaned));
+                let offsets = AckedOffsets { flushed, log_start, cleaned };
+                if *acknowledged != Some(offsets) {
+                    *acknowledged = Some(offsets);
                     let disk = shared.disk.report(now);
                     exchange.send(Body::Ack { flushed, log_start, cleaned, disk }, actions);
                 }
@@ -230,8 +241,9 @@ impl Exchange {
         };
         // A replica that catches up writes far more at once than the others do.
         let is_compared = shared.disk.is_slow(now) || shared.isr().any(|node| *node == shared.node);
-        shared.disk.others = append.others_disk_time.filter(|_| is_compared);
-        shared.log.cleaned.follow(append.cleaned, Some(append.prev.end).filter(|from| *from < append.end));
+        shared.disk.others = if is_compared { append.others_disk_time } else { None };
+        let first_offset = (append.prev.end < append.end).then_some(append.prev.end);
+        shared.log.cleaned.follow(append.cleaned, first_offset);
 
         let mut appending = None;
         if append.end > append.prev.end {
@@ -317,7 +329,7 @@ fn truncate(
     };
     let high_watermark = log.high_watermark;
 
-    // Without syncs, each leader makes an empty log begin anew, whether or not it has lost records.
+    // Without syncs, each leader resets an empty log, whether or not it has lost records.
     let is_precaution = log.start == log.end && shared.settings.flush_mode == FlushMode::Async;
     let lost = if is_precaution || is_copied_again { 0 } else { (high_watermark.0 - end.0).max(0) };
     let is_explained = shared.settings.flush_mode == FlushMode::Async

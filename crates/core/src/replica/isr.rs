@@ -90,6 +90,9 @@ impl IsrRequests {
 
     /// When the pause ends, if one lasts.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.not_before.filter(|_| self.current.is_none())
+        if self.current.is_some() {
+            return None;
+        }
+        self.not_before
     }
 }

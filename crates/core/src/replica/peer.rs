@@ -46,7 +46,7 @@ pub enum Body {
     /// Follower: its log ends at this position, and no write is in progress.
     Ready { last: EpochEnd },
     /// Leader: the follower's position is not in the leader's log. `common` is the end of the largest epoch up to the
-    /// follower's in it; with [`LeaderEpoch::NONE`] there is none, and the follower begins anew at that offset.
+    /// follower's in it; with [`LeaderEpoch::NONE`] there is none, and the follower resets its log to that offset.
     Diverged { common: EpochEnd },
     /// Leader: records, or only a new high watermark, log start or cleaned offset.
     Append(Append),

@@ -71,6 +71,14 @@ pub(super) struct Progress {
     rounds: Option<u32>,
 }
 
+/// The offsets of the leader's log that each Append carries.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct SentBounds {
+    high_watermark: Offset,
+    log_start: Offset,
+    cleaned: LeaderCleaned,
+}
+
 #[derive(Clone, Debug)]
 enum State {
     /// There is no connection, or the follower has a newer image, which this leader waits for.
@@ -87,7 +95,7 @@ enum State {
         /// The ends of Appends that the follower has not acknowledged.
         unacknowledged: VecDeque<Offset>,
         /// The high watermark, log start and cleaned offsets that were sent last.
-        bounds: Option<(Offset, Offset, LeaderCleaned)>,
+        bounds: Option<SentBounds>,
         /// When a newer high watermark is sent without records.
         bounds_due: Option<Instant>,
     },
@@ -279,7 +287,9 @@ impl Progress {
             self.retry_at = Some(now);
             return;
         }
-        while unacknowledged.pop_front_if(|end| *end <= flushed).is_some() {}
+        while unacknowledged.front().is_some_and(|end| *end <= flushed) {
+            unacknowledged.pop_front();
+        }
         *confirmed = flushed.max(*confirmed);
         self.acked_by = self.broker_epoch;
         self.flushed = self.flushed.max(Some(flushed));
@@ -307,15 +317,22 @@ impl Progress {
         let State::Replicating { next, unacknowledged, bounds, bounds_due, .. } = &mut self.state else {
             return;
         };
-        let current = Some((log.high_watermark, log.start, log.cleaned.for_followers()));
+        let current = SentBounds {
+            high_watermark: log.high_watermark,
+            log_start: log.start,
+            cleaned: log.cleaned.for_followers(),
+        };
         let has_records = next.end < log.end;
         let due = bounds_due.take().map_or(now + delay, |due| due.min(now + delay));
-        if (has_records && unacknowledged.len() >= APPENDS_MAX) || (!has_records && *bounds == current) {
+        let is_window_full = has_records && unacknowledged.len() >= APPENDS_MAX;
+        let is_up_to_date = !has_records && *bounds == Some(current);
+        if is_window_full || is_up_to_date {
             return;
         }
 
-        let has_other_news =
-            has_records || bounds.map(|(_, start, cleaned)| (log.high_watermark, start, cleaned)) != current;
+        let has_other_bounds =
+            bounds.is_none_or(|sent| sent.log_start != current.log_start || sent.cleaned != current.cleaned);
+        let has_other_news = has_records || has_other_bounds;
         if !has_other_news && now < due {
             *bounds_due = Some(due);
             return;
@@ -334,7 +351,7 @@ impl Progress {
             *next = log.last();
             unacknowledged.push_back(log.end);
         }
-        *bounds = current;
+        *bounds = Some(current);
 
         let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
         if !is_complete && self.retry_at.is_none() {
@@ -398,14 +415,18 @@ impl Progress {
     /// How long the high watermark waits for this replica if it is not in the ISR; `None` if it is not about to join.
     pub fn joins_until(&self) -> Option<Instant> {
         let is_near = self.has_caught_up && self.broker_epoch.is_some() && !self.is_offline;
+        if !is_near {
+            return None;
+        }
         let time = if self.rounds >= Some(SLOW_ROUNDS) { 2 * SLOW_ROUND_MAX } else { JOIN_TIME };
-        self.caught_up_at.filter(|_| is_near).map(|at| at + time)
+        self.caught_up_at.map(|at| at + time)
     }
 
     /// When the follower begins to count as lagging, unless it catches up before. `None` if it is connected and caught up.
     pub fn lags_at(&self, log_end: Offset, lag_time_max: Duration) -> Option<Instant> {
         let lags_at = self.caught_up_at.map_or(self.target.0, |at| at + lag_time_max);
-        (self.broker_epoch.is_none() || self.flushed < Some(log_end)).then_some(lags_at)
+        let is_behind = self.broker_epoch.is_none() || self.flushed < Some(log_end);
+        is_behind.then_some(lags_at)
     }
 }
 
@@ -424,7 +445,7 @@ fn divergence(log: &Log, last: EpochEnd) -> Option<EpochEnd> {
     (common.epoch != last.epoch || common.end < last.end).then_some(common)
 }
 
-/// The divergence that makes a follower begin anew at the leader's log start.
+/// The divergence that makes a follower reset its log to the leader's log start.
 fn nothing_in_common(log: &Log) -> EpochEnd {
     EpochEnd { epoch: LeaderEpoch::NONE, end: log.start }
 }

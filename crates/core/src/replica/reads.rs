@@ -45,7 +45,10 @@ impl Replica {
             return None;
         };
         let serves = partition.isr.contains(&self.shared.node) && !follower.is_stalled();
-        let leader = follower.followed.filter(|_| serves)?.leader;
+        if !serves {
+            return None;
+        }
+        let leader = follower.followed?.leader;
         Some(Following { leader, epoch: partition.leader_epoch })
     }
 

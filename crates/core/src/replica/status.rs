@@ -17,7 +17,7 @@ pub struct Replication {
     pub has_min_isr: bool,
     /// Records that followers have not acknowledged, added up over all followers but those that a move adds.
     pub lag: i64,
-    /// The same for the followers that a move adds; `None` if the partition does not move.
+    /// The lag of the followers that a move adds; `None` if the partition does not move.
     pub move_lag: Option<i64>,
     /// Whether the epoch began with an unclean election.
     pub is_unclean: bool,
@@ -26,7 +26,7 @@ pub struct Replication {
 /// What a replica has and does at one moment, for checks across all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
-    /// Of the newest image that the replica has applied.
+    /// The partition epoch in the newest image that the replica has applied.
     pub partition_epoch: Option<PartitionEpoch>,
     pub leads_in: Option<LeaderEpoch>,
     /// The log end, and the epoch of the last record.

@@ -154,10 +154,16 @@ impl Successors<'_> {
     pub fn service(&self, is_superseded: bool, is_any_electable: bool, ended: &BTreeSet<NodeId>) -> Service {
         let Some(partition) = &self.shared.partition else { return Service::Full };
         // The controller's order: first the ISR, then the ELR, each in the order of the replicas.
-        let rank = |node: NodeId| match self.members().any(|member| member == node) {
-            true => Some(0),
-            false if partition.elr.contains(&node) => Some(1),
-            false => (is_any_electable || is_superseded).then_some(2),
+        let rank = |node: NodeId| {
+            if self.members().any(|member| member == node) {
+                Some(0)
+            } else if partition.elr.contains(&node) {
+                Some(1)
+            } else if is_any_electable || is_superseded {
+                Some(2)
+            } else {
+                None
+            }
         };
         let rivals = partition.replicas.iter().copied().filter(|node| {
             self.followers.get(node).is_some_and(|follower| is_superseded || follower.broker_epoch.is_none())
@@ -181,13 +187,12 @@ impl Successors<'_> {
         let eligible = self.shared.partition.iter().flat_map(|partition| &partition.elr).copied();
         let is_connected =
             |node: &NodeId| self.followers.get(node).is_some_and(|follower| follower.broker_epoch.is_some());
-        self.members()
-            .chain(eligible.filter(|node| with_stopped || is_connected(node)))
-            .map(|node| self.end_on(node))
-            .min()
+        let counted = eligible.filter(|node| with_stopped || is_connected(node));
+        self.members().chain(counted).map(|node| self.end_on(node)).min()
     }
 
-    /// An electable replica has all committed records, even before its first acknowledgement in this epoch.
+    /// The end of the records that a possible successor is known to have. An electable replica has all committed records, even before
+    /// its first acknowledgement in this epoch.
     fn end_on(&self, node: NodeId) -> Offset {
         let flushed = self.followers.get(&node).and_then(|follower| follower.flushed);
         flushed.unwrap_or(Offset::ZERO).max(self.shared.log.high_watermark)

@@ -8,7 +8,7 @@ use crate::metadata::{Partition, Tier};
 
 impl Replica {
     /// Must directly precede the [`Event::Assigned`](super::Event::Assigned) in which this replica is elected, while it is not
-    /// writing. If the log has lost tiered records or has others in their place, it begins anew at the tiered end. The epoch then
+    /// writing. If the log has lost tiered records or has others in their place, it is reset to the remote log end offset. The epoch then
     /// starts after the returned order is executed.
     pub fn yield_to_tier(&mut self, elected: &Partition, tier: &Tier, now: Instant) -> Option<Action> {
         let log = &mut self.shared.log;

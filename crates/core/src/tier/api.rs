@@ -76,7 +76,7 @@ pub struct Described {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Claims {
     pub names: Vec<String>,
-    /// That of the answering cluster.
+    /// The interval of the answering cluster.
     pub interval_ms: u64,
 }
 

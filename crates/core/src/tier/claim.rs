@@ -10,11 +10,12 @@ use uuid::Uuid;
 use super::cluster_folder;
 use crate::metadata::TierStore;
 
-/// For so many checks in a row another's claim must stay as it is, before the store is taken over.
+/// The number of checks in a row for which another cluster's lease must stay unchanged, before the store is taken over.
 pub const SILENT_CHECKS: u32 = 10;
-/// After so many checks in a row without a renewal, any broker renews its cluster's claim. A single check may just have missed one.
+/// The number of checks in a row without a renewal, after which any broker renews its cluster's lease. A single check may just have
+/// missed one.
 const STAND_IN_CHECKS: u32 = 2;
-/// So many renewals show that the original runs. One or two may be puts that have outlived it.
+/// The number of renewals that shows that the original runs. One or two may be puts that have outlived it.
 const RENEWALS_OF_LIVING: u32 = 3;
 
 /// A counter in the upper half, and a random number in the lower, by which two copies with the same counter differ.

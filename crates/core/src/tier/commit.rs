@@ -80,7 +80,7 @@ impl Tier {
         Tier { is_outdated: true, generation: self.generation.wrapping_add(1), ..*self }
     }
 
-    /// Whether a log has the tier's history. `epoch` is that of its record before the tiered end, if it has one.
+    /// Whether a log has the tier's history. `epoch` is that of its record before the remote log end offset, if it has one.
     pub fn is_continued_by(&self, log_end: Offset, epoch: Option<LeaderEpoch>) -> bool {
         let is_known = self.has_records() && self.end_epoch != LeaderEpoch::NONE;
         log_end >= self.end && epoch.is_none_or(|epoch| !is_known || epoch == self.end_epoch)

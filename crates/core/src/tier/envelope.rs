@@ -30,7 +30,11 @@ impl From<TryGetError> for FormatError {
 }
 
 pub(super) fn require(is_valid: bool, what: &'static str) -> Result<(), FormatError> {
-    is_valid.then_some(()).ok_or(FormatError::Invalid(what))
+    if is_valid {
+        Ok(())
+    } else {
+        Err(FormatError::Invalid(what))
+    }
 }
 
 pub(super) fn seal(magic: &[u8; 4], put_fields: impl FnOnce(&mut Vec<u8>)) -> Bytes {

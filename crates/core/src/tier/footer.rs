@@ -32,7 +32,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Its bytes in the object.
+    /// The chunk's bytes in the object.
     pub fn range(&self) -> Range<u64> {
         self.position..self.position + u64::from(self.len)
     }
@@ -54,7 +54,7 @@ impl Chunk {
     }
 }
 
-/// See the module.
+/// The index at the end of an object: its chunks and its aborted transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footer {
     /// In the order of their offsets. An offset of the object that no chunk has is lost.
@@ -87,8 +87,9 @@ impl Footer {
                 out.put_i64(chunk.max_timestamp);
                 out.put_u32(chunk.crc);
             });
-            put_list(out, self.aborted.iter(), |out, it| {
-                for field in [it.producer_id.0, it.first.0, it.marker.0, it.last_stable.0] {
+            put_list(out, self.aborted.iter(), |out, aborted| {
+                for field in [aborted.producer_id.0, aborted.first.0, aborted.marker.0, aborted.last_stable.0]
+                {
                     out.put_i64(field);
                 }
             });

@@ -64,7 +64,7 @@ pub struct Origin {
     pub is_owned: bool,
 }
 
-/// See the module.
+/// A partition's objects and leader epochs in the store, with the description of its topic that a restore needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     pub prefix: Prefix,
@@ -174,7 +174,8 @@ impl Manifest {
 
     /// The epoch of the tiered record at `offset`.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.epochs[..self.epochs.partition_point(|it| it.start <= offset)].last().map(|it| it.epoch)
+        let begun = self.epochs.partition_point(|known| known.start <= offset);
+        self.epochs[..begun].last().map(|known| known.epoch)
     }
 
     pub fn last_epoch(&self) -> Option<LeaderEpoch> {
@@ -200,9 +201,9 @@ impl Manifest {
                 out.put_u8(origin.is_owned.into());
             });
             put_list(out, self.objects.iter(), put_entry);
-            put_list(out, self.epochs.iter(), |out, it| {
-                out.put_i32(it.epoch.0);
-                out.put_i64(it.start.0);
+            put_list(out, self.epochs.iter(), |out, known| {
+                out.put_i32(known.epoch.0);
+                out.put_i64(known.start.0);
             });
         })
     }
@@ -215,18 +216,18 @@ impl Manifest {
             topic: get_text(fields)?,
             partitions: fields.try_get_i32()?,
             replication_factor: fields.try_get_i16()?,
-            configs: get_list(fields, |it| Ok((get_text(it)?, get_text(it)?)))?
+            configs: get_list(fields, |input| Ok((get_text(input)?, get_text(input)?)))?
                 .into_iter()
                 .collect::<BTreeMap<_, _>>(),
             written_ms: fields.try_get_i64()?,
             start: get_offset(fields)?,
             end: get_offset(fields)?,
-            origins: get_list(fields, |it| {
-                Ok(Origin { prefix: get_prefix(it)?, is_owned: it.try_get_u8()? == 1 })
+            origins: get_list(fields, |input| {
+                Ok(Origin { prefix: get_prefix(input)?, is_owned: input.try_get_u8()? == 1 })
             })?,
             objects: get_list(fields, get_entry)?,
-            epochs: get_list(fields, |it| {
-                Ok(EpochStart { epoch: LeaderEpoch(it.try_get_i32()?), start: get_offset(it)? })
+            epochs: get_list(fields, |input| {
+                Ok(EpochStart { epoch: LeaderEpoch(input.try_get_i32()?), start: get_offset(input)? })
             })?,
         };
         let Manifest { start, end, origins, objects, epochs, .. } = &manifest;

@@ -66,7 +66,7 @@ pub fn topic_folder(cluster: &str, topic_id: TopicId) -> String {
 pub struct ObjectId {
     /// Rises with each put; see [`Uploads`](super::Uploads).
     pub sequence: u64,
-    /// That of the leader which wrote it.
+    /// The epoch of the leader that wrote the object.
     pub epoch: LeaderEpoch,
     /// Random, so that a put which the store applies late cannot replace other bytes.
     pub nonce: u64,
@@ -95,11 +95,14 @@ pub struct ObjectName {
 }
 
 impl ObjectName {
-    /// `None` if the object is foreign.
+    /// Parses the name of an object in the store; `None` if the object is foreign.
     pub fn parse(name: &str) -> Option<ObjectName> {
         if let Some((finished, number)) = name.split_once('#') {
             let is_number = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-            let finished = ObjectName::parse(finished).filter(|_| is_number)?;
+            if !is_number {
+                return None;
+            }
+            let finished = ObjectName::parse(finished)?;
             return Some(ObjectName { kind: ObjectKind::Unfinished, ..finished });
         }
 
@@ -109,7 +112,9 @@ impl ObjectName {
             topic_id: TopicId(parse_uuid(segments.next()?)?),
             partition: segments.next()?.parse().ok()?,
         };
-        let (sequence, rest) = segments.next()?.split_once('.')?.0.split_once('-')?;
+        let file_name = segments.next()?;
+        let (stem, _) = file_name.split_once('.')?;
+        let (sequence, rest) = stem.split_once('-')?;
         let (epoch, nonce) = rest.rsplit_once('-')?;
         let id = ObjectId {
             sequence: sequence.parse().ok()?,

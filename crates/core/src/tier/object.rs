@@ -34,7 +34,7 @@ pub struct BuiltObject {
 }
 
 impl ObjectBuilder {
-    /// Only a chunk with a single batch gets longer than `chunk_bytes`.
+    /// Begins an object at offset `first`. Only a chunk with a single batch gets longer than `chunk_bytes`.
     pub fn new(first: Offset, chunk_bytes: u64) -> Self {
         let chunk_bytes = chunk_bytes.min(u32::MAX.into());
         ObjectBuilder { first, next: first, chunk_bytes, parts: vec![], chunks: vec![], epochs: vec![] }

@@ -93,7 +93,10 @@ impl StoredTopic {
         while let Some((name, value)) = self.conflict(defaults) {
             let default = TOPIC_CONFIGS.get(name).ok().and_then(|def| def.default);
             let is_fixed = chosen.contains_key(name) || changed.iter().any(|(done, _)| *done == name);
-            let Some(default) = default.filter(|_| !is_fixed) else { break };
+            if is_fixed {
+                break;
+            }
+            let Some(default) = default else { break };
             self.configs.insert(name.to_owned(), default.to_owned());
             changed.push((name, value));
         }

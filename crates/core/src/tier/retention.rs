@@ -39,7 +39,7 @@ impl Retention {
         }
     }
 
-    /// Whether so many bytes are more than the limit.
+    /// Whether `bytes` is more than the limit.
     pub fn is_exceeded_by(&self, bytes: u64) -> bool {
         self.bytes.is_some_and(|keep| bytes > keep.unsigned_abs())
     }

@@ -87,7 +87,8 @@ impl World {
     fn lead(&mut self, step: Step, at: usize) {
         let is_current = at + 1 == self.leaders.len();
         if let Some(commit) = self.leaders[at].sent.take() {
-            if let Some(tier) = self.tier.committed(&commit).filter(|_| is_current) {
+            let committed = if is_current { self.tier.committed(&commit) } else { None };
+            if let Some(tier) = committed {
                 self.tier = tier;
                 self.leaders[at].uploads.committed();
             }

@@ -86,7 +86,7 @@ impl Uploads {
         next
     }
 
-    /// That manifest is committed.
+    /// Notes that the manifest with the pending objects is committed.
     pub fn committed(&mut self) {
         self.pending.clear();
     }
@@ -108,7 +108,7 @@ impl Manifest {
         taken_over.chain([self.prefix.clone()]).collect()
     }
 
-    /// Those of the names that are garbage for ever, if this manifest has been committed. Manifests come first, so that none is
+    /// Selects the names that are garbage for ever, if this manifest has been committed. Manifests come first, so that none is
     /// left without its objects.
     pub fn garbage_among(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
         let mut needed: BTreeSet<_> = self.objects.iter().map(|object| self.name_of(object)).collect();

@@ -41,7 +41,7 @@ impl<S: StateMachine> Core<S> {
         let (term, silent) = &self.silent;
         *term == raft.term
             && silent.contains(&raft_id)
-            && raft.prs().get(raft_id).is_some_and(|it| !it.recent_active)
+            && raft.prs().get(raft_id).is_some_and(|progress| !progress.recent_active)
     }
 
     /// Notes who was silent, and removes a silent learner whose node follows with another data directory: a former disk, or a
@@ -56,7 +56,9 @@ impl<S: StateMachine> Core<S> {
         self.silent = (raft.term, silent.map(|(id, _)| *id).collect());
         let members = &self.machine.members;
         let silent = &self.silent.1;
-        let follows = |id: u64| !silent.contains(&id) && raft.prs().get(id).is_some_and(|it| it.matched > 0);
+        let follows = |id: u64| {
+            !silent.contains(&id) && raft.prs().get(id).is_some_and(|progress| progress.matched > 0)
+        };
         let is_stale = |id: &u64| {
             !members.is_voter(*id)
                 && members.node_id(*id).is_some_and(|node| members.of_node(node).any(follows))

@@ -104,8 +104,9 @@ impl<S: StateMachine> Core<S> {
     /// Whether enough members have confirmed the entry at `probe`.
     fn check_step(&self, step: Step, probe: u64) -> Result<(), Refusal> {
         let members = &self.machine.members;
-        let is_active =
-            |raft_id: u64| self.node.raft.prs().get(raft_id).is_some_and(|it| it.matched >= probe);
+        let is_active = |raft_id: u64| {
+            self.node.raft.prs().get(raft_id).is_some_and(|progress| progress.matched >= probe)
+        };
         let present: Vec<u64> = members.voters().collect();
         let mut future = present.clone();
         match step {

@@ -17,9 +17,9 @@ use raft::{Raft, StateRole, INVALID_ID};
 /// waits for a whole election timeout.
 const STAGGER_TICKS: usize = 2;
 
-/// For each tick of its own sync a candidate waits so many for the votes: a voter may have to finish an earlier sync first.
+/// The ticks that a candidate waits for votes, for each tick of its own sync: a voter may have to finish an earlier sync first.
 const TICKS_PER_SYNC_TICK: usize = 2;
-/// It waits in this way for at most the time after which a write counts as stalled, divided by this.
+/// A candidate waits for the voters' syncs for at most the time after which a write counts as stalled, divided by this.
 const STALL_TO_SYNC_WAIT: usize = 4;
 
 /// A small random number generator (SplitMix64), which is not for secrets.
@@ -55,6 +55,14 @@ struct Limits {
     sync_wait: usize,
 }
 
+/// The part of Raft's state for which timeouts are drawn.
+#[derive(Debug, PartialEq)]
+struct RaftState {
+    term: u64,
+    role: StateRole,
+    leader: u64,
+}
+
 /// The time until the next campaign, and the state that it was drawn for.
 #[derive(Debug)]
 pub(super) struct Elections {
@@ -68,7 +76,7 @@ pub(super) struct Elections {
     sync_wait: usize,
     /// Ticks that are added to the wait after the next vote.
     backoff: usize,
-    seen: (u64, StateRole, u64),
+    seen: RaftState,
     /// The last term in which this node has voted or known a leader.
     counted_term: u64,
     /// The term whose leader has ended, until this node campaigns or hears of a leader.
@@ -91,7 +99,7 @@ impl Elections {
             limits,
             sync_wait: 0,
             backoff: 0,
-            seen: (u64::MAX, StateRole::Follower, 0),
+            seen: RaftState { term: u64::MAX, role: StateRole::Follower, leader: 0 },
             counted_term: term,
             ended_in: None,
         }
@@ -139,11 +147,12 @@ impl Elections {
 
     /// Replaces raft-rs's timeout by this node's own. Returns whether role, term or leader have changed.
     pub fn replace_timeout(&mut self, raft: &mut Raft<Storage>) -> bool {
-        let now = (raft.term, raft.state, raft.leader_id);
-        let changed = now != self.seen;
+        let state = RaftState { term: raft.term, role: raft.state, leader: raft.leader_id };
+        let changed = state != self.seen;
         if changed {
-            self.seen = now;
-            (self.timeout, self.wait) = (self.draw(self.limits.fetch), self.draw(self.limits.election));
+            self.seen = state;
+            self.timeout = self.draw(self.limits.fetch);
+            self.wait = self.draw(self.limits.election);
             self.sync_wait = 0;
             if self.ended_in.take() == Some(raft.term) && raft.state == StateRole::PreCandidate {
                 let followers = raft.prs().conf().voters().ids().iter().count() - 1;

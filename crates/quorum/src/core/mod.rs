@@ -107,7 +107,7 @@ pub(crate) enum Action {
     AnswerRead(Token, Result<u64, ReadError>),
 }
 
-/// The Raft of one voter or learner, with its state machine; see the module.
+/// The Raft of one voter or learner, with its state machine.
 pub(crate) struct Core<S> {
     config: QuorumConfig,
     node: RawNode<Storage>,

@@ -32,7 +32,7 @@ struct ReadIndexRequest {
     transmissions: u64,
 }
 
-/// The reads of one node; see the module.
+/// The linearizable reads that one node has not answered yet.
 #[derive(Debug)]
 pub(super) struct Reads {
     raft_id: u64,

@@ -17,7 +17,7 @@ const FULL_DISK_PAUSE_TICKS: u64 = 100;
 enum Local {
     /// No snapshot is in progress.
     Idle,
-    /// Its file is being written. If that fails, the WAL has grown since the index of the one before, by so many bytes.
+    /// The snapshot's file is being written. If that fails, the WAL has grown by `former_bytes` since the snapshot at `former_index`.
     Storing { index: u64, former_index: u64, former_bytes: u64 },
     /// The writer records it in the WAL, and removes what it covers.
     Recording,

@@ -22,7 +22,7 @@ struct HelloFields {
     cluster_id: Option<String>,
     #[prost(uint64, optional, tag = "7")]
     raft_id: Option<u64>,
-    /// Of a node with a log; the two after it are of one without.
+    /// The members that a node with a log knows. A node without a log sends the next two fields instead.
     #[prost(bytes = "vec", optional, tag = "8")]
     members: Option<Vec<u8>>,
     #[prost(uint64, repeated, tag = "9")]
@@ -67,7 +67,7 @@ impl Hello {
         fields.encode_to_vec().into()
     }
 
-    /// `None` if the bytes are no Hello.
+    /// Decodes another node's Hello; `None` if the bytes are no Hello.
     pub fn decode(bytes: &[u8]) -> Option<Hello> {
         let fields = HelloFields::decode(bytes).ok()?;
         let from = Identity {
@@ -82,9 +82,9 @@ impl Hello {
         };
         // Such a node is rejected, for a reason that says more than members which only a newer build reads.
         let is_newer = from.protocol.min > ProtocolVersions::OF_THIS_BUILD.max;
-        let log = match fields.members.filter(|_| !is_newer) {
-            Some(members) => HelloLog::Founded(Members::decode(&members).ok()?),
-            None => {
+        let log = match fields.members {
+            Some(members) if !is_newer => HelloLog::Founded(Members::decode(&members).ok()?),
+            _ => {
                 let founder =
                     |fields: FounderFields| Some((fields.node, Uuid::from_slice(&fields.directory).ok()?));
                 let proposed: Founders =

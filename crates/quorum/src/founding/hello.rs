@@ -152,7 +152,7 @@ impl Hello {
         }
     }
 
-    /// A Raft id that these members do not have yet may be newer than they are.
+    /// Checks that the sender's Raft id is not another member's. An id that these members do not have yet may be newer than they are.
     fn check_raft_id(&self, members: &Members) -> Result<(), HelloError> {
         let Some(raft_id) = self.raft_id else { return Ok(()) };
         let Identity { node, directory, .. } = self.from;

@@ -85,7 +85,7 @@ pub enum Action {
     Start { founders: Founders, raft_id: u64 },
 }
 
-/// One node on its way into the quorum, and then how it answers others; see the module.
+/// One node on its way into the quorum, and then how it answers others.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Founding {
     own: Identity,

@@ -16,16 +16,18 @@ impl Founding {
             return Some(Action::LogMissing);
         }
         // A node that never completed a start has nothing to keep, and the others may need it to found their cluster.
-        (self.own.cluster_id.is_none() || self.has_other_majority()).then_some(Action::RenewDirectory)
+        let may_renew = self.own.cluster_id.is_none() || self.has_other_majority();
+        may_renew.then_some(Action::RenewDirectory)
     }
 
     /// Whether a majority of the newest voters has answered, each with the log that it votes with.
     pub(super) fn has_other_majority(&self) -> bool {
-        self.newest_of_others().is_some_and(|newest| {
-            let with_log =
-                self.answers.values().flatten().filter(|hello| matches!(hello.log, HelloLog::Founded(_)));
-            let raft_ids = with_log.filter_map(|hello| newest.raft_id(hello.from.node, hello.from.directory));
-            2 * raft_ids.filter(|raft_id| newest.is_voter(*raft_id)).count() > newest.voters().count()
-        })
+        let Some(newest) = self.newest_of_others() else { return false };
+        let with_log =
+            self.answers.values().flatten().filter(|hello| matches!(hello.log, HelloLog::Founded(_)));
+        let raft_ids = with_log.filter_map(|hello| newest.raft_id(hello.from.node, hello.from.directory));
+        let answered = raft_ids.filter(|raft_id| newest.is_voter(*raft_id)).count();
+        let voters = newest.voters().count();
+        2 * answered > voters
     }
 }

@@ -111,7 +111,8 @@ impl World {
         outcome: Result<(), ProposeError>,
     ) -> Result<(), String> {
         let change = self.changes.asked[&token];
-        if let Some(members) = self.members_at(at).filter(|_| outcome.is_ok()).cloned() {
+        let members = if outcome.is_ok() { self.members_at(at).cloned() } else { None };
+        if let Some(members) = members {
             if members.fulfil(change) != Ok(true) {
                 return Err(format!(
                     "changes of members: {change:?} is acknowledged, and not made: {members:?}"
@@ -160,7 +161,10 @@ impl World {
         self.make(Change::Demote(u64::MAX))?;
         for at in 0..self.size() {
             let member = self.member(at);
-            if (0..self.size()).filter_map(|other| self.members_at(other)).any(|it| it.has_ended(&member)) {
+            if (0..self.size())
+                .filter_map(|other| self.members_at(other))
+                .any(|members| members.has_ended(&member))
+            {
                 self.replace_disk(at);
             }
         }

@@ -70,7 +70,10 @@ impl Check {
             }
         }
         let rising = applied.windows(2).skip(from.saturating_sub(1)).all(|pair| pair[0].0 < pair[1].0);
-        rising.then_some(()).ok_or_else(|| format!("state-machine safety: node {node} applies out of order"))
+        if !rising {
+            return Err(format!("state-machine safety: node {node} applies out of order"));
+        }
+        Ok(())
     }
 
     /// A state must have all commands up to its last one.

@@ -28,7 +28,7 @@ impl SlowDisks {
         world.round()
     }
 
-    /// Proposes on all nodes until so many commands are committed. Returns the ticks.
+    /// Proposes on all nodes until `commands` more commands are committed. Returns the ticks.
     fn commit(&mut self, world: &mut World, commands: u64) -> Result<u64, String> {
         let goal = world.totals.answered + commands;
         for ticks in 0..2_000 {

@@ -90,8 +90,9 @@ mod tests {
 
     #[test]
     fn a_change_takes_the_steps_that_the_members_lack() {
-        let steps =
-            |node| [Change::Promote, Change::Demote, Change::End].map(|it| members().next_step(it(node)));
+        let steps = |node| {
+            [Change::Promote, Change::Demote, Change::End].map(|change| members().next_step(change(node)))
+        };
         assert_eq!(steps(2), [Ok(None), Ok(Some(Step::Demote(2))), Ok(Some(Step::Demote(2)))]);
         assert_eq!(steps(3), [Ok(Some(Step::Promote(3))), Ok(None), Ok(Some(Step::RemoveLearner(3)))]);
         assert_eq!(steps(4), [Err(Refusal::NotAMember { node: 4 }), Ok(None), Ok(None)]);
@@ -115,7 +116,7 @@ mod tests {
         assert_eq!(first.with_addresses(&at(1)), None);
         let second = Members::decode(&first.with_addresses(&at(2)).unwrap().encode()).unwrap();
         let state = |members: &Members| {
-            (members.address(2).map(|it| it.port), members.has_moved(2), members.last_raft_id())
+            (members.address(2).map(|address| address.port), members.has_moved(2), members.last_raft_id())
         };
         assert_eq!([&first, &second].map(state), [(Some(1), false, 4), (Some(2), true, 5)]);
     }

@@ -118,7 +118,8 @@ fn a_replica_without_its_directory_is_elected_only_if_no_other_has_more() {
 /// Ticks once, while both brokers are heard.
 fn tick(cluster: &mut Cluster) {
     for node in [1, 2] {
-        let (node, broker_epoch) = (NodeId(node), BrokerEpoch(node.into()));
+        let broker_epoch = BrokerEpoch(node.into());
+        let node = NodeId(node);
         cluster.step(Event::Session { node, broker_epoch, event: SessionEvent::Heard });
     }
     let actions = cluster.step(Event::Tick);

@@ -49,55 +49,55 @@ fn rejected_for_no_sync(result: Result<(), Failure>) {
 
 #[test]
 fn an_interval_between_syncs_is_rejected_where_nothing_is_synced() {
-    let mut it = Flushing::started_with("async");
+    let mut flushing = Flushing::started_with("async");
     for (name, value) in [("flush.messages", "1"), ("flush.ms", "1000")] {
-        rejected_for_no_sync(it.topic(&[(name, Some(value)), ("flush.mode", Some("async"))]));
+        rejected_for_no_sync(flushing.topic(&[(name, Some(value)), ("flush.mode", Some("async"))]));
     }
-    rejected_for_no_sync(it.cluster(&[("log.flush.interval.messages", Some("1"))]));
-    rejected_for_no_sync(it.cluster(&[("log.flush.interval.ms", Some("1000"))]));
-    assert_eq!(it.topic(&[("flush.messages", Some("9223372036854775807"))]), Ok(()), "Kafka's default");
+    rejected_for_no_sync(flushing.cluster(&[("log.flush.interval.messages", Some("1"))]));
+    rejected_for_no_sync(flushing.cluster(&[("log.flush.interval.ms", Some("1000"))]));
+    assert_eq!(flushing.topic(&[("flush.messages", Some("9223372036854775807"))]), Ok(()), "Kafka's default");
 }
 
 #[test]
 fn the_interval_of_a_topic_wins_over_a_mode_that_it_inherits() {
-    let mut it = Flushing::started_with("async");
+    let mut flushing = Flushing::started_with("async");
     for (name, value) in [("flush.messages", "1"), ("flush.ms", "1000")] {
-        assert_eq!(it.new_topic(name, value), Ok(()));
-        assert_eq!(it.topic(&[(name, Some(value))]), Ok(()));
-        rejected_for_no_sync(it.topic(&[("flush.mode", Some("async"))]));
+        assert_eq!(flushing.new_topic(name, value), Ok(()));
+        assert_eq!(flushing.topic(&[(name, Some(value))]), Ok(()));
+        rejected_for_no_sync(flushing.topic(&[("flush.mode", Some("async"))]));
     }
 }
 
 #[test]
 fn what_asks_for_syncs_is_not_made_async() {
-    let mut it = Flushing::started_with("sync");
-    assert_eq!(it.new_topic("flush.messages", "1"), Ok(()));
-    assert_eq!(it.topic(&[("flush.ms", Some("1"))]), Ok(()));
-    rejected_for_no_sync(it.topic(&[("flush.mode", Some("async"))]));
-    assert_eq!(it.topic(&[("flush.ms", None), ("flush.mode", Some("async"))]), Ok(()));
-    let by_topic = it.cluster(&[("log.flush.interval.ms", Some("1"))]).unwrap_err();
+    let mut flushing = Flushing::started_with("sync");
+    assert_eq!(flushing.new_topic("flush.messages", "1"), Ok(()));
+    assert_eq!(flushing.topic(&[("flush.ms", Some("1"))]), Ok(()));
+    rejected_for_no_sync(flushing.topic(&[("flush.mode", Some("async"))]));
+    assert_eq!(flushing.topic(&[("flush.ms", None), ("flush.mode", Some("async"))]), Ok(()));
+    let by_topic = flushing.cluster(&[("log.flush.interval.ms", Some("1"))]).unwrap_err();
     assert!(by_topic.message.starts_with("Topic plain: log.flush.interval.ms (1)"), "{by_topic}");
     rejected_for_no_sync(Err(by_topic));
-    assert_eq!(it.topic(&[("flush.mode", None)]), Ok(()));
-    assert_eq!(it.cluster(&[("log.flush.interval.ms", Some("1"))]), Ok(()));
-    rejected_for_no_sync(it.cluster(&[("flush.mode", Some("async"))]));
-    rejected_for_no_sync(it.new_topic("flush.mode", "async"));
+    assert_eq!(flushing.topic(&[("flush.mode", None)]), Ok(()));
+    assert_eq!(flushing.cluster(&[("log.flush.interval.ms", Some("1"))]), Ok(()));
+    rejected_for_no_sync(flushing.cluster(&[("flush.mode", Some("async"))]));
+    rejected_for_no_sync(flushing.new_topic("flush.mode", "async"));
 }
 
 #[test]
 fn what_one_broker_is_set_to_counts_for_its_topics_syncs() {
-    let mut it = Flushing::started_with("sync");
-    assert_eq!(it.topic(&[("flush.ms", Some("1"))]), Ok(()));
-    assert_eq!(it.broker(&[("flush.mode", Some("async"))]), Ok(()));
-    rejected_for_no_sync(it.cluster(&[("log.flush.interval.ms", Some("1"))]));
+    let mut flushing = Flushing::started_with("sync");
+    assert_eq!(flushing.topic(&[("flush.ms", Some("1"))]), Ok(()));
+    assert_eq!(flushing.broker(&[("flush.mode", Some("async"))]), Ok(()));
+    rejected_for_no_sync(flushing.cluster(&[("log.flush.interval.ms", Some("1"))]));
 }
 
 #[test]
 fn a_topic_that_lost_its_mode_at_a_restart_can_still_be_changed() {
-    let mut it = Flushing::started_with("sync");
-    it.topic(&[("flush.messages", Some("1"))]).unwrap();
-    it.0.controller.config.static_configs.insert("flush.mode".into(), "async".into());
-    assert_eq!(it.topic(&[("retention.ms", Some("5"))]), Ok(()));
-    assert_eq!(it.cluster(&[("flush.mode", Some("async"))]), Ok(()));
-    assert_eq!(it.topic(&[("flush.mode", Some("sync"))]), Ok(()));
+    let mut flushing = Flushing::started_with("sync");
+    flushing.topic(&[("flush.messages", Some("1"))]).unwrap();
+    flushing.0.controller.config.static_configs.insert("flush.mode".into(), "async".into());
+    assert_eq!(flushing.topic(&[("retention.ms", Some("5"))]), Ok(()));
+    assert_eq!(flushing.cluster(&[("flush.mode", Some("async"))]), Ok(()));
+    assert_eq!(flushing.topic(&[("flush.mode", Some("sync"))]), Ok(()));
 }

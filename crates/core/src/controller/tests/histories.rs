@@ -17,9 +17,9 @@ enum Op {
     Retry(prop::sample::Index),
     /// A copy of a registration that was committed arrives once more, after it was delayed on its way.
     Delayed(prop::sample::Index),
-    /// So many of the batches in flight are committed.
+    /// The given number of the batches in flight are committed.
     Commit(usize),
-    /// The controller is deposed; so many of the batches in flight are committed nevertheless, all others dropped.
+    /// The controller is deposed; the given number of the batches in flight are committed nevertheless, all others dropped.
     Depose(usize),
     /// A broker is not heard for longer than its session's time-out.
     Silence(i32),
@@ -124,8 +124,11 @@ impl World {
                     header(node, epoch, self.next_counter, 0)
                 });
                 // A process that registers again reads the metadata anew: that is another request.
-                let repeats = header.filter(|_| !matches!(request, Request::RegisterBroker(_)));
-                self.sent.extend(repeats.map(|header| (header, request.clone())));
+                if !matches!(request, Request::RegisterBroker(_)) {
+                    if let Some(header) = header {
+                        self.sent.push((header, request.clone()));
+                    }
+                }
                 self.ask(header, request);
             }
             Op::Retry(_) if self.sent.is_empty() => {}
@@ -176,7 +179,7 @@ impl World {
         let actions = self.cluster.request(header, request.clone());
         let ticket = Ticket(self.cluster.tickets);
         // Registrations are not kept in the window of the incarnation that they end.
-        let header = header.filter(|_| !matches!(request, Request::RegisterBroker(_)));
+        let header = if matches!(request, Request::RegisterBroker(_)) { None } else { header };
         let wrote = actions.iter().any(|action| matches!(action, Action::Propose { .. }));
         let known = header.is_some_and(|header| self.is_known(&before, &header));
         assert!(!(known && wrote), "what is known is not carried out again");

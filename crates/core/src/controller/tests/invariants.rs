@@ -86,7 +86,7 @@ pub fn check_step(before: &Image, after: &Image) {
     for topic in after.topics() {
         for (index, partition) in topic.partitions() {
             if let Some(old) = before.topic(topic.id).and_then(|topic| topic.partition(index)) {
-                check_change((before, old), (after, partition));
+                check_change(before, old, after, partition);
                 let min_isr =
                     before.min_insync_replicas_of(topic.id).min(after.min_insync_replicas_of(topic.id));
                 check_move(old, partition, min_isr);
@@ -128,7 +128,7 @@ fn check_move(old: &Partition, new: &Partition, min_isr: usize) {
     }
 }
 
-fn check_change((before, old): (&Image, &Partition), (after, partition): (&Image, &Partition)) {
+fn check_change(before: &Image, old: &Partition, after: &Image, partition: &Partition) {
     assert!(partition.leader_epoch >= old.leader_epoch, "epochs never fall");
     let moved = partition.directories != old.directories;
     if partition != old && !moved {

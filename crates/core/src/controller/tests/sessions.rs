@@ -6,7 +6,7 @@ use super::*;
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Session(SessionEvent),
-    /// So many ticks, without a frame of broker 1.
+    /// The given number of ticks pass without a frame of broker 1.
     Ticks(u32),
 }
 

@@ -162,7 +162,7 @@ fields! {
         directories: uuids_as_bytes(&broker.directories),
         rack: broker.rack.clone(),
         fenced: broker.fenced,
-        listeners: broker.endpoints.iter().map(listener_fields).collect(),
+        listeners: broker.endpoints.iter().map(|(name, endpoint)| listener_fields(name, endpoint)).collect(),
         replication: broker.replication.as_ref().map(endpoint_fields),
         rpc: broker.rpc.as_ref().map(endpoint_fields),
         feature_level_min: broker.features.min.into(),

@@ -68,7 +68,8 @@ impl From<&Record> for MirrorFields {
 impl TryFrom<MirrorFields> for Record {
     type Error = Invalid;
 
-    fn try_from(MirrorFields { name, definition }: MirrorFields) -> Result<Record, Invalid> {
+    fn try_from(fields: MirrorFields) -> Result<Record, Invalid> {
+        let MirrorFields { name, definition } = fields;
         let mirror = match definition {
             None => None,
             Some(DefinitionFields {
@@ -200,7 +201,8 @@ impl From<&Record> for MirroredAclFields {
 impl TryFrom<MirroredAclFields> for Record {
     type Error = Invalid;
 
-    fn try_from(MirroredAclFields { acl, mirror }: MirroredAclFields) -> Result<Record, Invalid> {
+    fn try_from(fields: MirroredAclFields) -> Result<Record, Invalid> {
+        let MirroredAclFields { acl, mirror } = fields;
         match acl.map(Record::try_from).transpose()? {
             Some(Record::Acl { acl, is_removed: false }) => {
                 Ok(Record::Mirror(MirrorRecord::Acl { acl, mirror }))

@@ -75,13 +75,13 @@ pub enum Record {
     DeletedTier { topic: TopicId, is_purged: bool },
     /// A setting has this value; `None`: it is not set.
     Config { resource: ConfigResource, name: String, value: Option<String> },
-    /// The same for a setting of a group.
+    /// A setting of a group has this value, or is removed.
     GroupConfig { group: String, name: String, value: Option<String> },
     /// A user has this credential, in place of an earlier one of the same mechanism.
     Credential { id: CredentialId, credential: ScramCredential },
     /// A user's credential of this mechanism is gone.
     RemoveCredential { user: String, mechanism: ScramMechanism },
-    /// The cluster has had so many credentials. It tells of the deleted ones, which a snapshot lacks.
+    /// The number of credentials that the cluster has ever had. It accounts for the deleted ones, which a snapshot omits.
     CredentialCount { created: u64 },
     /// An entity has these client quotas, and no others.
     ClientQuota { entity: Entity, rates: Rates },

@@ -32,8 +32,8 @@ pub(super) fn endpoint(fields: EndpointFields) -> Result<Endpoint, Invalid> {
     Ok(Endpoint { host: fields.host, port: number(fields.port)? })
 }
 
-pub(super) fn listener_fields((name, endpoint): (&String, &Endpoint)) -> ListenerFields {
-    ListenerFields { name: name.clone(), endpoint: Some(endpoint_fields(endpoint)) }
+pub(super) fn listener_fields(name: &str, endpoint: &Endpoint) -> ListenerFields {
+    ListenerFields { name: name.to_owned(), endpoint: Some(endpoint_fields(endpoint)) }
 }
 
 /// Endpoints by the names of their listeners, whose encoding is ascending and names each once.

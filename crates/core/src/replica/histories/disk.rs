@@ -176,7 +176,8 @@ impl Disk {
 
     /// A start makes durable what is there, and stores a high watermark within the log.
     pub fn open(&mut self) -> OpenedLog {
-        (self.durable, self.submitted) = (self.end(), self.end());
+        self.durable = self.end();
+        self.submitted = self.end();
         let start = Offset(self.start);
         let end = Offset(self.end());
         let high_watermark = Offset(self.high_watermark);

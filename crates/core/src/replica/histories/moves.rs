@@ -32,7 +32,10 @@ impl World {
     pub fn delete_replica(&mut self, at: usize) -> Result<(), String> {
         let node = &mut self.nodes[at];
         node.first_image = node.next_image;
-        let Some(replica) = node.replica.as_ref().filter(|_| !node.has_failed) else { return Ok(()) };
+        if node.has_failed {
+            return Ok(());
+        }
+        let Some(replica) = &node.replica else { return Ok(()) };
         if replica.partition().is_none() && node.disk.end() == 0 {
             return Ok(());
         }

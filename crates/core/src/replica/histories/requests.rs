@@ -67,7 +67,8 @@ impl World {
         self.note(|_| format!("the controller is asked for {request:?}"));
         let restarted = self.restarted_joiner(&request);
         let is_done = !matches!(self.cluster.ask(request), Response::Failed(_));
-        if let Some(node) = restarted.filter(|_| is_done) {
+        let admitted = if is_done { restarted } else { None };
+        if let Some(node) = admitted {
             return Err(format!(
                 "committed-prefix: node {node} joins the ISR for what its former process had"
             ));
@@ -85,10 +86,12 @@ impl World {
             self.nodes[from].has_resigned = is_offline && self.nodes[from].incarnation == incarnation;
         }
 
-        let outcome = match is_done {
-            _ if is_answer_lost => AlterOutcome::Unknown,
-            true => AlterOutcome::Committed,
-            false => AlterOutcome::Rejected,
+        let outcome = if is_answer_lost {
+            AlterOutcome::Unknown
+        } else if is_done {
+            AlterOutcome::Committed
+        } else {
+            AlterOutcome::Rejected
         };
         self.answer(from, incarnation, number, outcome)
     }
@@ -107,9 +110,10 @@ impl World {
         number: Option<u64>,
         outcome: AlterOutcome,
     ) -> Result<(), String> {
-        let Some(request) = number.filter(|_| self.nodes[at].incarnation == incarnation) else {
+        let Some(request) = number else { return Ok(()) };
+        if self.nodes[at].incarnation != incarnation {
             return Ok(());
-        };
+        }
         match outcome {
             AlterOutcome::Committed => self.totals.isr_changes += 1,
             AlterOutcome::Rejected => self.totals.rejected_changes += 1,
@@ -155,7 +159,8 @@ impl World {
         &mut self,
         at: usize,
         number: u64,
-        (leader_epoch, partition_epoch): (LeaderEpoch, PartitionEpoch),
+        leader_epoch: LeaderEpoch,
+        partition_epoch: PartitionEpoch,
         isr: Vec<(NodeId, BrokerEpoch)>,
     ) {
         let (topic, partition) = Cluster::topic();

@@ -82,9 +82,9 @@ pub(super) struct World {
     /// By kind of step.
     seldom: [bool; STEP_KINDS.len() + 1],
     frequent: Option<u64>,
-    /// One step in so many is a round in which all nodes get on.
+    /// One step in `rounds_one_in` is a round in which all nodes get on.
     rounds_one_in: u64,
-    /// One start in so many finds an empty disk.
+    /// One start in `wiped_one_in` finds an empty disk.
     pub wiped_one_in: u64,
     pub totals: Totals,
     pub trace: Vec<String>,
@@ -466,7 +466,7 @@ impl World {
             Action::Send { to, message } => self.post(at, (to.0 - 1) as usize, message)?,
             Action::AlterPartition { request: number, leader_epoch, partition_epoch, isr } => {
                 self.check_joiners(leader_epoch, &isr)?;
-                self.alter_partition(at, number, (leader_epoch, partition_epoch), isr);
+                self.alter_partition(at, number, leader_epoch, partition_epoch, isr);
             }
         }
         Ok(())

@@ -5,12 +5,13 @@ use crate::replica::{Append, EpochStart, LeaderCleaned, OfflineReason};
 
 /// A follower of node 2 in epoch 4, whose records from 6 on are of epoch 2, after the leader said that it has none of them.
 fn diverged(flush_mode: FlushMode, high_watermark: i64, last_unclean_epoch: i32) -> Vec<Action> {
-    diverged_from((0, &[(1, 0), (2, 6)]), flush_mode, high_watermark, last_unclean_epoch)
+    diverged_from(0, &[(1, 0), (2, 6)], flush_mode, high_watermark, last_unclean_epoch)
 }
 
 /// The same with a log that has this start and these epochs.
 fn diverged_from(
-    (start, epochs): (i64, &[(i32, i64)]),
+    start: i64,
+    epochs: &[(i32, i64)],
     flush_mode: FlushMode,
     high_watermark: i64,
     last_unclean_epoch: i32,
@@ -67,8 +68,8 @@ fn an_unclean_election_since_or_async_explains_lost_records() {
 #[test]
 fn nothing_remains_of_a_log_that_starts_after_what_the_leader_has() {
     let restart = Action::Restart { start: Offset(8), lost: 1 };
-    assert_eq!(diverged_from((9, &[(1, 9)]), FlushMode::Async, 9, -1), std::slice::from_ref(&restart));
-    let without_common_epoch = diverged_from((9, &[(2, 9)]), FlushMode::Async, 9, -1);
+    assert_eq!(diverged_from(9, &[(1, 9)], FlushMode::Async, 9, -1), std::slice::from_ref(&restart));
+    let without_common_epoch = diverged_from(9, &[(2, 9)], FlushMode::Async, 9, -1);
     assert_eq!(without_common_epoch, [restart]);
 }
 

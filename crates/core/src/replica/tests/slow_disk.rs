@@ -63,7 +63,8 @@ impl Replicas {
                 Action::Send { to, message } => {
                     let end = if let Body::Append(append) = &message.body { Some(append.end) } else { None };
                     self.step(to.0, Event::Received { from: NodeId(node), message });
-                    if let Some(end) = end.filter(|_| self.nodes[to.0 as usize - 1].is_writing()) {
+                    let Some(end) = end else { continue };
+                    if self.nodes[to.0 as usize - 1].is_writing() {
                         self.step(to.0, Event::Appended { end });
                     }
                 }
@@ -83,7 +84,7 @@ impl Replicas {
         }
     }
 
-    /// Appends one record after the other for so many seconds. Each replica flushes each in its time.
+    /// Appends one record after the other for `seconds` seconds. Each replica flushes each in its time.
     fn produce(&mut self, seconds: u64, times: [Duration; 3]) {
         let until = self.now + Duration::from_secs(seconds);
         while self.now < until {
