@@ -34,7 +34,7 @@ pub struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// A batch that passes all checks is still rejected if the disk has no space, or if it would overtake a rejected one.
+    /// Decides on a batch. One that passes all checks is still rejected if the disk has no space, or if it would overtake a rejected one.
     pub fn verdict(&self, batch: &Batch, producers: &ProducerTable, rejections: &mut Rejections) -> Verdict {
         let verdict = self.check(batch, producers);
         let error = match verdict {

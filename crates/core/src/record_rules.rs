@@ -135,7 +135,7 @@ impl InvalidRecords {
 /// One invalid record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordFault {
-    /// Its place in the batch, from 0.
+    /// The record's position in the batch, from 0.
     pub index: i32,
     offset: i64,
     kind: FaultKind,

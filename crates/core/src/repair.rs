@@ -48,7 +48,7 @@ enum Hidden {
 enum Completeness {
     #[default]
     Complete,
-    /// From the opening of an incomplete log until it has all that its leader has.
+    /// The log was incomplete when it was opened, and does not yet have all that its leader has.
     Restoring,
     /// The log is being restored, and the leader may have records that the searches since the last pause have not got.
     LacksLeadersRecords,

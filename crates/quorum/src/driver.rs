@@ -417,7 +417,7 @@ impl<S: StateMachine> Driver<S> {
             if self.core.has_ready() {
                 continue;
             }
-            // Also waits for a snapshot, so that no write continues when another process opens the directory.
+            // The driver also waits for a snapshot, so that no write continues when another process opens the directory.
             if self.jobs.is_empty() && self.core.is_idle() {
                 break;
             }

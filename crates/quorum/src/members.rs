@@ -47,7 +47,8 @@ pub struct Members {
     by_raft_id: BTreeMap<u64, Member>,
     /// Raft ids of those that vote. While a change of voters is under way, raft-rs's `ConfState` has the former ones too.
     voters: BTreeSet<u64>,
-    /// By Raft id. Empty until [`StateMachine::allows_member_changes`](crate::StateMachine::allows_member_changes), as are the rest.
+    /// The members' addresses, by Raft id. This field and those below are empty until
+    /// [`StateMachine::allows_member_changes`](crate::StateMachine::allows_member_changes).
     addresses: BTreeMap<u64, Address>,
     /// Node ids of the members that had another address before.
     moved: BTreeSet<u64>,

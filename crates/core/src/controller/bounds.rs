@@ -125,7 +125,7 @@ pub(super) fn check_group(
     check_image(image, size_of_group(group, after).saturating_sub(size_of_group(group, before)))
 }
 
-/// A change that makes the image smaller is always allowed.
+/// Checks that the image stays within its bound with `added` more bytes. A change that makes the image smaller is always allowed.
 pub(super) fn check_image(image: &Image, added: usize) -> Result<(), ControllerError> {
     if added > 0 && image.bytes().saturating_add(added) > IMAGE_BYTES_MAX {
         Err(ControllerError::ImageFull { bytes: image.bytes(), added })

@@ -142,7 +142,7 @@ pub(super) fn unfence(
     }
     if present.fenced {
         change_partitions(draft, |image, _, partition| elect_returned(image, partition, node));
-        // Its registration may have lowered `min.insync.replicas`.
+        // The broker's registration may have lowered `min.insync.replicas`.
         complete_ready(draft);
         draft.write_splitting(&Record::BrokerRegistrationChange { node, epoch, fenced: false });
     }

@@ -61,12 +61,12 @@ pub struct ConfigEdit {
 /// The resource whose settings are edited.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConfigTarget {
-    /// By its name.
+    /// A topic, by its name.
     Topic(String),
     Broker(NodeId),
     /// The default of all brokers.
     ClusterDefault,
-    /// By its id. The group need not exist.
+    /// A group, by its id. The group need not exist.
     Group(String),
 }
 

@@ -52,7 +52,7 @@ pub enum Election {
 }
 
 impl Election {
-    /// By its code in the request (`ElectionType`).
+    /// The kind of election with this code in the request (`ElectionType`).
     pub fn from_code(code: i8) -> Option<Election> {
         match code {
             0 => Some(Election::Preferred),

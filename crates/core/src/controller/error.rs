@@ -21,7 +21,7 @@ use crate::mirror::definition::MirrorError;
 pub enum ControllerError {
     #[error("Topic name is invalid: {0}")]
     Name(#[from] TopicNameError),
-    /// Its log would stand beside the quorum's own.
+    /// The topic's log would stand beside the quorum's own.
     #[error("Creation of internal topic {0} is prohibited.")]
     Prohibited(&'static str),
     #[error("Topic '{name}' already exists.")]
@@ -38,7 +38,7 @@ pub enum ControllerError {
     UnknownBroker { node: NodeId },
     #[error("broker {node} is in epoch {current} by now")]
     StaleBrokerEpoch { node: NodeId, current: BrokerEpoch },
-    /// It was delayed, or two processes start at once.
+    /// The registration was delayed, or two processes start at once.
     #[error("another process has registered as broker {node} since this one read the metadata")]
     StaleRegistration { node: NodeId },
     #[error("broker {node} is running already: another process with this node.id answers")]

@@ -115,7 +115,7 @@ impl Request {
                 | Request::ReplicaLost { .. }
                 | Request::ElectLeaders { .. }
                 | Request::Barrier
-                // Its sender has seen that all nodes support a higher level.
+                // The request's sender has seen that all nodes support a higher level.
                 | Request::Upgrade(_)
         );
         if is_first {

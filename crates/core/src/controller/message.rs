@@ -54,7 +54,7 @@ pub enum SessionEvent {
     Heard,
     /// Some other frame of its process came, such as a ping.
     Runs,
-    /// Its stream to this controller has ended.
+    /// The broker's stream to this controller has ended.
     StreamEnded,
     /// [`Action::Dial`] was refused. A dial that ends in another way reports nothing: the address may be stale.
     DialRefused,

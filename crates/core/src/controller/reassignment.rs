@@ -89,7 +89,7 @@ impl PartitionMove {
     }
 }
 
-/// Kafka names the lowest broker id that is wrong.
+/// Validates the target of a move. As in Kafka, the error names the lowest broker id that is wrong.
 fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError> {
     if target.is_empty() {
         return Err(ReassignmentError::NoReplicas.into());

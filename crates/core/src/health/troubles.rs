@@ -124,7 +124,7 @@ pub enum Change {
 /// The troubles of one node over time.
 #[derive(Clone, Debug, Default)]
 pub struct Troubles {
-    /// Since when each is in the facts without interruption.
+    /// The time since which each subject has been in the facts without interruption.
     since: BTreeMap<Subject, Instant>,
     reported: Vec<Trouble>,
 }
@@ -251,7 +251,7 @@ impl<'a> Facts<'a> {
         Some(Trouble { subject: Subject::Frozen, count: names.count, text })
     }
 
-    /// A broker stays registered until it is removed. Nothing depends on it once it is fenced and has neither vote nor replicas.
+    /// Whether the cluster needs this broker. A broker stays registered until it is removed. Nothing depends on it once it is fenced and has neither vote nor replicas.
     fn is_needed(&self, node: NodeId) -> bool {
         node == self.node
             || self.voters.contains(&node)

@@ -86,9 +86,9 @@ impl fmt::Display for Allowed {
 /// When a changed value of a broker's setting takes effect (KIP-226). Topic settings always do at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpdateMode {
-    /// At the next start; AlterConfigs rejects it.
+    /// A change takes effect at the next start; AlterConfigs rejects it.
     ReadOnly,
-    /// At once, set for one broker or for all. Kafka's documentation calls some of these settings cluster-wide; its
+    /// A change takes effect at once, set for one broker or for all. Kafka's documentation calls some of these settings cluster-wide; its
     /// brokers take a value for one broker all the same.
     Dynamic,
 }
@@ -109,13 +109,13 @@ pub struct ConfigDef {
     /// `None`: without a value unless one is set.
     pub default: Option<&'static str>,
     pub allowed: Allowed,
-    /// In falling precedence.
+    /// The setting's synonyms, in falling precedence.
     pub synonyms: &'static [Synonym],
     pub doc: &'static str,
     pub update: UpdateMode,
     /// Why the value is kept and shown but has no effect in Norn; `None` where it has.
     pub without_effect: Option<&'static str>,
-    /// For tests and simulation: works, but is not listed.
+    /// Whether the setting is for tests and simulation: it works, but is not listed.
     pub hidden: bool,
 }
 

@@ -161,7 +161,7 @@ pub enum OffsetReset {
     Earliest,
     #[default]
     Latest,
-    /// At the first record that is not older than this.
+    /// The group starts at the first record that is not older than this.
     ByDuration(Duration),
 }
 
@@ -205,7 +205,7 @@ fn iso_duration(text: &str) -> Option<Duration> {
 pub enum MigrationPolicy {
     #[default]
     Bidirectional,
-    /// From the classic protocol to the consumer protocol.
+    /// A group may change from the classic protocol to the consumer protocol.
     Upgrade,
     Downgrade,
     Disabled,

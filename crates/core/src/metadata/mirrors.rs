@@ -53,7 +53,7 @@ pub struct Mirror {
 pub struct Mirrored {
     /// The name of its mirror.
     pub mirror: String,
-    /// Its id at the source; [`TopicId::NONE`] if the source has no ids.
+    /// The topic's id at the source; [`TopicId::NONE`] if the source has no ids.
     pub source_id: TopicId,
     pub stage: MirrorStage,
     /// The topic has all that the source had at this time. At first it is the time of its creation.

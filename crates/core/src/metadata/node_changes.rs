@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Departure {
-    /// Its replicas move, and then its vote ends. It may still be elected, and the operator may cancel.
+    /// The node's replicas move, and then its vote ends. It may still be elected, and the operator may cancel.
     Draining,
-    /// It has neither, and shuts down. Then its registration and its membership end.
+    /// The node has neither replicas nor a vote, and shuts down. Then its registration and its membership end.
     Stopping,
-    /// It has left. An empty disk may join under its id.
+    /// The node has left. An empty disk may join under its id.
     Removed,
 }
 

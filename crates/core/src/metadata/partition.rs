@@ -26,7 +26,7 @@ pub(crate) const KNOWN_MEMBER: BrokerEpoch = BrokerEpoch(-1);
 /// The state of a partition. The ISR is a subset of the replicas, and the leader is in it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Partition {
-    /// In order of preference: the first leads if it can.
+    /// The replicas in order of preference: the first leads if it can.
     pub replicas: Vec<NodeId>,
     /// The data directory of each replica, in the order of `replicas` (KIP-858). Nil: whichever its broker chooses.
     pub directories: Vec<Uuid>,

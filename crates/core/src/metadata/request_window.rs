@@ -16,11 +16,11 @@ pub(crate) struct RequestWindow {
 /// Whether a request was executed before.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Known {
-    /// It was executed, with this outcome.
+    /// The request was executed, with this outcome.
     Outcome(Bytes),
     /// The outcome was dropped after the sender said that it had it. So this copy was delayed, and nobody waits for its answer.
     Dropped,
-    /// It was not executed.
+    /// The request was not executed.
     New,
 }
 

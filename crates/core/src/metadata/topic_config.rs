@@ -138,7 +138,7 @@ impl TopicConfig {
         TopicConfig::resolve(layers)
     }
 
-    /// For a topic whose settings this build does not understand. Any other value could break a promise of the true one: no record
+    /// The config of a topic whose settings this build does not understand. Any other value could break a promise of the true one: no record
     /// is accepted, none is deleted, and none is committed before all replicas have synced it.
     pub fn frozen() -> TopicConfig {
         TopicConfig {

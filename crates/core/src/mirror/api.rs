@@ -21,7 +21,7 @@ pub enum Command {
         #[serde(default)]
         dry_run: bool,
     },
-    /// Without a name, all mirrors.
+    /// Describes the named mirror, or all mirrors.
     #[serde(rename = "mirror_status")]
     Status { name: Option<String> },
     /// A planned promotion goes on only while this command is repeated. It is done once the answer has no `waits`.
@@ -52,7 +52,7 @@ pub struct Answer {
     /// Kafka's code, or 0.
     pub error_code: i16,
     pub error: String,
-    /// After a promotion, only with the topics that it names.
+    /// The state of the mirrors. The answer to a promotion has only the topics that the promotion names.
     pub mirrors: Vec<MirrorStatus>,
     /// What a planned promotion waits for.
     pub waits: Vec<String>,
@@ -102,13 +102,13 @@ pub struct TopicStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TopicState {
-    /// It exists only at the source so far.
+    /// The topic exists only at the source so far.
     #[default]
     New,
     Copying,
     Halted,
     Promoted,
-    /// It was promoted by force.
+    /// The topic was promoted by force.
     Forced,
 }
 

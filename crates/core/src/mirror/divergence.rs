@@ -11,7 +11,7 @@ pub struct SourceLog {
     pub start: Offset,
     /// The log end offset. The high watermark of a new leader may lie below what was copied.
     pub end: Offset,
-    /// Its largest epoch up to that of the mirror's last batch, with the end of that epoch; `None` if either knows none.
+    /// The source's largest epoch up to that of the mirror's last batch, with the end of that epoch; `None` if either knows none.
     pub epoch_end: Option<(LeaderEpoch, Offset)>,
 }
 
@@ -26,6 +26,8 @@ pub enum Continuity {
 }
 
 impl SourceLog {
+    /// Whether the source's log continues the mirror's at this position.
+    ///
     /// Without the epoch of the last batch only the ends are compared. That misses a truncation after which the source has grown again.
     pub fn continuity(&self, at: Position) -> Continuity {
         let shared_end = self.epoch_end.map_or(self.end, |(_, end)| end.min(self.end));

@@ -16,7 +16,7 @@ const NOTES_MAX: i64 = 60;
 /// What the leader of a mirrored partition reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Copied {
-    /// Its high watermark.
+    /// The mirrored partition's high watermark.
     pub end: Offset,
     /// The source's high watermark and last stable offset, as of the last fetch.
     pub source_end: Option<Offset>,

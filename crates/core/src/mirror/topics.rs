@@ -24,7 +24,7 @@ pub const COPIED_SETTINGS: [&str; 11] = [
     "retention.bytes",
     "retention.ms",
 ];
-/// These are copied only where the source's topic sets them itself, to a value that is valid here.
+/// Settings that are copied only where the source's topic sets them itself, to a value that is valid here.
 pub const OPTIONAL_SETTINGS: [&str; 4] =
     ["compression.type", "internal.segment.bytes", "segment.bytes", "segment.ms"];
 /// Longer than any valid value of those settings.
@@ -48,7 +48,7 @@ pub enum Listed {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SourceTopic {
     pub id: TopicId,
-    /// By partition.
+    /// The leader and leader epoch of each partition.
     pub leaders: Vec<(NodeId, LeaderEpoch)>,
 }
 
@@ -65,7 +65,7 @@ pub enum TopicChange {
 /// The names of the topics that concern a mirror, by what becomes of them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Comparison {
-    /// To be created here.
+    /// The topics to create here.
     pub new: Vec<String>,
     /// Being copied, and still the same at the source.
     pub continued: Vec<String>,

@@ -60,7 +60,7 @@ impl From<Failure> for Answer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub id: NodeId,
-    /// Its address for clients, on the listener that was asked.
+    /// The node's address for clients, on the listener that was asked.
     pub address: Option<String>,
     pub rack: Option<String>,
     pub state: NodeState,

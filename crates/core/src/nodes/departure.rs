@@ -26,7 +26,7 @@ pub fn next_steps(image: &Image, roster: &Roster) -> Vec<(NodeId, Step)> {
             _ if image.replicas_on(node).all > 0 => return None,
             _ if roster.voters.contains(&node) => Step::Demote,
             (Departure::Draining, _) => Step::Ask(NodeRequest::Stop { node }),
-            // It serves clients until its shutdown has it fenced, and needs its registration for that.
+            // The broker serves clients until its shutdown has it fenced, and needs its registration for that.
             (_, Some(broker)) if !broker.fenced => return None,
             (_, Some(_)) => Step::Ask(NodeRequest::Unregister { node }),
             (_, None) if roster.members.contains(&node) => Step::EndMembership,

@@ -12,9 +12,9 @@ use crate::metadata::{Broker, Image};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Role {
     Available,
-    /// It keeps its replicas, and gets no others.
+    /// The broker keeps its replicas, and gets no others.
     Down,
-    /// It loses all its replicas, whether it runs or not.
+    /// The broker loses all its replicas, whether it runs or not.
     Leaving,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Host {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mobility {
     Free,
-    /// It moves already, or has too few replicas in sync for a move to end. Only a leaving broker is reason enough.
+    /// The partition moves already, or has too few replicas in sync for a move to end. Only a leaving broker is reason enough.
     Pinned,
     Leaderless,
 }

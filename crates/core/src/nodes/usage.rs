@@ -11,7 +11,7 @@ use crate::metadata::Partition;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
     pub total: u64,
-    /// Without what `log.dir.min.free.bytes` keeps free.
+    /// The free bytes, without what `log.dir.min.free.bytes` keeps free.
     pub free: u64,
 }
 

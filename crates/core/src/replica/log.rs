@@ -40,8 +40,8 @@ struct Flush {
 }
 
 impl Log {
-    /// A stored high watermark may be above the log end: other replicas had flushed those records, and this log lost them in a
-    /// crash before it had.
+    /// The state of a log that was just opened. A stored high watermark may be above the log end: other replicas had flushed those
+    /// records, and this log lost them in a crash before it had.
     pub fn new(opened: OpenedLog) -> Log {
         let OpenedLog { start, end, high_watermark, epochs } = opened;
         assert!(start <= end, "a log does not end before it starts");

@@ -55,7 +55,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// With Kafka's default of `replica.lag.time.max.ms`.
+    /// Settings with Kafka's default of `replica.lag.time.max.ms`.
     pub fn new(flush_mode: FlushMode, min_insync_replicas: usize) -> Settings {
         let lag_time_max = Duration::from_secs(30);
         let write_time_max = Duration::from_secs(10);
@@ -77,7 +77,7 @@ pub struct OpenedLog {
 /// The outcome of an AlterPartition request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AlterOutcome {
-    /// It is committed; the image will show it.
+    /// The change is committed; the image will show it.
     Committed,
     /// The controller has rejected this very request, and will not carry it out later.
     Rejected,

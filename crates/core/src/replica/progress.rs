@@ -102,7 +102,7 @@ enum State {
 }
 
 impl Progress {
-    /// A follower has all of `lag_time_max` to catch up with a new leader.
+    /// The progress of a follower that has not answered yet. It has all of `lag_time_max` to catch up with a new leader.
     pub fn new(node: NodeId, broker_epoch: Option<BrokerEpoch>, log_end: Offset, now: Instant) -> Progress {
         Progress {
             node,
@@ -438,7 +438,7 @@ fn divergence(log: &Log, last: EpochEnd) -> Option<EpochEnd> {
         return Some(anew);
     }
     if last.epoch == LeaderEpoch::NONE {
-        // It has no records, whose epochs could differ.
+        // The follower has no records, whose epochs could differ.
         return (last.end > log.end).then_some(EpochEnd { end: log.end, ..anew });
     }
     let common = log.epochs.end_of(last.epoch, log.end).unwrap_or(anew);

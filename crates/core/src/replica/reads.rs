@@ -32,8 +32,8 @@ impl ReadReplica {
 }
 
 impl Replica {
-    /// For a partition that sends no consumers to followers: a new high watermark waits so long for records to travel with. That
-    /// saves a third of the messages, but a successor of a leader that fails may begin with an older high watermark.
+    /// Lets a new high watermark wait up to `delay` for records to travel with, in a partition that sends no consumers to followers.
+    /// That saves a third of the messages, but a successor of a leader that fails may begin with an older high watermark.
     pub fn with_high_watermark_delay(mut self, delay: Duration) -> Replica {
         self.shared.high_watermark_delay = delay;
         self

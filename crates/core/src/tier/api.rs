@@ -46,10 +46,10 @@ pub struct Source {
 #[serde(deny_unknown_fields)]
 pub struct Restore {
     pub source: Source,
-    /// It must be the name in the manifests.
+    /// The topic's name, which must be the name in the manifests.
     pub name: String,
     pub replication_factor: Option<i16>,
-    /// These replace stored settings.
+    /// Settings that replace the stored ones.
     pub configs: BTreeMap<String, String>,
     pub takes_over: bool,
     pub is_dry_run: bool,

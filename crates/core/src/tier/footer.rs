@@ -20,7 +20,7 @@ const MAGIC: &[u8; 4] = b"NRNF";
 /// Adjacent batches that are loaded and verified together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Its first batch contains this offset, and may begin below it.
+    /// The chunk's first batch contains this offset, and may begin below it.
     pub first: Offset,
     pub next: Offset,
     pub position: u64,
@@ -57,7 +57,7 @@ impl Chunk {
 /// The index at the end of an object: its chunks and its aborted transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footer {
-    /// In the order of their offsets. An offset of the object that no chunk has is lost.
+    /// The chunks in the order of their offsets. An offset of the object that no chunk has is lost.
     pub chunks: Vec<Chunk>,
     /// All that overlap the object, also if their markers are in a later one.
     pub aborted: Aborted,

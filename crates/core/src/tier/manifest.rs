@@ -25,7 +25,7 @@ const OBJECT_BYTES_MAX: u64 = 1 << 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
     pub id: ObjectId,
-    /// Its folder: 0 for that of the manifest, and otherwise one more than an index of [`Manifest::origins`].
+    /// The object's folder: 0 for that of the manifest, and otherwise one more than an index of [`Manifest::origins`].
     pub origin: u32,
     pub first: Offset,
     pub next: Offset,
@@ -80,7 +80,7 @@ pub struct Manifest {
     /// The offset after the last tiered one.
     pub end: Offset,
     pub origins: Vec<Origin>,
-    /// In the order of their offsets, which never overlap.
+    /// The objects in the order of their offsets, which never overlap.
     pub objects: Vec<ObjectEntry>,
     /// Both epochs and offsets rise.
     pub epochs: Vec<EpochStart>,

@@ -16,7 +16,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// Without a final slash.
+    /// The folder in the store, without a final slash.
     pub fn folder(&self) -> String {
         format!("{}/{}", topic_folder(&self.cluster, self.topic_id), self.partition)
     }

@@ -23,7 +23,7 @@ pub struct StoredTopic {
     pub name: String,
     pub partitions: i32,
     pub replication_factor: i16,
-    /// They stay in the broker, since reading a topic's settings needs an ACL of its own.
+    /// The topic's settings. They stay in the broker, since reading a topic's settings needs an ACL of its own.
     #[serde(skip)]
     pub configs: ConfigMap,
     /// The time of the latest manifest (Unix ms).

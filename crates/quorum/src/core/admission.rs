@@ -108,7 +108,7 @@ impl<S: StateMachine> Core<S> {
         }
         let state = raft.prs().conf().to_conf_state();
         if !state.voters.contains(&raft.id) {
-            // It was elected during the change that takes its vote.
+            // This node was elected during the change that takes its vote.
             return self.resign();
         }
         if !state.voters_outgoing.is_empty() {

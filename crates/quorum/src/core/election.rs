@@ -177,7 +177,7 @@ impl Elections {
         }
     }
 
-    /// At least `min`, and less than twice that, as in raft-rs.
+    /// Draws a number of ticks: at least `min`, and less than twice that, as in raft-rs.
     fn draw(&mut self, min: usize) -> usize {
         min + self.random.below(min as u64) as usize
     }

@@ -29,7 +29,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// A message must not promise what a crash can undo.
+    /// Asserts that a message does not promise what a crash can undo.
     pub(super) fn assert_promise(&self, message: &Message) {
         let written = &self.written;
         let voted_for = match message.get_msg_type() {

@@ -347,7 +347,7 @@ impl<S: StateMachine> Core<S> {
         }
     }
 
-    /// A heartbeat names no entry beyond those that its receiver has confirmed. raft-rs would panic, without saying what to do.
+    /// Checks that a heartbeat names no entry beyond those that its receiver has confirmed. raft-rs would panic, without saying what to do.
     fn check_not_rolled_back(&self, message: &Message) -> Result<(), QuorumError> {
         let raft = &self.node.raft;
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat

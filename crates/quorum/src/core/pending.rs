@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Proposals that were not applied yet. The owner of the core bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// By index. The term shows whether another leader's entry has replaced the proposal.
+    /// The term and token of each proposal, by index. The term shows whether another leader's entry has replaced the proposal.
     waiting: BTreeMap<u64, (u64, Token)>,
 }
 

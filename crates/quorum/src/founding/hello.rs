@@ -41,7 +41,7 @@ pub struct Hello {
 /// What a node knows of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum HelloLog {
-    /// It has none.
+    /// The node has no log.
     Unfounded {
         /// Node ids of the voters that its settings state; none if it has only bootstrap servers.
         stated: BTreeSet<u64>,

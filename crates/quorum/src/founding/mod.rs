@@ -41,7 +41,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum LogAtStart {
     /// There was never one in this directory.
     None,
-    /// With the members that it lists.
+    /// The node has a log, which lists these members.
     Founded(Members),
     /// The directory had one, as `meta.properties` says, and it is gone or corrupt, with its votes.
     Missing,
@@ -157,7 +157,7 @@ impl Founding {
             return;
         }
         if hello.members().is_none() && !self.stated.contains(&asked) {
-            // It has no say in a founding.
+            // That node has no say in a founding.
             self.answers.remove(&asked);
             return;
         }
@@ -220,7 +220,7 @@ impl Founding {
         let own_log = match &self.log {
             LogAtStart::Founded(members) => Some(members),
             LogAtStart::None => None,
-            // Its Raft id must not be used again.
+            // The lost log's Raft id must not be used again.
             LogAtStart::Missing => return None,
         };
         let others = self.members_of_others();

@@ -8,9 +8,9 @@ use super::Members;
 pub enum Change {
     /// The node with this id votes.
     Promote(u64),
-    /// It does not vote. It still follows the log, as a broker has to.
+    /// The node does not vote. It still follows the log, as a broker has to.
     Demote(u64),
-    /// It is no member, and its data directory never becomes one again.
+    /// The node is no member, and its data directory never becomes one again.
     End(u64),
 }
 

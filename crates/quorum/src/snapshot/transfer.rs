@@ -92,7 +92,7 @@ impl ReceivedSnapshot {
 
     /// Frees the space of a snapshot that was not finished.
     pub async fn discard(self) {
-        // It is missing if only the sync of its directory failed.
+        // The partial file is missing if only the sync of its directory failed.
         let _ = self.disk.remove(&self.partial).await;
     }
 }
