@@ -437,3 +437,25 @@ impl World {
         Ok(can_vote)
     }
 }
+
+/// Explores with the given numbers of faults, or with as many as `NORN_CRASHES` and `NORN_WIPES` say.
+fn explore_all(crashes: u8, wipes: u8, late_answers: usize) -> (usize, usize) {
+    let number = |name, default| {
+        std::env::var(name).ok().and_then(|value| value.parse::<u8>().ok()).unwrap_or(default)
+    };
+    let faults =
+        Faults { crashes: number("NORN_CRASHES", crashes), wipes: number("NORN_WIPES", wipes), late_answers };
+    search::explore(faults)
+}
+
+#[test]
+fn no_order_of_starts_and_wipes_ends_in_two_clusters_or_a_forgotten_vote() {
+    let (states, working) = explore_all(2, 2, 0);
+    assert!(working > 1000 && working < states, "{working} of {states}");
+}
+
+#[test]
+fn nor_does_one_with_a_late_answer() {
+    let (states, working) = explore_all(1, 1, 1);
+    assert!(working > 1000, "{working} of {states}");
+}

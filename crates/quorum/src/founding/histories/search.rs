@@ -1,10 +1,10 @@
-//! The breadth-first search over all states of the model, and the tests that run it.
+//! The breadth-first search over all states of the model.
 
 use super::{Faults, Step, World};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Visits every state that can be reached. Gives how many there are, and in how many the cluster comes back.
-fn explore(faults: Faults) -> (usize, usize) {
+pub(super) fn explore(faults: Faults) -> (usize, usize) {
     let first = World::new(faults);
     let mut known = BTreeSet::from([first.key()]);
     // How each state was reached: the one before it, and the step.
@@ -43,26 +43,4 @@ fn explore(faults: Faults) -> (usize, usize) {
         }
     }
     (reached.len(), working)
-}
-
-/// Explores with the given numbers of faults, or with as many as `NORN_CRASHES` and `NORN_WIPES` say.
-fn explore_all(crashes: u8, wipes: u8, late_answers: usize) -> (usize, usize) {
-    let number = |name, default| {
-        std::env::var(name).ok().and_then(|value| value.parse::<u8>().ok()).unwrap_or(default)
-    };
-    let faults =
-        Faults { crashes: number("NORN_CRASHES", crashes), wipes: number("NORN_WIPES", wipes), late_answers };
-    explore(faults)
-}
-
-#[test]
-fn no_order_of_starts_and_wipes_ends_in_two_clusters_or_a_forgotten_vote() {
-    let (states, working) = explore_all(2, 2, 0);
-    assert!(working > 1000 && working < states, "{working} of {states}");
-}
-
-#[test]
-fn nor_does_one_with_a_late_answer() {
-    let (states, working) = explore_all(1, 1, 1);
-    assert!(working > 1000, "{working} of {states}");
 }
