@@ -34,8 +34,10 @@ fn main() -> io::Result<()> {
         let root = here.join("..").join(dir);
         for path in rust_files(&root)? {
             let name = path.strip_prefix(&root).expect("it was found there").to_string_lossy();
-            let modules =
-                name.trim_end_matches(".rs").split('/').filter(|it| !["lib", "main", "mod"].contains(it));
+            let modules = name
+                .trim_end_matches(".rs")
+                .split('/')
+                .filter(|module| !["lib", "main", "mod"].contains(module));
             let modules: Vec<_> = [krate].into_iter().chain(modules).collect();
             let text = fs::read_to_string(&path)?;
             // `env` defines the macro, and uses it only in tests.

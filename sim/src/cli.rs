@@ -97,7 +97,7 @@ impl Which {
             }
             None => Tape::draw(self.seed.unwrap_or(1)),
         };
-        for fork in self.fork.iter() {
+        for fork in &self.fork {
             fork.apply(&mut tape);
         }
         Ok(if self.no_faults { tape.without_faults() } else { tape })
@@ -216,7 +216,7 @@ const WAITS_SHOWN_MAX: usize = 60;
 
 /// Prints the findings of a run.
 pub fn print_findings(report: &Report) {
-    for finding in report.findings.iter() {
+    for finding in &report.findings {
         println!("{finding}");
     }
 

@@ -100,7 +100,7 @@ fn compare(args: &DiffArgs) -> Result<bool> {
     let found = FirstDifference::find(sides.each_ref().map(|side| &side.job), [a, b]);
     let FirstDifference { from, common, events } = &found;
     println!("\nthe first {} events are the same, the last of them:", from + *common as u64);
-    for event in events[0][common.saturating_sub(EVENTS_SHOWN)..*common].iter() {
+    for event in &events[0][common.saturating_sub(EVENTS_SHOWN)..*common] {
         println!("  {event}");
     }
 

@@ -76,7 +76,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
         run(args.which.tape()?, RunOptions { stall_limit, records: true, history, ..RunOptions::default() });
     let timeline = report.timeline.as_deref();
     let log = timeline.map(|timeline| timeline.log.as_slice()).unwrap_or_default();
-    let mut lines = [of_brokers(&args.follow, log), report.history.clone()].concat();
+    let mut lines = [broker_lines(&args.follow, log), report.history.clone()].concat();
     if let Thing::Request { client, at_us } = args.follow {
         lines =
             timeline.and_then(|timeline| timeline.request(&names::node(client), at_us)).unwrap_or_default();
@@ -87,7 +87,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
 
     // Each begins with its time, aligned to the right. Clients' lines come after the brokers' of the same time.
     lines.sort_by(|a, b| a.split('s').next().cmp(&b.split('s').next()));
-    for line in lines.iter() {
+    for line in &lines {
         println!("{line}");
     }
     println!("{}", report.line());
@@ -95,7 +95,7 @@ pub fn trace(args: &TraceArgs) -> Result<Verdict> {
 }
 
 /// The lines of the brokers about the thing, with the ends of their processes. Empty if no line is about it.
-fn of_brokers(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
+fn broker_lines(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
     let mut follower = Follower { thing: thing.clone(), seen: BTreeSet::new() };
     let mut has_it = false;
     let listed = log.iter().filter(|(_, line)| {
@@ -237,9 +237,9 @@ mod tests {
             line(1, "member joined", &[("group", "g0")]),
         ];
         let log = log.map(|line| ("node".to_owned(), line));
-        let listed = of_brokers(&Thing::Group("g0".to_owned()), &log);
+        let listed = broker_lines(&Thing::Group("g0".to_owned()), &log);
         assert!(listed.len() == 2 && listed[0].contains("node: kill "), "{listed:?}");
-        assert_eq!(of_brokers(&Thing::Group("g1".to_owned()), &log), [""; 0]);
+        assert_eq!(broker_lines(&Thing::Group("g1".to_owned()), &log), [""; 0]);
     }
 
     #[test]

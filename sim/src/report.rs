@@ -88,13 +88,14 @@ impl Finding {
         Self {
             checker: checker.to_owned(),
             detail,
-            at_ms: world.map(|it| it.elapsed().as_millis() as u64),
+            at_ms: world.map(|world| world.elapsed().as_millis() as u64),
             node,
         }
     }
 
     /// A finding in the clients' history. Its time is the last one that it names.
-    pub fn of_violation(Violation { checker, detail }: Violation) -> Self {
+    pub fn of_violation(violation: Violation) -> Self {
+        let Violation { checker, detail } = violation;
         let times =
             detail.split("at ").skip(1).filter_map(|rest| rest.split_once(" s")?.0.parse::<f64>().ok());
         let named = times.map(|seconds| (seconds * 1e3).round() as u64).max();
@@ -138,7 +139,10 @@ impl From<u64> for RunId {
 impl fmt::Display for RunId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed={}", self.seed)?;
-        self.fork.as_ref().map_or(Ok(()), |fork| write!(f, " fork={fork}"))
+        if let Some(fork) = &self.fork {
+            write!(f, " fork={fork}")?;
+        }
+        Ok(())
     }
 }
 

@@ -33,7 +33,11 @@ pub fn masked(text: &str) -> String {
 fn masked_word(word: &str, before: &str) -> String {
     let is_mark = |c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '#');
     let core = word.trim_matches(is_mark);
-    let Some(at) = word.find(core).filter(|_| !core.is_empty()) else { return word.to_owned() };
+    if core.is_empty() {
+        return word.to_owned();
+    }
+
+    let Some(at) = word.find(core) else { return word.to_owned() };
     let start = &word[..at];
     let end = &word[at + core.len()..];
     let is_code = matches!(before, "error" | "code") && core.bytes().all(|b| b.is_ascii_digit());

@@ -64,7 +64,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     let job = Job::own(tape.seed, WALL_LIMIT_S, STALL_LIMIT_S)?.args(args.which.args());
     interrupt::watch();
     let first = job.run();
-    let symptom = Symptom::of(&first, false).filter(|_| first.virtual_s > 0.0);
+    let symptom = if first.virtual_s > 0.0 { Symptom::of(&first, false) } else { None };
     let symptom =
         symptom.ok_or_else(|| anyhow!("this run does not fail, or has no end: {}", first.line()))?;
     println!(
@@ -86,7 +86,10 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     };
     let step = first.virtual_s / f64::from(args.times.max(2) - 1);
     let mut points: Vec<Point> = (0..args.times.max(2)).map(|n| look(f64::from(n) * step)).collect();
-    while let Some(at_s) = next(&points).filter(|_| !interrupt::asked()) {
+    while let Some(at_s) = next(&points) {
+        if interrupt::asked() {
+            break;
+        }
         points.push(look(at_s));
         points.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
     }

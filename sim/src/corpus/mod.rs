@@ -211,7 +211,7 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
         (cases[i].evaluate(&report), report)
     });
     let (verdicts, reports): (Vec<_>, Vec<_>) = results.into_iter().unzip();
-    for (_, lines) in verdicts.iter() {
+    for (_, lines) in &verdicts {
         println!("{lines}");
     }
 

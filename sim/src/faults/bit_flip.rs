@@ -95,7 +95,8 @@ impl FaultInjector {
         let Fault::BitFlip { broker, batch, within_ms, .. } = &mut fault else { return fault };
         let deadline = self.after_ms(*within_ms);
         while clock::now() + UNEVEN_POLL < deadline {
-            let has_one = |it: &usize| !self.needs_all_records() && self.uneven(*it, *batch).is_some();
+            let has_one =
+                |candidate: &usize| !self.needs_all_records() && self.uneven(*candidate, *batch).is_some();
             if let Some(found) = (0..self.brokers.len()).find(has_one) {
                 *broker = found;
                 break;
@@ -117,15 +118,15 @@ impl FaultInjector {
         for log in files.chunk_by(|one, next| (&one.topic, one.partition) == (&next.topic, next.partition)) {
             let topic = image.topic_by_name(&log[0].topic);
             let newest = &log[log.len() - 1];
-            let Some(partition) = topic.and_then(|it| it.partition(PartitionIndex(newest.partition))) else {
+            let Some(partition) = topic.and_then(|topic| topic.partition(PartitionIndex(newest.partition)))
+            else {
                 continue;
             };
-            for file in
-                log.iter().filter(|_| topic.is_some_and(|it| it.configs.contains_key("cleanup.policy")))
-            {
-                found.extend(
-                    file.batches(host.key).into_iter().filter(|(_, it)| it.is_empty()).map(|it| (file, it)),
-                );
+            if topic.is_some_and(|topic| topic.configs.contains_key("cleanup.policy")) {
+                for file in log {
+                    let empty = file.batches(host.key).into_iter().filter(|(_, header)| header.is_empty());
+                    found.extend(empty.map(|batch| (file, batch)));
+                }
             }
             if partition.leader == Some(host.node())
                 && (2..partition.replicas.len()).contains(&partition.isr.len())
@@ -133,7 +134,7 @@ impl FaultInjector {
                 let is_awaited = |(_, last): &(_, _)| {
                     self.valid_copies(broker, newest, &[*last]) + 1 == partition.isr.len()
                 };
-                found.extend(newest.batches(host.key).pop().filter(is_awaited).map(|it| (newest, it)));
+                found.extend(newest.batches(host.key).pop().filter(is_awaited).map(|last| (newest, last)));
             }
         }
         pick(&found, choice).map(|(file, batch)| ((*file).clone(), *batch))
@@ -162,12 +163,9 @@ impl FaultInjector {
         let is_inner = |pair: &&[(usize, BatchHeader)]| {
             pair[0].1.leader_epoch == pair[1].1.leader_epoch && pair.iter().any(|(at, _)| *at == drawn.0)
         };
-        let inner = file
-            .batches(key)
-            .windows(2)
-            .find(is_inner)
-            .map(|pair| pair[0])
-            .filter(|_| in_epoch && is_cluster);
+        let batches = file.batches(key);
+        let inner =
+            if in_epoch && is_cluster { batches.windows(2).find(is_inner).map(|pair| pair[0]) } else { None };
         let (at, header) = &inner.unwrap_or(*drawn);
         if is_cluster && self.valid_copies(broker, file, &[*header]) == 0 {
             return;
@@ -182,12 +180,8 @@ impl FaultInjector {
         let position = *at as u64 + within;
         if DiskCtl::current().flip_bit(key, &file.path, position, (bit % 8) as u8) {
             self.note(fault);
-            self.note_corrupted(
-                broker,
-                file,
-                header.base_offset.0..=header.last_offset().0,
-                (position, header.crc),
-            );
+            let offsets = header.base_offset.0..=header.last_offset().0;
+            self.note_corrupted(broker, file, offsets, position, header.crc);
         }
     }
 
@@ -210,13 +204,14 @@ impl FaultInjector {
         if let Some(file) = choose(&candidates, log, file).or(pick(&others, file).copied()) {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
-            let offsets =
-                lost.first().zip(lost.last()).map(|(first, last)| first.base_offset.0..=last.last_offset().0);
-            if let Some(offsets) = offsets.filter(|_| self.valid_copies(broker, file, &lost) > 0) {
-                self.count(fault);
-                self.note_corrupted(broker, file, offsets, (0, 0));
-                disks.remove(host.key, &file.path);
-                disks.sync_all(host.key);
+            if let (Some(first), Some(last)) = (lost.first(), lost.last()) {
+                if self.valid_copies(broker, file, &lost) > 0 {
+                    let offsets = first.base_offset.0..=last.last_offset().0;
+                    self.count(fault);
+                    self.note_corrupted(broker, file, offsets, 0, 0);
+                    disks.remove(host.key, &file.path);
+                    disks.sync_all(host.key);
+                }
             }
         }
         self.wait_ms(down_ms).await;
@@ -247,7 +242,8 @@ impl FaultInjector {
         broker: usize,
         file: &Candidate,
         offsets: RangeInclusive<i64>,
-        (position, crc): (u64, u32),
+        position: u64,
+        crc: u32,
     ) {
         let dir = file.path.rsplit_once('/').map_or("", |(dir, _)| dir);
         let corrupted = Corrupted {
@@ -271,33 +267,34 @@ impl FaultInjector {
     fn valid_copies(&self, broker: usize, file: &Candidate, wanted: &[BatchHeader]) -> usize {
         let fault_log = self.fault_log();
         let image = fault_log.newest.image();
-        let partition =
-            image.topic_by_name(&file.topic).and_then(|it| it.partition(PartitionIndex(file.partition)));
-        let is_replica = |host: &&BrokerHost| partition.is_some_and(|it| it.replicas.contains(&host.node()));
+        let partition = image
+            .topic_by_name(&file.topic)
+            .and_then(|topic| topic.partition(PartitionIndex(file.partition)));
+        let is_replica =
+            |host: &&BrokerHost| partition.is_some_and(|partition| partition.replicas.contains(&host.node()));
         let has_copy = |host: &&BrokerHost| {
             let other = host.index;
             let mut missing: BTreeSet<_> =
                 wanted.iter().map(|header| (header.base_offset, header.crc)).collect();
             let is_corrupt = |offset| {
-                fault_log.corrupted_at(&file.topic, file.partition, offset).any(|it| it.broker == other)
+                fault_log.corrupted_at(&file.topic, file.partition, offset).any(|flip| flip.broker == other)
             };
             let mut segments = candidates(host.key);
             segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
 
             let batches: Vec<_> = segments.iter().flat_map(|segment| segment.batches(host.key)).collect();
-            let valid = batches.iter().filter(|(_, it)| !is_corrupt(it.base_offset.0));
+            let valid = batches.iter().filter(|(_, header)| !is_corrupt(header.base_offset.0));
             for (_, header) in valid {
                 missing.remove(&(header.base_offset, header.crc));
             }
 
-            let is_intact = !fault_log
-                .corrupted
-                .iter()
-                .any(|it| it.broker == other && it.topic == file.topic && it.partition == file.partition);
+            let is_intact = !fault_log.corrupted.iter().any(|flip| {
+                flip.broker == other && flip.topic == file.topic && flip.partition == file.partition
+            });
             let reaches = |name: SegmentName| {
                 let has_end = |end| batches.last().is_some_and(|(_, last)| last.next_offset() >= end);
                 batches.first().is_some_and(|(_, first)| first.base_offset <= name.base)
-                    && name.rewritten.is_some_and(|it| has_end(it.end))
+                    && name.rewritten.is_some_and(|rewritten| has_end(rewritten.end))
             };
             missing.is_empty() || (is_intact && segment_name(&file.path).is_some_and(reaches))
         };
@@ -315,7 +312,7 @@ fn candidates(key: u64) -> Vec<Candidate> {
 /// One of the segments of this log.
 fn choose<'a>(candidates: &'a [Candidate], log: &Option<String>, choice: u64) -> Option<&'a Candidate> {
     let own = candidates.iter().filter(|file| *log == Some(format!("{}-{}", file.topic, file.partition)));
-    pick(&own.into_iter().collect::<Vec<_>>(), choice).copied()
+    pick(&own.collect::<Vec<_>>(), choice).copied()
 }
 
 pub(super) fn pick<T>(items: &[T], choice: u64) -> Option<&T> {

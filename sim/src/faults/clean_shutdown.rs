@@ -35,7 +35,9 @@ pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     // A log that has lost records opens only once a controller knows that. Until then a marker would hide the loss.
     let mut own = fault_log.periods.iter().filter(|period| period.fault.broker() == Some(host.index));
     let is_pending = |end| fault_log.aftermath.recovered_from(end) == Duration::MAX;
-    if own.any(|it| ["segment-loss", "log-damage"].contains(&it.fault.kind()) && is_pending(*it.span.end())) {
+    if own.any(|period| {
+        ["segment-loss", "log-damage"].contains(&period.fault.kind()) && is_pending(*period.span.end())
+    }) {
         return None;
     }
 

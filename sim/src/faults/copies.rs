@@ -25,7 +25,7 @@ impl FaultInjector {
     pub(super) async fn copies(&self, fault: &Fault) {
         let Fault::Copies { broker, count, is_stopped, for_ms } = *fault else { return };
         let all = self.brokers.iter().cycle().skip(broker).take(self.brokers.len());
-        let originals: Vec<_> = all.filter(|host| host.is_broker()).take(count).into_iter().collect();
+        let originals: Vec<_> = all.filter(|host| host.is_broker()).take(count).collect();
         if !self.comes_true(self.after_ms(for_ms), || self.is_calm()).await {
             return;
         }
@@ -36,15 +36,16 @@ impl FaultInjector {
         let copy = async {
             self.comes_true(self.end, || !is_stopped || originals.iter().all(|host| !host.is_running()))
                 .await;
-            let of = |host: &&BrokerHost| {
+            let copy_dirs = |host: &&BrokerHost| {
                 host.data_dirs()
                     .into_iter()
                     .map(|dir| (DiskCtl::current().copy(host.key, &dir), dir))
                     .collect::<Vec<_>>()
             };
-            originals.iter().map(of).collect::<Vec<_>>()
+            originals.iter().map(copy_dirs).collect::<Vec<_>>()
         };
-        let (disks, _) = futures::join!(copy, join_all(self.brokers.iter().filter(|_| is_stopped).map(stop)));
+        let stopped: &[BrokerHost] = if is_stopped { &self.brokers[..] } else { &[] };
+        let (disks, _) = futures::join!(copy, join_all(stopped.iter().map(stop)));
 
         // A copy that starts while its original is down is that node, at a new address.
         let is_calm = self.comes_true(self.after_ms(for_ms), || self.is_calm()).await;
@@ -57,7 +58,7 @@ impl FaultInjector {
         let voters = (first..)
             .zip(&originals)
             .map(|(index, host)| format!("{}@broker-{}:5001", host.node(), index + 1));
-        let voters = voters.into_iter().collect::<Vec<_>>().join(",");
+        let voters = voters.collect::<Vec<_>>().join(",");
         let mut hosts = vec![];
         for ((index, original), dirs) in (first..).zip(&originals).zip(disks) {
             let mut config = original.settings();
@@ -90,13 +91,8 @@ impl FaultInjector {
         let newest = self.log(|log| log.newest.clone());
         let produce = async move {
             loop {
-                for topic in newest
-                    .image()
-                    .topics()
-                    .filter(|topic| !topic.is_internal())
-                    .cloned()
-                    .into_iter()
-                    .collect::<Vec<_>>()
+                for topic in
+                    newest.image().topics().filter(|topic| !topic.is_internal()).cloned().collect::<Vec<_>>()
                 {
                     tools.produce_anywhere(&topic.name, topic.partition_count()).await;
                 }
@@ -115,7 +111,9 @@ impl FaultInjector {
             }
             std::future::pending::<()>().await
         });
-        futures::future::select(Box::pin(drill), join_all(guards.into_iter().collect::<Vec<_>>())).await;
-        hosts.iter().for_each(BrokerHost::kill);
+        futures::future::select(Box::pin(drill), join_all(guards.collect::<Vec<_>>())).await;
+        for host in &hosts {
+            host.kill();
+        }
     }
 }

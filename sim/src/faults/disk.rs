@@ -107,7 +107,7 @@ impl FaultInjector {
         };
         let limits: Vec<u64> = host.data_dirs().into_iter().map(limit).collect();
         self.wait_ms(for_ms).await;
-        for limit in limits.iter() {
+        for limit in &limits {
             DiskCtl::current().end_limit(host.key, *limit);
         }
         host.disk_has_space();

@@ -24,15 +24,18 @@ impl fmt::Display for Fault {
             write!(f, " {node}")?;
         }
         let Ok(Value::Object(fields)) = serde_json::to_value(self) else { return Ok(()) };
-        fields.iter().try_for_each(|(name, value)| match (name.as_str(), value, value.as_u64()) {
-            ("kind" | "broker", ..) => Ok(()),
-            ("client", ..) if self.broker().is_none() => Ok(()),
-            ("other" | "to", _, Some(broker)) => write!(f, " {name}={}", broker_name(broker as usize)),
-            ("log", Value::Null, _) => Ok(()),
-            (_, Value::Null, _) => write!(f, " {name}=all"),
-            (_, Value::String(text), _) => write!(f, " {name}={text}"),
-            _ => write!(f, " {name}={value}"),
-        })
+        for (name, value) in &fields {
+            match (name.as_str(), value, value.as_u64()) {
+                ("kind" | "broker", ..) => {}
+                ("client", ..) if self.broker().is_none() => {}
+                ("other" | "to", _, Some(broker)) => write!(f, " {name}={}", broker_name(broker as usize))?,
+                ("log", Value::Null, _) => {}
+                (_, Value::Null, _) => write!(f, " {name}=all")?,
+                (_, Value::String(text), _) => write!(f, " {name}={text}")?,
+                _ => write!(f, " {name}={value}")?,
+            }
+        }
+        Ok(())
     }
 }
 

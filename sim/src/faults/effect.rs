@@ -67,7 +67,7 @@ pub fn partitions(topic: &Topic) -> impl Iterator<Item = Subject> + '_ {
 }
 
 pub fn subjects(fault: &Fault, image: &Image) -> Vec<Subject> {
-    let client = fault.client().map(|it| it as u32);
+    let client = fault.client().map(|client| client as u32);
     let is_alive = |index: usize| image.is_alive(BrokerHost::node_of(index));
     match (fault, &fault.isolated()[..]) {
         _ if client.is_some() || fault.kind().starts_with("link-") => {
@@ -80,13 +80,14 @@ pub fn subjects(fault: &Fault, image: &Image) -> Vec<Subject> {
             ends.map(|(end, _)| Subject::Node(end)).collect()
         }
         (Fault::PeerReset { broker, other }, _) => vec![Subject::Node(*broker), Subject::Node(*other)],
-        (Fault::LostMajority { .. }, _) => {
-            image.registrations().map(|it| Subject::Node(it.node.0 as usize - 1)).collect()
-        }
+        (Fault::LostMajority { .. }, _) => image
+            .registrations()
+            .map(|registration| Subject::Node(registration.node.0 as usize - 1))
+            .collect(),
         (Fault::Recreate { topic }, _) => image
             .topic_by_name(topic)
             .into_iter()
-            .flat_map(|it| partitions(it))
+            .flat_map(|topic| partitions(topic))
             .chain([Subject::Metadata])
             .collect(),
         // Kafka's rates limit only replicas that are not in sync.

@@ -72,11 +72,13 @@ impl FaultInjector {
         // Only a snapshot has the producers of records that were left to the store.
         let has_all_batches =
             fault_log.newest.image().topic_by_name("t0").is_none_or(|topic| !topic.is_tiered());
-        files.retain(|_| kind != FileKind::ProducerSnapshot || has_all_batches);
-        if let Some(file) = pick(&files, choice).filter(|_| is_whole) {
+        if !is_whole || (kind == FileKind::ProducerSnapshot && !has_all_batches) {
+            files.clear();
+        }
+        if let Some(file) = pick(&files, choice) {
             // Half of the flips are near the beginning, where headers and checkpoints are.
-            let len =
-                protected_len(host.key, file).min(if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX });
+            let len_max = if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX };
+            let len = protected_len(host.key, file).min(len_max);
             if is_lost {
                 disks.remove(host.key, &file.path)
             } else {

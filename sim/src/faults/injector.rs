@@ -91,8 +91,8 @@ impl FaultLog {
         offset: i64,
     ) -> impl Iterator<Item = &'a Corrupted> {
         let of_partition =
-            self.corrupted.iter().filter(move |it| it.topic == topic && it.partition == partition);
-        of_partition.filter(move |it| (it.first_offset..=it.last_offset).contains(&offset))
+            self.corrupted.iter().filter(move |flip| flip.topic == topic && flip.partition == partition);
+        of_partition.filter(move |flip| (flip.first_offset..=flip.last_offset).contains(&offset))
     }
 
     /// The number of applied faults of each kind.

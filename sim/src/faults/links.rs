@@ -71,7 +71,7 @@ impl FaultInjector {
     fn reset(&self, fault: &Fault, broker: u64, peers: &[u64]) {
         let net = NetCtl::current();
         let before = net.stats().resets;
-        for peer in peers.iter() {
+        for peer in peers {
             net.reset_connections(broker, Some(*peer));
         }
         if net.stats().resets > before {

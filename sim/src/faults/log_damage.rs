@@ -108,25 +108,31 @@ impl FaultInjector {
         self.wait_ms(down_ms).await;
 
         let images = metadata_logs::images_of_others(&self.brokers, broker).await;
-        if let Some(images) = images.filter(|_| self.keeps_evidence(broker) && !host.is_running()) {
-            DiskCtl::current().sync_all(host.key);
-            let mut files = files_of_logs(host);
-            let logs: BTreeSet<&str> =
-                files.iter().filter(|file| has_records(*file)).map(|(path, _)| dir_of(path)).collect();
-            let logs =
-                logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
-            let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
+        if let Some(images) = images {
+            if self.keeps_evidence(broker) && !host.is_running() {
+                DiskCtl::current().sync_all(host.key);
+                let mut files = files_of_logs(host);
+                let logs: BTreeSet<&str> = files
+                    .iter()
+                    .filter(|(path, bytes)| has_records(path, bytes))
+                    .map(|(path, _)| dir_of(path))
+                    .collect();
+                let logs = logs
+                    .into_iter()
+                    .filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
+                let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
 
-            // A loss is easiest to see in the topics that keep all records, or the last of each key.
-            let is_kept =
-                |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
-            let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
-            files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
-            if let Some(dir) = damage(host, (&files, &older), (scope, harm, choice)) {
-                tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
-                self.count(fault);
-                let damaged = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
-                self.log(|log| log.damaged_logs.extend(damaged));
+                // A loss is easiest to see in the topics that keep all records, or the last of each key.
+                let is_kept =
+                    |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
+                let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
+                files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
+                if let Some(dir) = damage(host, &files, &older, scope, harm, choice) {
+                    tracing::info!(target: "norn_sim::fault", "{dir} is damaged");
+                    self.count(fault);
+                    let damaged = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
+                    self.log(|log| log.damaged_logs.extend(damaged));
+                }
             }
         }
         host.allow_start();
@@ -175,15 +181,18 @@ fn partition_of<'a>(image: &'a Image, node: u64, dir: &str) -> Option<(&'a Topic
 /// Damages some of the files. Returns their directory, unless nothing has changed.
 fn damage(
     host: &BrokerHost,
-    (files, older): (&Files, &Files),
-    (scope, harm, choice): (Scope, Harm, u64),
+    files: &Files,
+    older: &Files,
+    scope: Scope,
+    harm: Harm,
+    choice: u64,
 ) -> Option<String> {
     let disks = DiskCtl::current();
     // Most logs have one segment, whose loss is that of the whole log.
     let is_sealed = |path: &&String| {
         let later = files.range::<String, _>(*path..).skip(1);
         let mut later = later.take_while(|(other, _)| dir_of(other) == dir_of(path));
-        path.ends_with(".log") && later.any(has_records)
+        path.ends_with(".log") && later.any(|(other, bytes)| has_records(other, bytes))
     };
     let sealed: Vec<_> = files.keys().filter(is_sealed).collect();
     let is_aimed = scope == Scope::FirstSegments && !sealed.is_empty();
@@ -232,7 +241,7 @@ fn files_of_logs(host: &BrokerHost) -> Files {
         .collect()
 }
 
-fn has_records((path, bytes): (&String, &Bytes)) -> bool {
+fn has_records(path: &str, bytes: &Bytes) -> bool {
     path.ends_with(".log") && !bytes.is_empty()
 }
 

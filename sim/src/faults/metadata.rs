@@ -184,7 +184,7 @@ fn inflict(host: &BrokerHost, harm: MetadataHarm, choice: u64) -> bool {
         MetadataHarm::TruncateFile => disks.truncate(host.key, &file.path, position),
         MetadataHarm::FlipBit => disks.flip_bit(host.key, &file.path, position, (choice >> 61) as u8),
         MetadataHarm::EmptyDir | MetadataHarm::RemoveDir => {
-            for file in files.iter() {
+            for file in &files {
                 disks.remove(host.key, &file.path);
             }
             if harm == MetadataHarm::RemoveDir {

@@ -338,7 +338,9 @@ impl Fault {
             | Self::LinkCut { client, .. }
             | Self::LinkReset { client, .. } => Some(*client),
             Self::ClientPause { client, .. } => Some(Some(*client)),
-            Self::FailPoint { point, .. } if fail_points::OF_MIRRORS.iter().any(|it| it.name == point) => {
+            Self::FailPoint { point, .. }
+                if fail_points::OF_MIRRORS.iter().any(|known| known.name == point) =>
+            {
                 None
             }
             Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),

@@ -11,7 +11,7 @@ use super::Fault;
 pub const KINDS: [&str; 3] = ["peer-throttle", "slow-resolver", "dead-address"];
 
 /// A fault of one of [`KINDS`].
-pub fn draw(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms: u64) -> Fault {
+pub fn draw(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
     match kind {
         "peer-throttle" => Fault::PeerThrottle { broker, other, bytes_per_s: 1 << rng.range(10..17), for_ms },
         "slow-resolver" => Fault::SlowResolver { broker, delay_ms: rng.range(100..6_000), for_ms },

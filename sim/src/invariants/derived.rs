@@ -58,7 +58,9 @@ impl DerivedCheck {
                 let known_from = runs.first().map_or(last.end, |run| run[0].0.base_offset);
                 let from = known_from.max(*dense_from).max(self.incomplete_below);
                 let mut replayed = ProducerTable::new();
-                for (header, marker) in runs.into_iter().flatten().filter(|(it, _)| it.base_offset >= from) {
+                for (header, marker) in
+                    runs.into_iter().flatten().filter(|(header, _)| header.base_offset >= from)
+                {
                     match marker {
                         Some(marker) => replayed.record_marker(header, marker, Millis(0)),
                         None => replayed.visit(header, Millis(0)),

@@ -84,7 +84,8 @@ impl DurableCheck {
             Observation::Log(topic, index, observation) => {
                 let log =
                     dirs.values_mut().find_map(|dir| dir.logs.get_mut(&(*topic, PartitionIndex(*index))));
-                return log.map_or(Ok(()), |log| log.observe(host, observation));
+                let Some(log) = log else { return Ok(()) };
+                return log.observe(host, observation);
             }
         }
         Ok(())
@@ -101,7 +102,7 @@ impl Directory {
     fn write_journal(&mut self, host: u64, extent: Extent) -> Checked {
         let JournalFrames { sequence, live_from, ranges, deleted_logs } =
             JournalFrames::decode(&extent.bytes);
-        for name in deleted_logs.iter() {
+        for name in &deleted_logs {
             self.forget(name);
         }
 
@@ -126,16 +127,18 @@ impl Directory {
         match live_from {
             Some(first) => {
                 for file in self.journal.values_mut() {
-                    file.retain(|it| it.sequence >= first);
+                    file.retain(|frame| frame.sequence >= first);
                 }
             }
             None if overwrites => {}
             None => return Ok(()),
         }
-        self.logs.values_mut().try_for_each(|log| {
-            let mut dropped = log.journaled.extract_if(.., |append| append.copy.strong_count() == 0);
-            dropped.try_for_each(|append| append.check_segment(host, "gives up its copy"))
-        })
+        for log in self.logs.values_mut() {
+            for dropped in log.journaled.extract_if(.., |append| append.copy.strong_count() == 0) {
+                dropped.check_segment(host, "gives up its copy")?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -269,7 +272,7 @@ mod tests {
                 futures::future::try_join_all(tickets).await.unwrap();
             }
             append(&mut logs[0]).await;
-            for observation in last.iter() {
+            for observation in &last {
                 probes::observe(observation);
             }
             let found = found.lock();

@@ -101,7 +101,7 @@ impl LeaderAckCheck {
             inherited.insert(state.last);
             let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
             // The oldest shows how long its leader has waited.
-            if let Some(oldest) = lost.into_iter().collect::<Vec<_>>().first() {
+            if let Some(oldest) = lost.collect::<Vec<_>>().first() {
                 checked = self.check_loss(oldest, epoch, moment);
             }
         }
@@ -122,7 +122,9 @@ impl LeaderAckCheck {
             self.uncommitted.push(ack);
             return Ok(());
         };
-        self.check_loss(&ack, *later, moment).and(self.check_isolation(&ack, serving_since, moment))
+        let loss = self.check_loss(&ack, *later, moment);
+        let isolation = self.check_isolation(&ack, serving_since, moment);
+        loss.and(isolation)
     }
 
     /// The leader of the `later` epoch lacks the batch.
@@ -144,7 +146,11 @@ impl LeaderAckCheck {
     fn check_isolation(&self, ack: &Ack, serving_since: Duration, moment: &Moment<'_>) -> Checked {
         // A leader cannot expect an unclean election that an operator requests.
         let is_clean = self.assignment.as_ref().is_some_and(|known| known.last_unclean_epoch <= ack.epoch);
-        let Some(since) = isolated_since(ack.node, moment).filter(|_| is_clean) else { return Ok(()) };
+        if !is_clean {
+            return Ok(());
+        }
+
+        let Some(since) = isolated_since(ack.node, moment) else { return Ok(()) };
         let isolated_for = moment.now - since.max(serving_since);
         let allowed = (moment.session)().max(SILENCE_NOTICED_WITHIN) + REACTS_WITHIN;
         // A process that was suspended finds requests and expired timers at the same moment.

@@ -46,9 +46,8 @@ impl LevelCheck {
         self.is_raised = records.iter().any(|record| matches!(record, Record::FeatureLevel { level: 2.. }));
         let is_of_rate = |record: &&Record| matches!(record, Record::Config { name, value: Some(_), .. } if name.ends_with(".rate"));
         let setting = records.iter().find(is_of_rate).map(|record| format!("{record:?}"));
-        let new =
-            first_new(command.get(FORMAT_LEN..).unwrap_or_default()).or(setting).filter(|_| !self.is_raised);
-        ensure(new.is_none(), CHECKER, || {
+        let new = first_new(command.get(FORMAT_LEN..).unwrap_or_default()).or(setting);
+        ensure(self.is_raised || new.is_none(), CHECKER, || {
             format!("an entry at the first level has {}", new.unwrap_or_default())
         })
     }

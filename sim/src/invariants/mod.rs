@@ -58,6 +58,9 @@ const DAMAGES: [&str; 6] =
     ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "segment-loss"];
 
 /// A broken invariant is an error.
+///
+/// A check also updates its own account, so it must run even if another has failed. Callers therefore run all checks first, and
+/// then join the results with `and`, which keeps the first finding.
 type Checked = Result<(), Finding>;
 
 fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
@@ -122,12 +125,17 @@ impl Invariants {
         crate::world::observe(&brokers.clone(), move |value| {
             let key = node::current();
             let mut cluster = shared.lock();
-            let checked = cluster.of_any_world(key, value, &fault_log);
+            let checked = cluster.check_any_world(key, value, &fault_log);
             cluster.note(checked);
-            let checked = cluster.tiers.as_mut().map_or(Ok(()), |tiers| tiers.observe(value, &fault_log));
-            cluster.note(checked);
-            if let Some(index) = brokers.iter().position(|host| host.key == key).filter(|_| brokers.len() > 1)
-            {
+            if let Some(tiers) = &mut cluster.tiers {
+                let checked = tiers.observe(value, &fault_log);
+                cluster.note(checked);
+            }
+
+            if brokers.len() == 1 {
+                return;
+            }
+            if let Some(index) = brokers.iter().position(|host| host.key == key) {
                 cluster.observe(&brokers[index], index, value, &fault_log);
             }
         });
@@ -152,7 +160,8 @@ impl Invariants {
 }
 
 impl Cluster {
-    fn of_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
+    /// Runs the checks that also apply to a single broker.
+    fn check_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
         let is_damaged = |topic: &str, index| {
             let fault_log = fault_log.lock();
             fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
@@ -165,15 +174,19 @@ impl Cluster {
         self.durable.observe(host, value)?;
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
             let check = self.derived.entry(log.partition_id()).or_default();
-            check.observe(observation).map_err(|finding| of(log, finding))?;
+            check.observe(observation).map_err(|finding| in_partition(log, finding))?;
         }
-        // The judge of error lines shows its findings.
-        value.downcast_ref().cloned().map_or(Ok(()), Err)
+
+        // The check of error lines reports its findings as observations.
+        match value.downcast_ref::<Finding>() {
+            Some(finding) => Err(finding.clone()),
+            None => Ok(()),
+        }
     }
 
     fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
         let process = Process { node: NodeId(index as i32 + 1), incarnation: host.incarnation() };
-        let checked = match value.downcast_ref() {
+        let checked = match value.downcast_ref::<Observation>() {
             Some(Observation::Coordinator(..) | Observation::Derived(..)) => return,
             Some(observation) => {
                 self.note_causes(host, observation, fault_log);
@@ -184,17 +197,18 @@ impl Cluster {
                     host.exits().iter().any(is_clean)
                         && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
                 };
-                let acks = self.of_leader(host, process, observation, fault_log);
-                let coordinators = self.of_coordinators(process, observation, fault_log);
-                self.of_broker(process, observation, is_intact).and(acks).and(coordinators)
+                let acks = self.check_leader_acks(host, process, observation, fault_log);
+                let coordinators = self.check_coordinators(process, observation, fault_log);
+                let broker = self.check_broker(process, observation, is_intact);
+                broker.and(acks).and(coordinators)
             }
             None => {
-                let Some(observation) = value.downcast_ref() else { return };
+                let Some(observation) = value.downcast_ref::<norn_quorum::Observation>() else { return };
                 let now = world().elapsed();
-                let is_delayed = |since| host.was_suspended() || is_delayed(&fault_log.lock(), since, now);
-                self.quorum
-                    .observe(process, observation, now, is_delayed)
-                    .and(self.of_quorum(process.node, observation))
+                let is_excused = |since| host.was_suspended() || is_delayed(&fault_log.lock(), since, now);
+                let raft = self.quorum.observe(process, observation, now, is_excused);
+                let contents = self.check_level_and_removals(process.node, observation);
+                raft.and(contents)
             }
         };
         self.note(checked);
@@ -218,21 +232,14 @@ impl Cluster {
         };
         let partition = self.partitions.entry(log.partition_id()).or_default();
         let mut fault_log = fault_log.lock();
-        let is_damaged = || {
+        let find_damage = || {
             let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
             fault_log.any(&DAMAGES) || fault_log.applied.iter().any(is_wipe)
         };
-        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, is_damaged) {
-            // The former leader commits on until it hears of its successor.
-            let now = world().elapsed();
+        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, find_damage) {
             let unclean = fault_log.unclean;
-            let isolations = fault_log
-                .periods
-                .iter()
-                .filter(|period| unclean == Unclean::BySetting && !period.fault.isolated().is_empty());
-            let span = now..=isolations
-                .map(|isolation| *isolation.span.end() + HEARD_WITHIN)
-                .fold(now, Duration::max);
+            let now = world().elapsed();
+            let span = now..=former_leader_stops_at(&fault_log, now);
             if is_certain {
                 norn_env::sometimes!("a leader begins without committed records");
             }
@@ -243,7 +250,8 @@ impl Cluster {
             let first = tier.map_or(first, |tier| first.max(tier.end));
             // Even a leader with all records may abort a transaction that it has inherited.
             let may_lose = is_certain || !log.topic.starts_with("__") || unclean == Unclean::BySetting;
-            if unclean >= Unclean::OnRequest && (may_lose || &*log.topic == "__consumer_offsets") {
+            let is_permitted = unclean >= Unclean::OnRequest;
+            if is_permitted && (may_lose || &*log.topic == "__consumer_offsets") {
                 fault_log.declared_losses.push(DeclaredLoss {
                     topic: log.topic.to_string(),
                     partition: log.partition,
@@ -263,7 +271,9 @@ impl Cluster {
             {
                 partition.forget_deletions()
             }
-            ReplicaObservation::State(state) if Some(state.last.end) < partition.end_on(host.node()) => {
+            ReplicaObservation::State(state)
+                if partition.end_on(host.node()).is_some_and(|end| state.last.end < end) =>
+            {
                 let replica = (host.index, host.key, log.topic.to_string(), log.partition);
                 fault_log.truncations.entry(replica).or_insert(world().elapsed());
             }
@@ -287,17 +297,19 @@ impl Cluster {
         }
     }
 
-    fn of_quorum(&mut self, node: NodeId, observation: &norn_quorum::Observation) -> Checked {
+    fn check_level_and_removals(&mut self, node: NodeId, observation: &norn_quorum::Observation) -> Checked {
         match observation {
             norn_quorum::Observation::Proposed { command, .. } => self.level.proposed(command),
             norn_quorum::Observation::Members(members) => {
-                self.level.members(members).and(self.removals.members(node, members))
+                let level = self.level.members(members);
+                let removals = self.removals.members(node, members);
+                level.and(removals)
             }
             _ => Ok(()),
         }
     }
 
-    fn of_coordinators(
+    fn check_coordinators(
         &mut self,
         process: Process,
         observation: &Observation,
@@ -307,16 +319,17 @@ impl Cluster {
         if fault_log.lock().healed.is_zero() {
             return Ok(());
         }
-        let mut own = self.groups.iter_mut().filter(|((node, ..), _)| *node == process.node);
-        own.try_for_each(|((node, topic, index), group)| {
+        let own = self.groups.iter_mut().filter(|((node, ..), _)| *node == process.node);
+        for ((node, topic, index), group) in own {
             let partition = image.topic(*topic).and_then(|topic| topic.partition(PartitionIndex(*index)));
             let has_replica = partition.is_none_or(|partition| partition.replicas.contains(node));
             let checked = group.follow(process, has_replica, world().elapsed());
-            checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
-        })
+            checked.map_err(|finding| in_partition(format_args!("__consumer_offsets-{index}"), finding))?;
+        }
+        Ok(())
     }
 
-    fn of_leader(
+    fn check_leader_acks(
         &mut self,
         host: &BrokerHost,
         process: Process,
@@ -330,10 +343,10 @@ impl Cluster {
         let fault_log = &*fault_log.lock();
         let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
         let check = self.leader_acks.entry(log.partition_id()).or_default();
-        check.observe(process, observation, &moment).map_err(|finding| of(log, finding))
+        check.observe(process, observation, &moment).map_err(|finding| in_partition(log, finding))
     }
 
-    fn of_broker(
+    fn check_broker(
         &mut self,
         process: Process,
         observation: &Observation,
@@ -362,7 +375,7 @@ impl Cluster {
                     self.partitions.entry((*topic, PartitionIndex(*index))).or_default().committed();
                 let group = self.groups.entry((process.node, *topic, *index)).or_default();
                 let checked = group.observe(process, observation, committed);
-                checked.map_err(|finding| of(format_args!("__consumer_offsets-{index}"), finding))
+                checked.map_err(|finding| in_partition(format_args!("__consumer_offsets-{index}"), finding))
             }
             Observation::Replica(log, observation) => {
                 let id = log.partition_id();
@@ -371,10 +384,8 @@ impl Cluster {
                     _ => Ok(()),
                 };
                 let partition = self.partitions.entry(id).or_default();
-                partition
-                    .observe(process, observation, &self.image)
-                    .and(kept)
-                    .map_err(|finding| of(log, finding))
+                let replicated = partition.observe(process, observation, &self.image);
+                replicated.and(kept).map_err(|finding| in_partition(log, finding))
             }
         }
     }
@@ -385,7 +396,8 @@ impl Cluster {
         for broker in delta.brokers.iter().filter_map(|node| image.broker(*node)) {
             let is_ready = broker.fenced || self.listening.contains(&broker.epoch);
             let detail = || format!("node {} is unfenced before it listens for clients", broker.node);
-            checked = checked.and(ensure(is_ready, "unfenced-listens", detail));
+            let listens = ensure(is_ready, "unfenced-listens", detail);
+            checked = checked.and(listens);
         }
         for changed in &delta.changed {
             for index in &changed.partitions {
@@ -393,16 +405,15 @@ impl Cluster {
                 acks.assign(changed.topic.partition(*index).cloned(), &image);
                 let partition = self.partitions.entry((changed.topic.id, *index)).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
-                let assigned = assigned.and(self.follow_move(&image, changed.topic.id, *index));
+                let moved = self.follow_move(&image, changed.topic.id, *index);
                 let name = format_args!("{}-{}", changed.topic.name, index.0);
-                checked = checked.and(assigned.map_err(|finding| of(name, finding)));
+                let followed = assigned.and(moved).map_err(|finding| in_partition(name, finding));
+                checked = checked.and(followed);
             }
         }
         for topic in &delta.deleted {
-            let partitions = self
-                .partitions
-                .range_mut((topic.id, PartitionIndex(0))..=(topic.id, PartitionIndex(i32::MAX)));
-            for (_, partition) in partitions {
+            let ids = (topic.id, PartitionIndex(0))..=(topic.id, PartitionIndex(i32::MAX));
+            for (_, partition) in self.partitions.range_mut(ids) {
                 let _ = partition.assign(None, &image);
             }
         }
@@ -413,21 +424,29 @@ impl Cluster {
     /// Compares a partition in the next image with its former state.
     fn follow_move(&mut self, image: &Image, topic: TopicId, index: PartitionIndex) -> Checked {
         let state_in = |image: &Image| image.topic(topic)?.partition(index).cloned();
-        let Some((former, next)) = state_in(&self.image).zip(state_in(image)) else { return Ok(()) };
+        let Some(former) = state_in(&self.image) else { return Ok(()) };
+        let Some(next) = state_in(image) else { return Ok(()) };
         for node in former.replicas.iter().filter(|node| !next.replicas.contains(node)) {
             self.restarts.note_removal(*node, (topic, index), next.partition_epoch);
         }
-        moves::check(
-            &former,
-            &next,
-            self.image.min_insync_replicas_of(topic).min(image.min_insync_replicas_of(topic)),
-        )
+
+        let min_isr = self.image.min_insync_replicas_of(topic).min(image.min_insync_replicas_of(topic));
+        moves::check(&former, &next, min_isr)
     }
 }
 
 /// The finding with the name of its partition.
-fn of(partition: impl std::fmt::Display, finding: Finding) -> Finding {
+fn in_partition(partition: impl std::fmt::Display, finding: Finding) -> Finding {
     Finding { detail: format!("{partition}: {}", finding.detail), ..finding }
+}
+
+/// Until when the former leader may commit after an unclean election. It goes on until it hears of its successor.
+fn former_leader_stops_at(fault_log: &FaultLog, now: Duration) -> Duration {
+    if fault_log.unclean != Unclean::BySetting {
+        return now;
+    }
+    let isolations = fault_log.periods.iter().filter(|period| !period.fault.isolated().is_empty());
+    isolations.map(|isolation| *isolation.span.end() + HEARD_WITHIN).fold(now, Duration::max)
 }
 
 /// Whether a node may have missed what others did in this time, although it has heard from them.

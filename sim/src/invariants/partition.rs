@@ -83,7 +83,8 @@ impl PartitionCheck {
             ReplicaObservation::State(state)
                 if replica.state == Some(*state) && replica.partition_epoch.is_some() => {}
             ReplicaObservation::State(state) => {
-                let former = replica.state.filter(|_| replica.incarnation != process.incarnation);
+                let has_restarted = replica.incarnation != process.incarnation;
+                let former = if has_restarted { replica.state } else { None };
                 replica.incarnation = process.incarnation;
                 // A former leader truncates what an unclean one lacks.
                 if matches!(self.unclean, Some((_, true))) {
@@ -92,13 +93,13 @@ impl PartitionCheck {
 
                 let in_order = replica.advance(process.node, state);
                 let in_epoch = self.check_epochs(process, state);
-                let kept = former.map_or(Ok(()), |former| self.check_restart(process.node, &former, state));
+                let kept = match former {
+                    Some(former) => self.check_restart(process.node, &former, state),
+                    None => Ok(()),
+                };
                 let committed = self.check_high_watermark(process.node, state);
-                return in_order
-                    .and(in_epoch)
-                    .and(kept)
-                    .and(committed)
-                    .and_then(|()| self.check_electable(image));
+                in_order.and(in_epoch).and(kept).and(committed)?;
+                return self.check_electable(image);
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
             ReplicaObservation::AcknowledgedByLeader(_) => {}
@@ -196,15 +197,24 @@ impl PartitionCheck {
                 && (former.leader_epoch == next.leader_epoch || has_moved)
                 && former.partition_epoch.0 + 1 == next.partition_epoch.0
         };
-        let joined = former.filter(is_next_of_leader).map_or(Ok(()), |former| {
-            next.isr.difference(&former.isr).try_for_each(|node| {
-                ensure(self.joiners(&former, image).any(|joiner| joiner == *node), "isr-membership", || {
-                    format!("node {node} has joined the ISR, and its leader has not asked for its present incarnation")
-                })
-            })
-        });
+        let joined = match former.filter(is_next_of_leader) {
+            Some(former) => self.check_joined(&former, &next, image),
+            None => Ok(()),
+        };
         self.requests.retain(|request| request.partition_epoch >= next.partition_epoch);
-        joined.and(self.check_electable(image))
+        let electable = self.check_electable(image);
+        joined.and(electable)
+    }
+
+    /// Checks that the leader has asked for each replica that has joined the ISR.
+    fn check_joined(&self, former: &Partition, next: &Partition, image: &Image) -> Checked {
+        for node in next.isr.difference(&former.isr) {
+            let is_requested = self.joiners(former, image).any(|joiner| joiner == *node);
+            ensure(is_requested, "isr-membership", || {
+                format!("node {node} has joined the ISR, and its leader has not asked for its present incarnation")
+            })?;
+        }
+        Ok(())
     }
 
     /// The replicas that the controller may add to the ISR of this state of the partition.
@@ -232,7 +242,9 @@ impl PartitionCheck {
         {
             former.end = former.end.max(last.end);
         }
-        replica.wrote_in = state.leads_in.or(replica.wrote_in.filter(|_| state.may_have_more));
+        if state.leads_in.is_some() || !state.may_have_more {
+            replica.wrote_in = state.leads_in;
+        }
         if let Some(number) = state.leads_in {
             let epoch = self.epochs.entry(number).or_insert(Epoch {
                 leader: process,
@@ -324,15 +336,17 @@ impl PartitionCheck {
         let members = partition.isr.iter().map(|node| (*node, "is in the ISR"));
         let eligible = partition.elr.iter().map(|node| (*node, "is in the ELR"));
         let joiners = self.joiners(partition, image).map(|node| (node, "is proposed for the ISR"));
-        members.chain(eligible).chain(joiners).try_for_each(|(node, role)| {
+        for (node, role) in members.chain(eligible).chain(joiners) {
             let state = self.replicas.get(&node).and_then(|replica| replica.state);
-            let (flushed, last) = state.map_or((Offset::ZERO, LeaderEpoch::NONE), |state| (state.flushed, state.last.epoch));
+            let (flushed, last) =
+                state.map_or((Offset::ZERO, LeaderEpoch::NONE), |state| (state.flushed, state.last.epoch));
             let has_all = flushed >= committed && (last == LeaderEpoch::NONE || Some(last) >= epoch);
             ensure(has_all, "committed-prefix", || {
                 format!("node {node} {role} with records up to {flushed} in epoch {last}, and those up to {committed} are committed")
             })?;
-            self.check_deleted(node, role)
-        })
+            self.check_deleted(node, role)?;
+        }
+        Ok(())
     }
 
     fn check_deleted(&self, node: NodeId, role: &str) -> Checked {

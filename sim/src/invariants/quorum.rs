@@ -59,7 +59,8 @@ impl QuorumCheck {
         match observation {
             Observation::Status(status) => {
                 let resigned = self.check_resignation(process, status, now, is_delayed);
-                self.check_leader(process, status, now).and(resigned)
+                let leader = self.check_leader(process, status, now);
+                leader.and(resigned)
             }
             Observation::Members(members) => self.check_members(node, members),
             Observation::Proposed { term, command } => {
@@ -113,8 +114,12 @@ impl QuorumCheck {
     ) -> Checked {
         let Some(term) = self.leading.remove(&process) else { return Ok(()) };
         let leads_on = status.term == term && status.leader == Some(process.node.0 as u64);
+        if leads_on {
+            return Ok(());
+        }
+
         let replaced_at = self.leaders.range(term + 1..).map(|(_, (_, since))| *since).min();
-        let Some(replaced_at) = replaced_at.filter(|_| !leads_on) else { return Ok(()) };
+        let Some(replaced_at) = replaced_at else { return Ok(()) };
         let outlasted = now - replaced_at;
         ensure(outlasted <= RESIGNS_WITHIN || is_delayed(replaced_at), "check-quorum", || {
             format!("node {} has led in term {term} for {outlasted:.1?} beside its successor", process.node)
@@ -146,15 +151,17 @@ impl QuorumCheck {
         })?;
         let first = self.founders.get_or_insert_with(|| founders.clone());
         ensure(first == founders, "raft-safety", || format!("node {node} is in a second cluster"))?;
-        members.raft_ids().filter_map(|id| Some((id, members.get(id)?))).try_for_each(|(id, member)| {
+        for id in members.raft_ids() {
+            let Some(member) = members.get(id) else { continue };
             let first = self.raft_ids.entry(id).or_insert_with(|| member.clone());
             ensure(first == member, "raft-safety", || {
                 format!(
                     "Raft id {id} was given to a data directory of node {}, and to another one of node {}",
                     first.node, member.node
                 )
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 

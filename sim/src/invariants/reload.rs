@@ -12,7 +12,7 @@ use norn_env::sim::Stream;
 use norn_protocol::batch::{Record, Records, DECOMPRESSED_MAX};
 use norn_protocol::types::TopicId;
 
-use super::{of, Checked};
+use super::{in_partition, Checked};
 use crate::report::Finding;
 
 /// The number of newest records that stay as they are. Older ones are compacted for good, which bounds the cost of a load.
@@ -67,7 +67,10 @@ impl ReloadCheck {
                 });
                 self.add((host, log.topic_id, log.partition), records);
             }
-            _ => return self.idle.take().map_or(Ok(()), |seat| self.compare(seat, value, is_damaged)),
+            _ => {
+                let Some(seat) = self.idle.take() else { return Ok(()) };
+                return self.compare(seat, value, is_damaged);
+            }
         }
         Ok(())
     }
@@ -86,9 +89,10 @@ impl ReloadCheck {
             return Ok(());
         }
 
-        let groups = core.downcast_ref::<group::Coordinator>().map(|it| ("group-reload", it as &dyn Reload));
-        let ids = core.downcast_ref::<txn::Coordinator>().map(|it| ("txn-reload", it as _));
-        let shares = core.downcast_ref::<share_state::Coordinator>().map(|it| ("share-reload", it as _));
+        let groups =
+            core.downcast_ref::<group::Coordinator>().map(|core| ("group-reload", core as &dyn Reload));
+        let ids = core.downcast_ref::<txn::Coordinator>().map(|core| ("txn-reload", core as _));
+        let shares = core.downcast_ref::<share_state::Coordinator>().map(|core| ("share-reload", core as _));
         let (check, core) = groups.or(ids).or(shares).expect("a core follows");
         *log = compacted(log, 0..log.len().saturating_sub(RECENT_RECORDS));
         *credit = 0;
@@ -96,6 +100,7 @@ impl ReloadCheck {
         let start = if self.rng.chance(0.3) { 0 } else { self.rng.below(log.len() as u64 + 1) };
         let range = start as usize..self.rng.range(start..log.len() as u64 + 1) as usize;
         let compared = core.compare_with_log(&compacted(log, range), clock::now());
-        compared.map_err(|detail| of(format_args!("{topic}-{}", seat.2), Finding::new(check, detail)))
+        compared
+            .map_err(|detail| in_partition(format_args!("{topic}-{}", seat.2), Finding::new(check, detail)))
     }
 }

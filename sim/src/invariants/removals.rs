@@ -30,15 +30,14 @@ impl RemovalCheck {
                 }
             }
         }
-        self.ended.iter().filter(|(_, since)| **since <= members.last_raft_id()).try_for_each(
-            |(member, _)| {
-                let is_out =
-                    members.has_ended(member) && members.raft_id(member.node, member.directory).is_none();
-                ensure(is_out, CHECKER, || {
-                    format!("node {node} has forgotten that node {} has left the quorum", member.node)
-                })
-            },
-        )
+        for (member, _) in self.ended.iter().filter(|(_, since)| **since <= members.last_raft_id()) {
+            let is_out =
+                members.has_ended(member) && members.raft_id(member.node, member.directory).is_none();
+            ensure(is_out, CHECKER, || {
+                format!("node {node} has forgotten that node {} has left the quorum", member.node)
+            })?;
+        }
+        Ok(())
     }
 
     /// `next` is the newest image after `former`.

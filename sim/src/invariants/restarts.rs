@@ -53,11 +53,12 @@ impl RestartCheck {
     /// `is_intact` tells whether an incarnation has shut down cleanly, and nothing has changed its files since.
     pub fn observe(
         &mut self,
-        Process { node, incarnation }: Process,
+        process: Process,
         partition: PartitionId,
         state: &ReplicaState,
         is_intact: impl FnOnce(u64) -> bool,
     ) -> Checked {
+        let Process { node, incarnation } = process;
         let id = (node, partition);
         let has = state.high_watermark;
         let former = self.replicas.remove(&id);

@@ -89,7 +89,7 @@ impl Hunter {
     }
 
     fn passes_without(&self, mutant: &Mutant, id: &RunId) -> bool {
-        let known = self.control(id).filter(|_| !mutant.lists(Verdict::Nondeterminism.name()));
+        let known = if mutant.lists(Verdict::Nondeterminism.name()) { None } else { self.control(id) };
         let control = known.unwrap_or_else(|| run(mutant, &self.job.of(id)));
         let passes = control.verdict == Verdict::Pass;
         self.controls.lock().entry(id.clone()).or_insert(control);

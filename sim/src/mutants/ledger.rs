@@ -98,7 +98,7 @@ pub(super) mod tests {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let mut trials = [trial(1, false), trial(2, true)];
         trials[1].run.fork = "9000/7".parse().ok();
-        for trial in trials.iter() {
+        for trial in &trials {
             add(&path, trial).unwrap();
         }
         assert_eq!(read(&path).unwrap(), trials);

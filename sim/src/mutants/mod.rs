@@ -237,7 +237,7 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
         while until.is_none_or(|until| Instant::now() < until) {
             let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
             let began = Instant::now();
-            let repeated = lock().0[at].repeated(&run).filter(|_| is_counted);
+            let repeated = if is_counted { lock().0[at].repeated(&run) } else { None };
             let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {
@@ -358,9 +358,7 @@ mod tests {
     #[test]
     fn a_search_goes_on_after_the_controls() {
         let controls = [7, 2].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
-        let seeds = |controls, first| {
-            runs(controls, first).take(4).map(|run| run.seed).into_iter().collect::<Vec<_>>()
-        };
+        let seeds = |controls, first| runs(controls, first).take(4).map(|run| run.seed).collect::<Vec<_>>();
         assert_eq!(seeds(&controls, 0), [7, 2, 8, 9]);
         assert_eq!(seeds(&[], 0), [1, 2, 3, 4]);
         assert_eq!(seeds(&controls, 5), [7, 8, 9, 10]);

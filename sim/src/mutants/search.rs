@@ -66,8 +66,7 @@ impl<'a> Search<'a> {
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs: Vec<_> =
-            runs.filter(|run| mutant.suits(run.seed)).take(budget as usize).into_iter().collect();
+        let runs: Vec<_> = runs.filter(|run| mutant.suits(run.seed)).take(budget as usize).collect();
         let stored = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
         let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
         Self { mutant, trials, runs, stored, detections, begun, spent_s: 0.0 }
@@ -133,7 +132,7 @@ impl<'a> Search<'a> {
     /// A seed and its forks count once, as on the board.
     fn counted_detections(&self) -> usize {
         let detections = self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some());
-        detections.map(|trial| trial.run.seed).into_iter().collect::<BTreeSet<_>>().len()
+        detections.map(|trial| trial.run.seed).collect::<BTreeSet<_>>().len()
     }
 
     /// The trial that has detected the mutant with the lowest seed.
@@ -147,8 +146,10 @@ impl<'a> Search<'a> {
             return Status::Blunt;
         }
         let misses = |trial: &&Trial| trial.detection().is_none() && trial.outcome != Outcome::FailsAnyway;
-        if let Some(trial) = self.trials.iter().filter(|_| self.mutant.everywhere).find(misses) {
-            return Status::Missed(trial.run.clone());
+        if self.mutant.everywhere {
+            if let Some(trial) = self.trials.iter().find(misses) {
+                return Status::Missed(trial.run.clone());
+            }
         }
         let is_spent = self.trials.iter().filter(|trial| trial.is_counted).count() >= self.runs.len();
         match (self.first_detection().is_some(), is_spent) {

@@ -12,7 +12,7 @@ const HEAD_OF_TWO: &str =
 
 fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
     let mut all: BTreeMap<&str, Vec<&Trial>> = BTreeMap::new();
-    for trial in trials.iter() {
+    for trial in trials {
         all.entry(&trial.mutant).or_default().push(trial);
     }
     all

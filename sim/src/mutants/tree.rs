@@ -80,9 +80,12 @@ impl Tree {
     }
 
     /// Checks that each patch applies to the current tree.
-    pub fn check<'a>(&self, mut mutants: impl Iterator<Item = &'a Mutant>) -> Result<()> {
+    pub fn check<'a>(&self, mutants: impl Iterator<Item = &'a Mutant>) -> Result<()> {
         let stage = self.stage()?;
-        mutants.try_for_each(|mutant| apply(&stage, mutant, &["--check"]))
+        for mutant in mutants {
+            apply(&stage, mutant, &["--check"])?;
+        }
+        Ok(())
     }
 
     /// Selects mutants that can share one tree. The others conflict with an earlier one.
@@ -181,10 +184,13 @@ pub fn root() -> Result<PathBuf> {
 /// compiled. Does nothing if the binary was moved from its build directory.
 fn copy_dependencies(to: &Path) -> Result<()> {
     let Ok(exe) = std::env::current_exe() else { return Ok(()) };
-    let beside = exe.parent().and_then(Path::parent).zip(to.file_name());
-    let Some(from) = beside.map(|(target, profile)| target.join(profile)).filter(|_| !to.exists()) else {
+    let Some(target) = exe.parent().and_then(Path::parent) else { return Ok(()) };
+    let Some(profile) = to.file_name() else { return Ok(()) };
+    if to.exists() {
         return Ok(());
-    };
+    }
+
+    let from = target.join(profile);
     for part in [".fingerprint", "build", "deps"].into_iter().filter(|part| from.join(part).is_dir()) {
         for name in files_below(&from, &from.join(part))? {
             let entry = name.iter().nth(1).unwrap_or_default().to_string_lossy();

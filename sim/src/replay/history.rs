@@ -36,7 +36,7 @@ impl RecordPosition {
             above_start: None,
             lines: vec![],
         };
-        for event in events.iter() {
+        for event in events {
             teller.take(event);
         }
         if teller.lines.is_empty() {

@@ -28,9 +28,9 @@ pub fn judge_all(outcome: &mut Outcome) {
     if outcome.judged {
         let early = outcome.findings.iter().position(|finding| finding.detail.starts_with(UNEXPLAINED));
         let end = outcome.findings.len();
-        outcome
-            .findings
-            .splice(early.map_or(end..end, |at| at..at + 1), judge(&logs::errors(0), &outcome.fault_log));
+        let replaced = early.map_or(end..end, |at| at..at + 1);
+        let finding = judge(&logs::errors(0), &outcome.fault_log);
+        outcome.findings.splice(replaced, finding);
     }
 }
 
@@ -38,24 +38,23 @@ fn unexplained<'a>(errors: &'a [Logged], fault_log: &FaultLog) -> Option<&'a Log
     errors.iter().filter(|error| !fault_log.copies.contains(&error.node)).find(|error| {
         let source = fault_log.source.as_ref().map(|source| source.lock());
         let fault_log =
-            source.as_deref().filter(|it| it.host_keys.contains(&error.node)).unwrap_or(fault_log);
-        ![
-            of_a_bad_disk,
-            of_a_flip,
-            of_a_damaged_file,
-            of_a_lost_truncation,
-            of_damaged_metadata,
-            of_a_lost_marker,
-            of_a_declared_loss,
-            of_a_wiped_node,
-            of_spoilt_keys,
-        ]
-        .iter()
-        .any(|explains| explains(error, fault_log))
+            source.as_deref().filter(|source| source.host_keys.contains(&error.node)).unwrap_or(fault_log);
+        let causes = [
+            is_from_bad_disk,
+            is_from_flip,
+            is_from_damaged_file,
+            is_from_lost_truncation,
+            is_from_damaged_metadata,
+            is_from_lost_marker,
+            is_from_declared_loss,
+            is_from_wiped_node,
+            is_from_spoilt_keys,
+        ];
+        !causes.iter().any(|explains| explains(error, fault_log))
     })
 }
 
-fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.periods.iter().any(|period| {
         let bad = matches!(period.fault.kind(), "disk-error" | "disk-full" | "bad-start");
         let end = *period.span.end();
@@ -66,7 +65,7 @@ fn of_a_bad_disk(error: &Logged, fault_log: &FaultLog) -> bool {
     })
 }
 
-fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.periods.iter().filter(|period| *period.span.start() <= error.at).any(|period| {
         match period.fault {
             Fault::FileDamage { file: FileKind::PartitionMetadata, .. } => {
@@ -81,7 +80,7 @@ fn of_a_damaged_file(error: &Logged, fault_log: &FaultLog) -> bool {
 }
 
 /// A damaged journal may lack a truncation. After a power loss, the broker cannot tell that from lost records, and copies them again.
-fn of_a_lost_truncation(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_lost_truncation(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.truncations.iter().any(|((broker, node, topic, partition), truncated)| {
         let damages = fault_log.periods.iter().filter(|period| {
             matches!(period.fault, Fault::FileDamage { broker: its, file: FileKind::Journal, .. } if its == *broker)
@@ -96,14 +95,14 @@ fn of_a_lost_truncation(error: &Logged, fault_log: &FaultLog) -> bool {
 }
 
 /// Only the node whose own files were harmed may give up its metadata log.
-fn of_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_damaged_metadata(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
         && error.line.contains("the metadata log in")
         && error.line.contains("cannot be used")
 }
 
 /// The metadata still count on a node that returns with empty disks, where no survivor has its replicas.
-fn of_a_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
     let mut wipes = fault_log
         .periods
         .iter()
@@ -114,19 +113,19 @@ fn of_a_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
         && wipes.any(|wipe| wipe.span.contains(&error.at))
 }
 
-fn of_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
     fault_log.explains_key_error(&error.line, error.at)
 }
 
 /// A leader ends a transaction by itself only if its topic may have lost the marker.
-fn of_a_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_lost_marker(error: &Logged, fault_log: &FaultLog) -> bool {
     let is_async = fault_log.async_txn_topics.iter().any(|topic| error.line.contains(topic));
     let mut losses = fault_log.losses.iter().map(|(_, loss)| loss.start()).chain(fault_log.blackout.get());
     error.line.contains("aborted a hanging transaction") && is_async && losses.any(|at| *at <= error.at)
 }
 
 /// A recovery begins an unclean epoch in all partitions, so any leader may doubt a transaction that it inherits.
-fn of_a_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
     let has = |text| error.line.contains(text);
     fault_log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at).any(|loss| {
         let is_named = names(&error.line, &loss.topic, loss.partition);
@@ -138,7 +137,7 @@ fn of_a_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
     })
 }
 
-fn of_a_flip(error: &Logged, fault_log: &FaultLog) -> bool {
+fn is_from_flip(error: &Logged, fault_log: &FaultLog) -> bool {
     let mut flips = fault_log.corrupted.iter().filter(|flip| flip.at <= error.at);
     flips.any(|flip| names(&error.line, &flip.topic, flip.partition))
         || fault_log

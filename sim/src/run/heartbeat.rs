@@ -36,7 +36,7 @@ pub async fn run(tape: Tape, pulse: Pulse, moments: Moments, fault_log: Arc<Mute
         let lines = logs::errors(judged);
         judged += lines.len();
         let found = errors::judge(&lines, &fault_log.lock());
-        for finding in found.iter() {
+        if let Some(finding) = &found {
             sim::probes::observe(finding);
         }
 

@@ -53,7 +53,7 @@ impl<S: Subscriber> Layer<S> for Search {
         if let Some(name) = leaked {
             let detail = format!("{} has logged {name}:{}", event.metadata().target(), line.0);
             LEAK.with_borrow_mut(|leak| {
-                let _ = leak.get_or_insert(detail);
+                leak.get_or_insert(detail);
             });
         }
     }

@@ -47,7 +47,7 @@ fn a_cluster_is_judged_while_a_node_is_down_but_not_while_all_are() {
     tape.remove_tiering();
     tape.clients.replication_factor = 3;
     tape.clients.clients.truncate(1);
-    for topic in tape.clients.topics.iter_mut() {
+    for topic in &mut tape.clients.topics {
         topic.configs.remove("min.insync.replicas");
     }
 

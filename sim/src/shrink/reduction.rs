@@ -52,7 +52,7 @@ impl Part {
                 left.faults = kept.iter().filter_map(|index| tape.faults.get(*index)).cloned().collect();
             }
             Self::SourceFaults => {
-                for mirror in left.mirror.iter_mut() {
+                if let Some(mirror) = &mut left.mirror {
                     mirror.faults =
                         kept.iter().filter_map(|index| mirror.faults.get(*index)).cloned().collect();
                 }
@@ -117,7 +117,7 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
     let with_end = |end| {
         let mut tape = tape.clone();
         tape.faults.truncate(count);
-        for mirror in tape.mirror.iter_mut() {
+        if let Some(mirror) = &mut tape.mirror {
             mirror.faults.retain(|timed| timed.at_ms < end);
         }
         tape.world.phases.chaos_ms = end;

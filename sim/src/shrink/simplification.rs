@@ -61,9 +61,9 @@ impl Simplification {
             step("no mirror", |tape| tape.remove_mirrored(crate::tape::mirror::PREFIX)),
             step("no tiering", Tape::remove_tiering),
             step("no experiments with the store", |tape| {
-                for it in tape.world.store.iter_mut() {
-                    it.has_drill = false;
-                    it.ends_dead = false;
+                if let Some(store) = &mut tape.world.store {
+                    store.has_drill = false;
+                    store.ends_dead = false;
                 }
             }),
             step("no TLS", |tape| tape.world.security.tls = None),
@@ -89,15 +89,15 @@ impl Simplification {
             step("the usual limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),
             step("right clocks", |tape| {
-                for it in tape.world.brokers.iter_mut() {
-                    it.clock_offset_ms = 0;
-                    it.clock_drift_ppm = 0;
+                for broker in &mut tape.world.brokers {
+                    broker.clock_offset_ms = 0;
+                    broker.clock_drift_ppm = 0;
                 }
             }),
         ]);
         all.extend(tape.clients.scenarios.iter().map(|&scenario| {
             step(format!("no scenario {scenario:?}"), move |tape| {
-                tape.clients.scenarios.retain(|it| *it != scenario)
+                tape.clients.scenarios.retain(|other| *other != scenario)
             })
         }));
         all.extend(topics.iter().enumerate().map(|(at, topic)| {
@@ -119,17 +119,17 @@ impl Simplification {
         };
         all.extend(settings.filter(|name| !is_needed(name)).cloned().map(|name| {
             step(format!("default {name}"), move |Tape { world, clients, .. }| {
-                for broker in world.brokers.iter_mut() {
+                for broker in &mut world.brokers {
                     broker.config.remove(&name);
                 }
-                for topic in clients.topics.iter_mut() {
+                for topic in &mut clients.topics {
                     topic.configs.remove(&name);
                 }
             })
         }));
         all.extend([1_000, 100].map(|ms| {
             step(format!("faults at multiples of {ms} ms"), move |tape| {
-                for timed in tape.faults.iter_mut() {
+                for timed in &mut tape.faults {
                     timed.at_ms -= timed.at_ms % ms;
                 }
             })

@@ -38,7 +38,10 @@ impl Symptom {
 impl fmt::Display for Symptom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.verdict, self.checker)?;
-        self.signature.as_ref().map_or(Ok(()), |signature| write!(f, " ({signature})"))
+        if let Some(signature) = &self.signature {
+            write!(f, " ({signature})")?;
+        }
+        Ok(())
     }
 }
 

@@ -200,7 +200,7 @@ mod tests {
     fn a_guide_begins_with_a_plain_seed_and_ends_with_the_last_seed() {
         let mut guide = Guide::new(1);
         let mut seeds = 5..25;
-        let runs: Vec<_> = std::iter::from_fn(|| guide.next(&mut seeds)).into_iter().collect();
+        let runs: Vec<_> = std::iter::from_fn(|| guide.next(&mut seeds)).collect();
         assert_eq!(runs[0], 5.into());
         assert!(runs.iter().map(|run| run.seed).eq(5..25));
     }

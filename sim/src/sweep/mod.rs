@@ -198,13 +198,13 @@ impl<'a> Runs<'a> {
         let ids = |has_passed| {
             let reports =
                 earlier.iter().filter(move |report| (report.verdict == Verdict::Pass) == has_passed);
-            reports.map(Report::id).into_iter().collect::<BTreeSet<_>>()
+            reports.map(Report::id).collect::<BTreeSet<_>>()
         };
         let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
-        let skip: BTreeSet<_> = begun.map(|report| report.seed).into_iter().collect();
+        let skip: BTreeSet<_> = begun.map(|report| report.seed).collect();
         let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
-        for guide in guide.iter_mut() {
-            for report in earlier.iter() {
+        if let Some(guide) = &mut guide {
+            for report in earlier {
                 guide.learn(report);
             }
         }
@@ -239,7 +239,7 @@ fn each_run(
             let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
             let job = job.of(&id);
             let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
-            for guide in runs().guide.iter_mut() {
+            if let Some(guide) = &mut runs().guide {
                 guide.learn(&report);
             }
             stops.fetch_or(args.fail_fast && report.verdict != Verdict::Pass, Relaxed);
@@ -346,16 +346,11 @@ mod tests {
                 fork: fork.parse().ok(),
                 ..Report::bare(seed, verdict, Finding::new("", ""))
             })
-            .into_iter()
             .collect();
         let left = |guided| {
             let args = SweepArgs { guided, ..args(0) };
             let mut runs = Runs::new(&args, 1..7, &earlier);
-            std::iter::from_fn(|| runs.next())
-                .map(|run| run.to_string())
-                .into_iter()
-                .collect::<Vec<_>>()
-                .join(", ")
+            std::iter::from_fn(|| runs.next()).map(|run| run.to_string()).collect::<Vec<_>>().join(", ")
         };
         assert_eq!(left(false), "seed=4 fork=0/0/kill, seed=1, seed=3, seed=4, seed=6");
         let guided = left(true);

@@ -167,7 +167,7 @@ impl Summary {
             ..Self::default()
         };
         if default_seeds {
-            summary.harness = summary.too_little(&whole().into_iter().collect::<Vec<_>>());
+            summary.harness = summary.too_little(&whole().collect::<Vec<_>>());
         }
         summary
     }

@@ -57,19 +57,19 @@ impl Shape {
 
     /// Gives the founders their roles and builds, and adds the spares. `host` draws the clock and disk of the one with an index.
     pub fn complete(self, rng: &Stream, hosts: &mut Vec<BrokerNode>, host: impl Fn(usize) -> BrokerNode) {
-        for (index, founder) in hosts.iter_mut().enumerate().filter(|_| self.controllers > 0) {
-            set_role(
-                &mut founder.config,
-                index,
-                if index < self.controllers { "controller" } else { "broker" },
-            );
+        if self.controllers > 0 {
+            for (index, founder) in hosts.iter_mut().enumerate() {
+                let role = if index < self.controllers { "controller" } else { "broker" };
+                set_role(&mut founder.config, index, role);
+            }
         }
+
         let founders = hosts.len();
         let all = hosts.len() + self.spares;
         for index in founders..all {
             // A spare shares the rack of a founder.
             let like = self.controllers + (index - founders) % (founders - self.controllers);
-            let mut config = of_newcomer(hosts[like].config.clone(), index, all);
+            let mut config = newcomer_config(hosts[like].config.clone(), index, all);
             if self.controllers > 0 && index > founders && rng.chance(0.7) {
                 set_role(&mut config, index, "controller");
             }
@@ -92,18 +92,18 @@ impl Shape {
         if self.is_old && rng.chance(RAISED) {
             changes.push(Timed::new(at_ms, Fault::Upgrade));
         }
-        for fault in self.of_nodes(rng, &tape.world) {
+        for fault in self.draw_node_changes(rng, &tape.world) {
             at_ms += tape.world.phases.scaled(rng.below(2 * NODES_EVERY_MS));
             changes.push(Timed::new(at_ms.min(end - 1), fault));
         }
-        changes.extend(of_replicas(rng, tape, end));
+        changes.extend(draw_replica_changes(rng, tape, end));
         tape.faults.extend(changes);
         tape.faults.sort_by_key(|timed| timed.at_ms);
         add_last_spare(&mut tape.world.brokers);
     }
 
     /// The changes of nodes, in order. No node gets a vote after it has lost one, which a late request could take again.
-    fn of_nodes(self, rng: &Stream, world: &World) -> Vec<Fault> {
+    fn draw_node_changes(self, rng: &Stream, world: &World) -> Vec<Fault> {
         let hosts = &world.brokers;
         let mut changes = vec![];
         let founders = hosts.len() - self.spares;
@@ -150,11 +150,11 @@ impl Shape {
 }
 
 /// Reassignments and throttles until `end` (ms), also at the first level, which must refuse them.
-fn of_replicas(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
+fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
     let mut changes = vec![];
     let mut at_ms = rng.below(1_000);
     while at_ms < end {
-        changes.push(Timed::new(at_ms, Subject::draw(rng, tape, false).fault("reassign", rng, tape, (0, 0))));
+        changes.push(Timed::new(at_ms, Subject::draw(rng, tape, false).fault("reassign", rng, tape, 0, 0)));
         at_ms += rng.below(2 * MOVES_EVERY_MS);
     }
     let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS.min(end)) } else { end };
@@ -210,14 +210,18 @@ fn add_last_spare(hosts: &mut Vec<BrokerNode>) {
         return;
     };
     let index = hosts.len();
-    hosts.push(BrokerNode { config: of_newcomer(like.config.clone(), index, index), ..like });
+    hosts.push(BrokerNode { config: newcomer_config(like.config.clone(), index, index), ..like });
 }
 
 /// The settings of a broker as those of a new one, which finds its cluster on any of the first `hosts`.
-fn of_newcomer(mut config: BTreeMap<String, String>, index: usize, hosts: usize) -> BTreeMap<String, String> {
+fn newcomer_config(
+    mut config: BTreeMap<String, String>,
+    index: usize,
+    hosts: usize,
+) -> BTreeMap<String, String> {
     let others = (0..hosts).filter(|other| *other != index).map(|other| format!("broker-{}:5001", other + 1));
     config.remove("controller.quorum.voters");
-    config.insert(BOOTSTRAP_SERVERS.to_owned(), others.into_iter().collect::<Vec<_>>().join(","));
+    config.insert(BOOTSTRAP_SERVERS.to_owned(), others.collect::<Vec<_>>().join(","));
     config.insert("node.id".to_owned(), (index + 1).to_string());
     set_listeners(&mut config, index, true);
     config
@@ -249,7 +253,8 @@ mod tests {
         let replaces_founders = |tape: &Tape| {
             let mut founders = tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
             founders.all(|(index, _)| {
-                let is_removal = |it: &Timed| it.fault.kind() == "remove" && it.fault.broker() == Some(index);
+                let is_removal =
+                    |timed: &Timed| timed.fault.kind() == "remove" && timed.fault.broker() == Some(index);
                 tape.faults.iter().any(is_removal)
             })
         };

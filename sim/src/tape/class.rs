@@ -101,13 +101,13 @@ impl Class {
 
     /// Removes partitions and clients. Those of one role stay or go together, since members and contenders need their rivals.
     pub(super) fn reduce(&self, rng: &Stream, plan: &mut Plan) {
-        for topic in plan.topics.iter_mut() {
+        for topic in &mut plan.topics {
             topic.partitions = topic.partitions.min(self.partitions_max);
         }
         let others = plan.clients.split_off(2);
         let roles = others.chunk_by(|one, next| discriminant(&one.role) == discriminant(&next.role));
         plan.clients.extend(roles.filter(|_| rng.chance(self.roles_kept)).flatten().cloned());
-        for client in plan.clients.iter_mut() {
+        for client in &mut plan.clients {
             client.think_ms = client.think_ms.max(self.think_ms_min);
         }
         for (number, client) in plan.clients.iter_mut().enumerate() {
@@ -116,7 +116,8 @@ impl Class {
     }
 
     /// Keeps some of the experiments that the world permits. The scenarios together count as one.
-    pub(super) fn draw_experiments(&self, rng: &Stream, Tape { world, clients, experiments, .. }: &mut Tape) {
+    pub(super) fn draw_experiments(&self, rng: &Stream, tape: &mut Tape) {
+        let Tape { world, clients, experiments, .. } = tape;
         let replicas = clients.replication_factor;
         let weights = [
             (None, 4, !clients.scenarios.is_empty()),
@@ -158,8 +159,10 @@ impl Tape {
     pub(super) fn draw_bursts(&mut self, rng: &Stream) {
         let chaos = self.world.phases.chaos();
         let edges = self.faults.iter().flat_map(|timed| [timed.at_ms, timed.at_ms + timed.fault.lasts_ms()]);
-        let mut edges: Vec<_> = edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)).into_iter().collect();
-        edges.extend([chaos.start - BURST_MS.1, chaos.end].into_iter().filter(|_| !self.faults.is_empty()));
+        let mut edges: Vec<_> = edges.map(|at_ms| chaos.end.min(chaos.start + at_ms)).collect();
+        if !self.faults.is_empty() {
+            edges.extend([chaos.start - BURST_MS.1, chaos.end]);
+        }
         edges.sort_unstable();
         let calm = edges.windows(2).map(|pair| pair[0] + BURST_MS.1..pair[1] - BURST_MS.0);
         for client in &mut self.clients.clients {

@@ -125,7 +125,7 @@ impl Tape {
             return;
         }
         self.clients.replication_factor = 2;
-        for topic in self.clients.topics.iter_mut() {
+        for topic in &mut self.clients.topics {
             topic.configs.remove("min.insync.replicas");
         }
         if rng.chance(0.25) {
@@ -227,7 +227,7 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
     super::racks::draw_selector(&stream("tape/rack-aware"), &mut brokers);
 
     let limits = config::distant_limits(&stream("tape/distant-limits"));
-    for broker in brokers.iter_mut() {
+    for broker in &mut brokers {
         broker.config.extend(limits.clone());
     }
     brokers

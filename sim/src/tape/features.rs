@@ -90,7 +90,7 @@ impl World {
 
     /// Gives all brokers these settings.
     pub(super) fn configure(&mut self, settings: &BTreeMap<String, String>) {
-        for broker in self.brokers.iter_mut() {
+        for broker in &mut self.brokers {
             broker.config.extend(settings.clone());
         }
     }
@@ -101,7 +101,8 @@ mod tests {
     use super::*;
     use crate::tape::Tape;
 
-    fn has(Tape { world, clients, .. }: &Tape, feature: Feature) -> bool {
+    fn has(tape: &Tape, feature: Feature) -> bool {
+        let Tape { world, clients, .. } = tape;
         match feature {
             Cleaner => world.brokers[0].config.contains_key("log.cleaner.backoff.ms"),
             Transactions => clients.transactions.is_some(),

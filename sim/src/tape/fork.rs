@@ -59,13 +59,15 @@ impl More {
         let focus = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world));
         tape.focus = focus.map(|focus| focus.name.to_owned());
         let kinds = focus.iter().flat_map(|focus| focus.kinds()).chain(self.kinds.iter().copied());
-        add_kinds(rng, tape, span_ms, &kinds.into_iter().collect::<Vec<_>>());
+        add_kinds(rng, tape, span_ms, &kinds.collect::<Vec<_>>());
         if self.kinds.contains(&"unclean-election") && tape.reseeds.iter().all(|reseed| reseed.at_ms == 0) {
             tape.fit_unclean_elections(rng);
         }
         tape.fit_journals();
-        for client in tape.clients.clients.iter_mut().filter(|_| self.is_light) {
-            client.think_ms = client.think_ms.max(LIGHT_THINK_MS);
+        if self.is_light {
+            for client in &mut tape.clients.clients {
+                client.think_ms = client.think_ms.max(LIGHT_THINK_MS);
+            }
         }
     }
 }
@@ -86,8 +88,10 @@ impl Fork {
         tape.faults.sort_by_key(|timed| timed.at_ms);
 
         // The pauses between bursts were drawn for the former faults.
-        for client in tape.clients.clients.iter_mut().filter(|_| self.aim.is_some()) {
-            client.idle_ms.retain(|ms| ms.start < self.reseed.at_ms);
+        if self.aim.is_some() {
+            for client in &mut tape.clients.clients {
+                client.idle_ms.retain(|ms| ms.start < self.reseed.at_ms);
+            }
         }
     }
 }
@@ -106,7 +110,8 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
     let mut jumped_ms = vec![0; tape.world.brokers.len()];
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
-        let target = (rng.below(tape.world.brokers.len() as u64) as usize, schedule::lasts_ms(rng));
+        let broker = rng.below(tape.world.brokers.len() as u64) as usize;
+        let for_ms = schedule::lasts_ms(rng);
         let kind = *rng.pick(&kinds);
         let subject = Subject::draw(rng, tape, false);
         if !subject.permits(kind, tape) {
@@ -114,7 +119,7 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
             continue;
         }
 
-        let mut fault = subject.fault(kind, rng, tape, target);
+        let mut fault = subject.fault(kind, rng, tape, broker, for_ms);
         // Each second jump undoes the one before. Many would add up to an hour, and a broker then rightly refuses the clients' timestamps.
         if let Fault::ClockJump { broker, by_ms } = &mut fault {
             if jumped_ms[*broker] != 0 {
@@ -144,7 +149,7 @@ impl fmt::Display for Fork {
             Some(Aim::Probe(probe)) => write!(f, "/{}", dashed(probe)),
             Some(Aim::More(More { focus, kinds, is_light })) => {
                 let words = focus.iter().chain(kinds).copied().chain(is_light.then_some(LIGHT));
-                write!(f, "/{}", words.into_iter().collect::<Vec<_>>().join("+"))
+                write!(f, "/{}", words.collect::<Vec<_>>().join("+"))
             }
         }
     }

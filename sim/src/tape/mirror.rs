@@ -80,7 +80,7 @@ pub fn at_source(text: &str) -> String {
 }
 
 pub(super) fn strikes_source(kind: &str) -> bool {
-    SOURCE_KINDS.split(' ').any(|it| it == kind)
+    SOURCE_KINDS.split(' ').any(|known| known == kind)
 }
 
 impl BrokerNode {
@@ -287,12 +287,12 @@ mod tests {
     fn an_eighth_of_the_seeds_have_a_mirror_and_each_kind_strikes_some_source() {
         let tapes: Vec<_> = (0..3_000).map(Tape::draw).filter(|tape| tape.mirror.is_some()).collect();
         assert!((300..450).contains(&tapes.len()), "{}", tapes.len());
-        for tape in tapes.iter() {
+        for tape in &tapes {
             assert_eq!(tape.contradictions(), [""; 0], "seed {}", tape.seed);
         }
         let faults = tapes.iter().flat_map(|tape| &tape.mirror).flat_map(|mirror| &mirror.faults);
         assert_eq!(
-            faults.map(|timed| timed.fault.kind()).into_iter().collect::<BTreeSet<_>>(),
+            faults.map(|timed| timed.fault.kind()).collect::<BTreeSet<_>>(),
             SOURCE_KINDS.split(' ').collect::<BTreeSet<_>>()
         );
     }

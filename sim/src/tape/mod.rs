@@ -229,7 +229,7 @@ pub struct DiskSpeed {
 const SLOW_UP_TO_FACTOR: u32 = 30;
 
 impl DiskSpeed {
-    /// Its part of [`World::latency_max`].
+    /// This disk's part of [`World::latency_max`].
     pub fn latency_max(&self) -> Duration {
         Duration::from_micros(self.sync_us.end) * Latency::SLOW * SYNCS
     }
@@ -334,7 +334,7 @@ impl Tape {
     #[cfg(test)]
     pub fn large(seed: u64) -> Self {
         let mut tape = Self::of_class(seed, &class::LARGE);
-        for client in tape.clients.clients.iter_mut() {
+        for client in &mut tape.clients.clients {
             client.idle_ms.clear();
         }
         tape.remove_mirrored(mirror::PREFIX);
@@ -358,7 +358,7 @@ impl Tape {
     /// The same world and clients without faults, also without losses in the network.
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
-        for mirror in self.mirror.iter_mut() {
+        if let Some(mirror) = &mut self.mirror {
             mirror.faults.clear();
         }
         self.world.net.heal();

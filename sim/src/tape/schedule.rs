@@ -58,13 +58,17 @@ fn stays_ms(rng: &Stream) -> u64 {
 
 /// The disks that can be replaced in a cluster, by broker and directory.
 fn replaceable(world: &World) -> impl Iterator<Item = (usize, usize)> + '_ {
-    let brokers = world.brokers.iter().enumerate().filter(|_| world.brokers.len() > 1);
-    brokers.flat_map(|(broker, node)| node.replaceable_dirs().map(move |dir| (broker, dir)))
+    let brokers = if world.brokers.len() > 1 { &world.brokers[..] } else { &[] };
+    brokers
+        .iter()
+        .enumerate()
+        .flat_map(|(broker, node)| node.replaceable_dirs().map(move |dir| (broker, dir)))
 }
 
 fn disk_replace(rng: &Stream, world: &World, broker: usize) -> Fault {
-    let own: Vec<_> = replaceable(world).filter(|(of, _)| *of == broker).into_iter().collect();
-    let (broker, dir) = *rng.pick(&if own.is_empty() { replaceable(world).collect() } else { own });
+    let own: Vec<_> = replaceable(world).filter(|(owner, _)| *owner == broker).collect();
+    let candidates = if own.is_empty() { replaceable(world).collect() } else { own };
+    let (broker, dir) = *rng.pick(&candidates);
     Fault::DiskReplace { broker, dir, down_ms: rng.range(500..6_000) }
 }
 
@@ -98,7 +102,7 @@ fn another(broker: usize, rng: &Stream, world: &World) -> usize {
 }
 
 /// A fault of the link between two brokers.
-fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms: u64) -> Fault {
+fn peer_fault(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
     match kind {
         "peer-slow" => Fault::PeerSlow { broker, other, factor: rng.range(2..100) as u32, for_ms },
         "peer-loss" => Fault::PeerLoss { broker, other, percent: rng.range(1..40) as u32, for_ms },
@@ -107,7 +111,7 @@ fn peer_fault(kind: &str, rng: &Stream, (broker, other): (usize, usize), for_ms:
             Fault::PeerCut { broker, other, cut, for_ms }
         }
         "peer-reset" => Fault::PeerReset { broker, other },
-        kind if slow_network::KINDS.contains(&kind) => slow_network::draw(kind, rng, (broker, other), for_ms),
+        kind if slow_network::KINDS.contains(&kind) => slow_network::draw(kind, rng, broker, other, for_ms),
         other => unreachable!("{other} is not a kind of fault"),
     }
 }
@@ -118,7 +122,8 @@ pub(super) fn fault(
     rng: &Stream,
     world: &World,
     some_client: usize,
-    (broker, for_ms): (usize, u64),
+    broker: usize,
+    for_ms: u64,
 ) -> Fault {
     let client = |rng: &Stream| rng.chance(0.6).then_some(some_client);
     let down_ms = for_ms.min(8_000);
@@ -194,7 +199,7 @@ pub(super) fn fault(
         kind if kind.starts_with(store::PREFIX) => store::draw(kind, rng, broker, for_ms),
         kind if operator::is_change(kind) => super::changes::change(kind, rng, broker, for_ms),
         kind => fail_points::draw(kind, rng, broker, for_ms)
-            .unwrap_or_else(|| peer_fault(kind, rng, (broker, another(broker, rng, world)), for_ms)),
+            .unwrap_or_else(|| peer_fault(kind, rng, broker, another(broker, rng, world), for_ms)),
     }
 }
 

@@ -202,13 +202,7 @@ impl Step {
     }
 
     /// Adds the faults of one strike that begins at `at_ms`, and returns its end.
-    fn strike(
-        &self,
-        rng: &Stream,
-        tape: &mut Tape,
-        subject: &Subject,
-        (mut at_ms, for_ms): (u64, u64),
-    ) -> u64 {
+    fn strike(&self, rng: &Stream, tape: &mut Tape, subject: &Subject, mut at_ms: u64, for_ms: u64) -> u64 {
         let count = tape.world.brokers.len();
         let log = subject.log();
         let rack = |broker: usize| tape.world.brokers[broker].config.get("broker.rack");
@@ -219,7 +213,7 @@ impl Step {
             Target::Controller => (vec![0], Some(Role::Controller)),
             Target::Others => ((1..count).collect::<Vec<_>>(), Some(Role::Leader(log))),
             Target::All if rng.chance(0.5) => {
-                ((0..count).filter(|it| rack(*it) == rack(subject.node)).collect(), None)
+                ((0..count).filter(|broker| rack(*broker) == rack(subject.node)).collect(), None)
             }
             Target::All | Target::InTurn => ((0..count).collect::<Vec<_>>(), None),
         };
@@ -228,7 +222,7 @@ impl Step {
         let mut end_ms = at_ms;
         for broker in brokers {
             let kind = if self.kind == "fail-point" { fail_point } else { self.kind };
-            let faults = match subject.fault(kind, rng, tape, (broker, for_ms)) {
+            let faults = match subject.fault(kind, rng, tape, broker, for_ms) {
                 Fault::PeerCut { .. } if isolates => {
                     let others = (0..count).filter(|other| *other != broker);
                     others
@@ -256,7 +250,7 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
         for _ in 0..step.times {
             let for_ms = step.lasts_ms(rng, tape);
             began_ms = at_ms;
-            end_ms = step.strike(rng, tape, subject, (at_ms, for_ms));
+            end_ms = step.strike(rng, tape, subject, at_ms, for_ms);
             at_ms = end_ms + rng.range(50..700);
         }
         last_ms = last_ms.max(end_ms);
@@ -322,7 +316,7 @@ mod tests {
     #[test]
     fn each_class_of_steps_follows_each_other_one_and_meets_each_feature() {
         let class = |timed: &Timed| {
-            CLASSES.iter().position(|(_, kinds)| kinds.split(' ').any(|it| it == timed.fault.kind()))
+            CLASSES.iter().position(|(_, kinds)| kinds.split(' ').any(|kind| kind == timed.fault.kind()))
         };
         let mut pairs = BTreeSet::new();
         let mut met = BTreeSet::new();

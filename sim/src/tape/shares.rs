@@ -8,7 +8,7 @@ use super::Tape;
 
 /// Gives the world share groups. Its other clients pause longer, so that the seed costs little more.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    for client in tape.clients.clients.iter_mut() {
+    for client in &mut tape.clients.clients {
         client.think_ms += client.think_ms / 4;
     }
     tape.clients.add_share_groups(rng, tape.world.may_lack_level());

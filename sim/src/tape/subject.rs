@@ -42,7 +42,8 @@ pub(super) struct Subject {
 }
 
 impl Subject {
-    pub fn draw(rng: &Stream, tape @ Tape { world, clients, .. }: &Tape, only_delays: bool) -> Self {
+    pub fn draw(rng: &Stream, tape: &Tape, only_delays: bool) -> Self {
+        let Tape { world, clients, .. } = tape;
         let any = &rng.pick(&clients.topics).name;
         let has_cleaner = clients.is_compacted(COMPACTED_TOPIC);
         let has_shares = !clients.share_groups().is_empty();
@@ -65,12 +66,10 @@ impl Subject {
 
         let of_tiers = [(Feature::Tiers, &tiered[..], true); 3];
         let present = candidates.iter().chain(&of_tiers).filter(|(.., is_present)| *is_present);
-        let (feature, topic) = *rng.pick(
-            &present
-                .flat_map(|(feature, topics, _)| topics.iter().map(|topic| (*feature, *topic)))
-                .collect::<Vec<_>>(),
-        );
-        let mirrored: Vec<_> = tape.mirrored_topics().into_iter().collect();
+        let choices: Vec<_> =
+            present.flat_map(|(feature, topics, _)| topics.iter().map(|topic| (*feature, *topic))).collect();
+        let (feature, topic) = *rng.pick(&choices);
+        let mirrored: Vec<_> = tape.mirrored_topics().collect();
         let (feature, topic) = match feature {
             Feature::Groups if world.is_source() => (Feature::Source, topic),
             _ if world.is_source() => (Feature::Source, any.as_str()),
@@ -85,15 +84,16 @@ impl Subject {
             .chain(tape.mirrored_topics())
             .cloned()
             .chain(clients.txn_topics())
-            .find(|it| it.name == topic);
-        let partition = rng.below(planned.map_or(1, |it| it.partitions) as u64) as i32;
+            .find(|plan| plan.name == topic);
+        let partition = rng.below(planned.map_or(1, |plan| plan.partitions) as u64) as i32;
         let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
         let node = rng.below(if rng.chance(0.8) { founders } else { world.brokers.len() } as u64) as usize;
         Self { feature, topic: topic.to_owned(), partition, node, only_delays }
     }
 
     /// Gives the metadata the traffic that other subjects have anyway.
-    pub fn prepare(&self, rng: &Stream, Tape { world, clients, .. }: &mut Tape) {
+    pub fn prepare(&self, rng: &Stream, tape: &mut Tape) {
+        let Tape { world, clients, .. } = tape;
         if self.feature == Feature::Metadata
             && clients.clients.iter().all(|client| client.role != Role::Contender)
         {
@@ -169,13 +169,9 @@ impl Subject {
         };
         let reachable = KNOWN.iter().filter(|name| tape.world.store.is_some() || !name.contains("tier"));
         let reachable = reachable.filter(|name| tape.mirror.is_some() || !name.contains("mirror"));
-        rng.pick(
-            &reachable
-                .filter(|name| parts.iter().any(|part| name.contains(part)))
-                .into_iter()
-                .collect::<Vec<_>>(),
-        )
-        .to_string()
+        let matching: Vec<_> =
+            reachable.filter(|name| parts.iter().any(|part| name.contains(part))).collect();
+        rng.pick(&matching).to_string()
     }
 
     fn client(&self, rng: &Stream, tape: &Tape) -> usize {
@@ -206,13 +202,13 @@ impl Subject {
 
     /// A fault of this kind, or at the fail point with this name. It strikes `broker` for at most `for_ms`, as far as its kind has a
     /// broker and a duration.
-    pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, (broker, for_ms): (usize, u64)) -> Fault {
+    pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, broker: usize, for_ms: u64) -> Fault {
         let topic = self.topic.clone();
         let partition = self.partition;
         let world = &tape.world;
         let own_log = || rng.chance(OWN).then(|| self.log());
         let mut fault = match kind {
-            "fail-point" => return self.fault(self.fail_point(rng), rng, tape, (broker, for_ms)),
+            "fail-point" => return self.fault(self.fail_point(rng), rng, tape, broker, for_ms),
             "log-stall" => Fault::LogStall { broker, log: self.log(), for_ms },
             "bit-flip" => Fault::BitFlip {
                 broker,
@@ -272,8 +268,8 @@ impl Subject {
                 for_ms: rng.range(1_500..5_000),
             },
             "blunder" => Fault::Blunder { broker, blunder: *rng.pick(Blunder::VARIANTS) },
-            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, (broker, for_ms)),
-            kind => schedule::fault(kind, rng, world, self.client(rng, tape), (broker, for_ms)),
+            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, broker, for_ms),
+            kind => schedule::fault(kind, rng, world, self.client(rng, tape), broker, for_ms),
         };
         match &mut fault {
             _ if !self.only_delays => {}

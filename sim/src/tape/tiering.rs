@@ -16,8 +16,9 @@ pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");
 
 /// The topic of these worlds whose oldest records are always deleted in some way.
 const TRIMMED_TOPIC: &str = "r0";
-/// The probability that another topic is tiered, and that it becomes so only during the faults.
+/// The probability that another topic is tiered.
 const TIERED: f64 = 0.75;
+/// The probability that a topic becomes tiered only during the faults.
 const LATER: f64 = 0.15;
 /// Each tiered partition has its own commits, so larger topics would make a seed expensive.
 const PARTITIONS_MAX: i32 = 4;
@@ -52,14 +53,16 @@ impl Tape {
         self.faults.retain(|timed| !timed.fault.needs_store());
         let keep_others = |settings: &mut BTreeMap<String, String>| {
             settings.retain(|name, _| {
-                !["remote.", "local.retention", ".tiered."].iter().any(|it| name.contains(it))
+                !["remote.", "local.retention", ".tiered."].iter().any(|part| name.contains(part))
             })
         };
-        self.settings_mut().for_each(keep_others);
-        for it in self.mirror.iter_mut().flat_map(|it| &mut it.topics) {
-            keep_others(&mut it.local_configs);
+        for settings in self.settings_mut() {
+            keep_others(settings);
         }
-        for plan in self.clients.transactions.iter_mut() {
+        for topic in self.mirror.iter_mut().flat_map(|mirror| &mut mirror.topics) {
+            keep_others(&mut topic.local_configs);
+        }
+        if let Some(plan) = &mut self.clients.transactions {
             keep_others(&mut plan.configs);
         }
     }
@@ -71,7 +74,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
         Store { latency_ms: *rng.pick(&[3, 15, 50]), has_drill: rng.chance(0.3), ends_dead: rng.chance(0.3) };
     tape.world.store = Some(store);
     tape.world.configure(&broker_settings(rng, tape.world.phases.chaos_ms));
-    for client in tape.clients.clients.iter_mut() {
+    for client in &mut tape.clients.clients {
         client.think_ms += client.think_ms / 3;
     }
     tape.clients.topics.push(trimmed_topic(rng, tape.clients.default_sync));
@@ -79,7 +82,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     let is_old = tape.world.may_lack_level();
     let mut tiered = vec![];
     let mut later = vec![];
-    let is_later = || is_old || (has_operator && rng.chance(LATER));
+    let draw_is_later = || is_old || (has_operator && rng.chance(LATER));
     for (index, topic) in tape.clients.topics.iter_mut().enumerate() {
         let is_suited = !topic.auto && !topic.is_compacted() && topic.partitions <= PARTITIONS_MAX;
         if topic.name == TRIMMED_TOPIC || (is_suited && rng.chance(TIERED)) {
@@ -88,7 +91,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
             if topic.name != share_plan::TOPIC {
                 tiered.push(index);
             }
-            if is_later() {
+            if draw_is_later() {
                 later.push(topic.name.clone())
             } else {
                 topic.configs.extend(topic_settings(rng))
@@ -99,8 +102,10 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     if let Some(plan) = &mut tape.clients.transactions {
         plan.configs.entry("internal.segment.bytes".to_owned()).or_insert(rng.range(700..3_000).to_string());
         // The operator ends their compaction, so that objects get gaps.
-        if plan.configs.contains_key("cleanup.policy") || is_later() {
-            later.extend(txn_topics.into_iter().map(|topic| topic.name).filter(|_| has_operator));
+        if plan.configs.contains_key("cleanup.policy") || draw_is_later() {
+            if has_operator {
+                later.extend(txn_topics.into_iter().map(|topic| topic.name));
+            }
         } else {
             plan.configs.extend(topic_settings(rng));
         }
@@ -120,7 +125,8 @@ fn switch_on(rng: &Stream, tape: &mut Tape, topics: Vec<String>) {
 }
 
 /// Adds a producer and an administrator of the last topic, and a consumer that goes back in all `tiered` ones.
-fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>) {
+fn add_clients(rng: &Stream, tape: &mut Tape, tiered: Vec<usize>) {
+    let clients = &mut tape.clients;
     let last = clients.topics.len() - 1;
     let first_added = clients.clients.len();
     clients.add_client(
@@ -138,7 +144,7 @@ fn add_clients(rng: &Stream, Tape { clients, .. }: &mut Tape, tiered: Vec<usize>
     if clients.topics[last].trim == TrimPlan::Records {
         clients.add_client(rng, Role::Admin { topics: vec![last] });
     }
-    for client in clients.clients[first_added..].iter_mut() {
+    for client in &mut clients.clients[first_added..] {
         client.think_ms = 200;
     }
 }

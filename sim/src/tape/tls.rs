@@ -11,6 +11,7 @@ use crate::faults::Fault;
 
 /// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.35;
+/// The most founders of a world that gets TLS later. More are not restarted twice in time.
 const FOUNDERS_MAX: usize = 5;
 /// How long a broker may need to read and decode its files.
 const LOADED_WITHIN_MS: u64 = 500;
@@ -66,7 +67,7 @@ pub(super) fn permits(world: &World, kind: &str) -> bool {
 }
 
 /// A fault of a kind that the world [`permits`].
-pub(super) fn fault(kind: &str, rng: &Stream, world: &World, (broker, for_ms): (usize, u64)) -> Fault {
+pub(super) fn fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
     let reloaded_ms = world.security.tls.as_ref().map_or(0, |tls| tls.reloaded_within().as_millis() as u64);
     let at_peer_port = world.brokers.len() > 1 && rng.chance(0.7);
     match kind {
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn some_worlds_get_tls_later() {
-        let tapes: Vec<_> = (0..1_000).map(Tape::draw).filter(|it| it.world.security.tls.is_some()).collect();
+        let tapes: Vec<_> =
+            (0..1_000).map(Tape::draw).filter(|tape| tape.world.security.tls.is_some()).collect();
         let later = tapes.iter().filter(|tape| tape.is_secured_later()).count();
         assert!((10..tapes.len() / 2).contains(&later), "{later}");
         assert!(tapes.into_iter().all(|tape| !tape.without_faults().is_secured_later()));

@@ -12,7 +12,7 @@ const ASYNC: f64 = 0.15;
 
 /// Gives the world transactions. Its other clients pause longer, so that the seed costs little more.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    for client in tape.clients.clients.iter_mut() {
+    for client in &mut tape.clients.clients {
         client.think_ms *= 2;
     }
 

@@ -43,7 +43,7 @@ impl Tape {
     /// Why the tape cannot be executed as written: references to missing brokers, directories, clients or topics,
     /// duplicate names, or unordered faults.
     pub fn contradictions(&self) -> Vec<String> {
-        let mut found = self.of_faults();
+        let mut found = self.fault_contradictions();
         found.extend(self.mirror.iter().flat_map(|mirror| mirror.contradictions(self)));
         let mut numbers = BTreeSet::new();
         let topics = &self.clients.topics;
@@ -81,7 +81,8 @@ impl Tape {
     }
 
     /// The partition that a fault or its role names, if the plan lacks it. Internal topics do not belong to the plan.
-    pub fn missing_partition(&self, Timed { role, fault, .. }: &Timed) -> Option<String> {
+    pub fn missing_partition(&self, timed: &Timed) -> Option<String> {
+        let Timed { role, fault, .. } = timed;
         let log = match (role, fault) {
             (Some(faults::Role::Leader(log) | faults::Role::Follower(log)), _) => log.clone(),
             (_, Fault::Trim { topic, partition, .. } | Fault::UncleanElection { topic, partition, .. }) => {
@@ -106,7 +107,7 @@ impl Tape {
         (!LogId::parse_dir_name(&log).is_some_and(is_known)).then_some(log)
     }
 
-    fn of_faults(&self) -> Vec<String> {
+    fn fault_contradictions(&self) -> Vec<String> {
         let mut found = vec![];
         let clients: BTreeSet<usize> = self.clients.clients.iter().map(|client| client.number).collect();
         let mut before = 0;

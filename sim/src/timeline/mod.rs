@@ -207,7 +207,7 @@ impl Timeline {
                 Some(name) => self.losses.push((at, self.end, lanes.named(name), line.message.clone())),
                 // The lost broker returns.
                 None => {
-                    for (_, to, ..) in self.losses.iter_mut() {
+                    for (_, to, ..) in &mut self.losses {
                         *to = at;
                     }
                 }
@@ -236,7 +236,8 @@ impl Timeline {
     }
 }
 
-fn fault(FaultPeriod { fault, span }: &FaultPeriod, lanes: &Lanes) -> FaultShown {
+fn fault(period: &FaultPeriod, lanes: &Lanes) -> FaultShown {
+    let FaultPeriod { fault, span } = period;
     let lane = fault.node_name().and_then(|name| lanes.named(&name));
     (us(*span.start()), us(*span.end()), lane, fault.to_string())
 }

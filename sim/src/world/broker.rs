@@ -163,7 +163,7 @@ impl BrokerHost {
 
     /// Access to the running process's state, after its start.
     pub fn monitor(&self) -> Option<Monitor> {
-        self.with(|state| state.monitor.clone().filter(|_| state.process == Process::Running))
+        self.with(|state| if state.process == Process::Running { state.monitor.clone() } else { None })
     }
 
     /// Whether a process is running, and has started completely.
@@ -273,12 +273,15 @@ impl BrokerHost {
     /// Requests a clean shutdown. Returns false if there is no process, or it was already requested.
     pub fn tell_to_stop(&self) -> bool {
         self.with(|state| {
-            let is_first = state.process == Process::Running && !state.told_to_stop;
-            state.told_to_stop |= is_first;
-            if let Some(trigger) = state.trigger.as_ref().filter(|_| is_first) {
+            if state.process != Process::Running || state.told_to_stop {
+                return false;
+            }
+
+            state.told_to_stop = true;
+            if let Some(trigger) = &state.trigger {
                 trigger.signal();
             }
-            is_first
+            true
         })
     }
 

@@ -46,7 +46,8 @@ impl Moved {
     fn new(
         seed: u64,
         name: &'static str,
-        (hosts, newest): (&[BrokerHost], &Newest),
+        hosts: &[BrokerHost],
+        newest: &Newest,
         down: Option<NodeId>,
         needed: usize,
     ) -> Option<Self> {
@@ -163,7 +164,7 @@ async fn run(
 
 /// The check `throttle`, for a stable cluster.
 pub async fn check_throttle(seed: u64, hosts: &[BrokerHost], newest: &Newest) -> Option<Finding> {
-    let moved = Moved::new(seed, "slow-move", (hosts, newest), None, 3)?;
+    let moved = Moved::new(seed, "slow-move", hosts, newest, None, 3)?;
     run("throttle", 31, moved.throttled()).await
 }
 
@@ -174,7 +175,7 @@ pub async fn check_without(
     newest: &Newest,
     lost: &BrokerHost,
 ) -> Option<Finding> {
-    let moved = Moved::new(seed, "moved", (hosts, newest), Some(lost.node()), 2)?;
+    let moved = Moved::new(seed, "moved", hosts, newest, Some(lost.node()), 2)?;
     let spare =
         hosts.iter().rfind(|host| host.presence() == Presence::Spare && host.spec.is_broker()).cloned();
     let finding =
@@ -188,12 +189,12 @@ pub async fn check_returns(hosts: &[BrokerHost]) -> Option<Finding> {
     if removed.is_empty() {
         return None;
     }
-    for host in removed.iter() {
+    for host in &removed {
         host.set_presence(Presence::Returning);
     }
     clock::sleep(RETURN_FOR).await;
     let serving = removed.iter().find(|host| host.served()).map(|host| host.name());
-    for host in removed.iter() {
+    for host in &removed {
         host.set_presence(Presence::Removed);
     }
     Some(Finding::new("removal-lasts", format!("{} serves after its removal", serving?)))

@@ -51,8 +51,11 @@ pub async fn check(
                 return None;
             }
             let observed = observed.get(&TopicPartition::new(&topic.into(), partition));
-            let finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log)
-                .or_else(|| lost_marker(replicas).filter(|_| keeps_markers(tape, topic, fault_log)))?;
+            let mut finding = judge(plan, replicas, observed.unwrap_or(&Observed::default()), fault_log);
+            if finding.is_none() && keeps_markers(tape, topic, fault_log) {
+                finding = lost_marker(replicas);
+            }
+            let finding = finding?;
             Some(Finding { detail: format!("{name}: {}", finding.detail), ..finding })
         })
     };
@@ -101,10 +104,10 @@ fn judge(
     let has_all = !fault_log.may_have_lost(&plan.name, plan.sync);
     let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
     replicas.iter().find_map(|(broker, log)| {
-        let forgotten = forgotten_producer(log, observed, start).filter(|_| has_all);
-        let unfinished = || unfinished(plan, log, start..cleaned_everywhere, fault_log);
-        let (checker, detail) =
-            forgotten.map(|it| ("order", it)).or_else(|| Some(("compaction", unfinished()?)))?;
+        let (checker, detail) = match forgotten_producer(log, observed, start) {
+            Some(forgotten) if has_all => ("order", forgotten),
+            _ => ("compaction", unfinished(plan, log, start..cleaned_everywhere, fault_log)?),
+        };
         Some(Finding::new(checker, format!("{detail} on {broker}")))
     })
 }

@@ -124,7 +124,8 @@ pub async fn check(
     fault_log: &FaultLog,
     waits: &mut Vec<String>,
 ) -> Vec<Finding> {
-    let (brokers, bootstrap) = (&members(hosts), addresses(&super::brokers(hosts)));
+    let brokers = &members(hosts);
+    let bootstrap = addresses(&super::brokers(hosts));
     if !can_lose_one(tape, bootstrap.len(), fault_log) {
         return vec![];
     }
@@ -175,7 +176,7 @@ pub async fn check(
         Some(_) if !is_changed => format!("no topic was created within {CHANGED_WITHIN:?} {when}"),
         Some((gap_max, Ok(Some(true)))) if gap <= gap_max => {
             tracing::info!(target: "norn_sim::failover", "no acknowledgement for {gap:?} {when}");
-            let wrong = go_on(tape.seed, (hosts, fault_log), lost, loss, waits).await.err();
+            let wrong = go_on(tape.seed, hosts, fault_log, lost, loss, waits).await.err();
             let detail = |wrong: &Finding| format!("{}, {}", wrong.detail, occasion(lost, loss, lost_at));
             return wrong
                 .map(|wrong| Finding { detail: detail(&wrong), ..wrong })
@@ -218,7 +219,8 @@ pub(super) async fn in_time<T>(work: impl Future<Output = T>, waits: &mut Vec<St
 /// If the lost node's process has ended: creates, grows, fills and moves topics, and then brings the node back.
 async fn go_on(
     seed: u64,
-    (hosts, fault_log): (&[BrokerHost], &FaultLog),
+    hosts: &[BrokerHost],
+    fault_log: &FaultLog,
     lost: &BrokerHost,
     loss: Loss,
     waits: &mut Vec<String>,
@@ -342,11 +344,13 @@ async fn lose(brokers: &[BrokerHost], index: usize, loss: Loss) {
     match loss {
         Loss::Hung => DiskCtl::current().stall(broker.key, "", clock::now() + 2 * LASTS_MAX),
         Loss::LeftDark => {
-            for broker in brokers.iter() {
-                let _ = broker.lose_power();
+            for broker in brokers {
+                broker.lose_power();
             }
             clock::sleep(DARK_FOR).await;
-            brokers.iter().filter(|other| other.key != broker.key).for_each(BrokerHost::regain_power);
+            for other in brokers.iter().filter(|other| other.key != broker.key) {
+                other.regain_power();
+            }
         }
         Loss::Wiped => {
             broker.lose_power();

@@ -42,7 +42,8 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
         history.record(Event::Gauge { name: name.to_owned(), value, limit, at: history.now() })
     };
     let count = brokers.iter().filter(|host| host.presence() != Presence::Spare).count();
-    let count = count + norn_env::testing::provided::<super::mirror::SourceHosts>().map_or(0, |it| it.0);
+    let count =
+        count + norn_env::testing::provided::<super::mirror::SourceHosts>().map_or(0, |source| source.0);
     let count = count as u64;
     let clients = plan.clients.len() as u64;
     let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
@@ -57,12 +58,12 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
         (probes::hits("journal files grow with their checkpoint") > 0).then_some(GROWN_JOURNAL_FILE_BYTES);
     let journal_bytes = JOURNAL_FILES * brokers.iter().map(file_bytes).chain(grown).max().unwrap_or_default();
     for broker in brokers {
-        of_disks(broker, journal_bytes, former, gauge);
-        of_memory(broker, history, gauge);
+        measure_disks(broker, journal_bytes, former, gauge);
+        measure_memory(broker, history, gauge);
     }
 }
 
-fn of_disks(
+fn measure_disks(
     broker: &BrokerHost,
     journal_bytes: u64,
     former: &mut FormerFiles,
@@ -92,7 +93,7 @@ fn of_disks(
     gauge("snapshots of the metadata", with("/__cluster_metadata/snapshot-").count() as u64, SNAPSHOTS_MAX);
 }
 
-fn of_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u64)) {
+fn measure_memory(broker: &BrokerHost, history: &History, gauge: impl Fn(&str, u64, u64)) {
     let Some(monitor) = broker.monitor() else { return };
     let metrics = monitor.metrics();
     if let Some(limit) = broker.setting("remote.log.cache.bytes").and_then(|bytes| bytes.parse::<u64>().ok())

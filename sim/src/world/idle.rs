@@ -62,7 +62,7 @@ pub async fn check(
 
     // The search for records that no replica has never ends, and nor does the wait of a follower for them.
     let is_of_corrupt_log = |table: &Table| {
-        let mut logs = fault_log.corrupted.iter().map(|it| format!("{}-{}", it.topic, it.partition));
+        let mut logs = fault_log.corrupted.iter().map(|flip| format!("{}-{}", flip.topic, flip.partition));
         logs.any(|log| table.owner.rsplit(' ').next() == Some(&log))
     };
     let is_of_broker = |table: &Table| brokers.iter().any(|broker| broker.key == table.node);

@@ -126,13 +126,13 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
 /// Whether the others can do without the broker's metadata log: all serve with logs that can be read, and vote if they should.
 pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
     let others = || other_members(brokers, broker);
-    let processes =
-        || others().map(|other| other.monitor().map(|_| other.incarnation())).into_iter().collect::<Vec<_>>();
+    let processes = || others().map(|other| other.monitor().map(|_| other.incarnation())).collect::<Vec<_>>();
     let before = processes();
     let node = broker as u64 + 1;
     for other in others() {
-        let all_vote =
-            move |stored: StoredMetadata| Ok(stored.members().replacements().all(|it| it.node == node));
+        let all_vote = move |stored: StoredMetadata| {
+            Ok(stored.members().replacements().all(|member| member.node == node))
+        };
         if other.monitor().is_none() || read_stored(other, all_vote).await != Ok(true) {
             return false;
         }

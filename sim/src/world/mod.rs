@@ -295,10 +295,10 @@ async fn conclude(
 /// or the current one.
 async fn waits_at_failure(history: &History, waits: Vec<String>) -> Vec<String> {
     let overdue = || history.with(|events| events.iter().find_map(Event::waits_when_overdue));
-    let of_bound = Some(waits).filter(|waits| !waits.is_empty());
-    match overdue().or(of_bound) {
-        Some(waits) => waits,
-        None => waits::lines().await,
+    match overdue() {
+        Some(overdue) => overdue,
+        None if waits.is_empty() => waits::lines().await,
+        None => waits,
     }
 }
 

@@ -18,8 +18,9 @@ const OTHER_FILES_OF_A_LOG: [&str; 4] =
 pub async fn check(brokers: &[BrokerHost]) -> Option<Finding> {
     let deadline = clock::now() + AGREED_WITHIN;
     for broker in brokers {
-        let look =
-            || async { metadata_logs::replicas_of(broker).await.and_then(|it| compare(broker, it)).err() };
+        let look = || async {
+            metadata_logs::replicas_of(broker).await.and_then(|replicas| compare(broker, replicas)).err()
+        };
         if let Some(detail) = lasting(deadline, look).await {
             return Some(Finding::new("disk-equal", format!("{}: {detail}", broker.name())));
         }
@@ -60,5 +61,8 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
             return Err(format!("nothing owns {dir}/{name}"));
         }
     }
-    replicas.into_keys().next().map_or(Ok(()), |log| Err(format!("the replica {log} has no log")))
+    match replicas.into_keys().next() {
+        Some(log) => Err(format!("the replica {log} has no log")),
+        None => Ok(()),
+    }
 }

@@ -67,7 +67,7 @@ fn disturbances(log: &FaultLog) -> impl Iterator<Item = (Option<usize>, RangeInc
         .filter(|period| period.fault.affected_client().is_some() || period.fault.client().is_some());
     let faults = felt.map(|period| (period.fault.client(), period.span.clone()));
     // Without faults, the heal changes nothing.
-    let heal = Some(log.healed..=log.healed).filter(|_| !log.periods.is_empty());
+    let heal = if log.periods.is_empty() { None } else { Some(log.healed..=log.healed) };
     faults.chain(log.aftermath.upsets.iter().cloned().chain(heal).map(|span| (None, span)))
 }
 
@@ -279,7 +279,7 @@ impl Watcher {
         let is_whole = |partition: &Partition| {
             partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };
-        monitors.iter().all(|monitor| monitor.failures().iter().all(|it| tier::is_of_store(it)))
+        monitors.iter().all(|monitor| monitor.failures().iter().all(|failure| tier::is_of_store(failure)))
             && image
                 .topics()
                 .all(|topic| !topic.is_tiered() || topic.tiers().all(|(_, tier)| !tier.is_outdated))

@@ -56,7 +56,7 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
     let mut different = vec![];
     for ((name, _), replicas) in &mut stored::partitions(brokers) {
         let is_flipped = |crc| {
-            fault_log.corrupted.iter().any(|it| it.crc == crc && it.path.contains(&format!("/{name}/")))
+            fault_log.corrupted.iter().any(|flip| flip.crc == crc && flip.path.contains(&format!("/{name}/")))
         };
         for (_, log) in replicas.iter_mut() {
             log.batches.retain(|(header, _)| !is_flipped(header.crc));
@@ -74,14 +74,13 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
         for ((first, whole, one), (second, other_whole, other)) in stored::pairs(&logs) {
             let how = if fault_log.has_flipped(topic, partition) {
                 difference_beside(one, other, was_corrupted)
+            } else if topic == KEPT_TOPIC && !fault_log.tiers.has_offloaded(topic) {
+                difference(one, other).or_else(|| other_start(one, other))
             } else {
-                difference(one, other).or_else(|| {
-                    other_start(one, other)
-                        .filter(|_| topic == KEPT_TOPIC && !fault_log.tiers.has_offloaded(topic))
-                })
+                difference(one, other)
             };
             let how =
-                how.or_else(|| (cleaned_end > 0).then(|| cleaned_difference(whole, other_whole)).flatten());
+                if how.is_none() && cleaned_end > 0 { cleaned_difference(whole, other_whole) } else { how };
             different.extend(how.map(|how| format!("{name} on {first} and {second}: {how}")));
         }
         if !fault_log.has_flipped(topic, partition) {
@@ -105,7 +104,7 @@ fn hole(log: &StoredLog) -> Option<String> {
 fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
     let epoch_at = |log: &StoredLog, offset| {
         let (header, _) =
-            log.batches.get(log.batches.partition_point(|(it, _)| it.next_offset() <= offset))?;
+            log.batches.get(log.batches.partition_point(|(header, _)| header.next_offset() <= offset))?;
         (header.base_offset <= offset).then_some(header.leader_epoch)
     };
     let mut bases = one.batches.iter().chain(&other.batches).map(|(header, _)| header.base_offset);
@@ -117,7 +116,8 @@ fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
 
     let theirs = other.records();
     let mut ours = one.records().into_iter();
-    let (offset, record) = ours.find(|(offset, record)| theirs.get(offset).is_some_and(|it| it != record))?;
+    let (offset, record) =
+        ours.find(|(offset, record)| theirs.get(offset).is_some_and(|their| their != record))?;
     Some(format!("{record:?} is {:?} there", theirs[&offset]))
 }
 

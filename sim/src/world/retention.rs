@@ -35,7 +35,7 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
     let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
     let too_much =
         lasting(began + limit, || async { logs().find_map(|log| log.keeps_too_much(now_ms)) }).await;
-    let too_little = || logs().filter(|_| !can_lose).find_map(|log| log.keeps_too_little());
+    let too_little = || if can_lose { None } else { logs().find_map(|log| log.keeps_too_little()) };
     Some(Finding::new("retention", too_much.or_else(too_little)?))
 }
 
@@ -45,10 +45,10 @@ fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLo
     let of_dir = |(dir, _): (String, String)| {
         let (topic, partition) = LogId::parse_dir_name(dir.rsplit_once('/')?.1)?;
         let plan = topics.iter().find(|plan| plan.name == topic)?;
-        let tiered = image.topic_by_name(topic).filter(|it| it.is_tiered());
-        let has_limits = tiered.map_or(plan.trim == TrimPlan::Retention, |it| {
-            let leader = it.partition(PartitionIndex(partition)).and_then(|partition| partition.leader);
-            leader == Some(broker.node()) && !it.configs.contains_key("remote.log.copy.disable")
+        let tiered = image.topic_by_name(topic).filter(|topic| topic.is_tiered());
+        let has_limits = tiered.map_or(plan.trim == TrimPlan::Retention, |topic| {
+            let leader = topic.partition(PartitionIndex(partition)).and_then(|partition| partition.leader);
+            leader == Some(broker.node()) && !topic.configs.contains_key("remote.log.copy.disable")
         });
         if !has_limits {
             return None;
@@ -68,7 +68,11 @@ impl RetainedLog<'_> {
         let own = |name: &str| self.plan.configs.get(name).cloned();
         let local =
             own(&format!("local.{name}")).or_else(|| self.broker.setting(&format!("log.local.{name}")));
-        local.filter(|_| self.is_tiered).or_else(|| own(name))?.parse().ok()
+        let value = match local {
+            Some(local) if self.is_tiered => local,
+            _ => own(name)?,
+        };
+        value.parse().ok()
     }
 
     fn keeps_too_little(&self) -> Option<String> {

@@ -13,7 +13,7 @@ use super::{BrokerHost, Newest};
 /// Watches these brokers from now on, if the plan has share groups.
 pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History, newest: Newest) {
     let limits: BTreeMap<_, _> =
-        plan.share_groups().iter().map(|it| (it.name.clone(), it.delivery_limit)).collect();
+        plan.share_groups().iter().map(|group| (group.name.clone(), group.delivery_limit)).collect();
     if limits.is_empty() {
         return;
     }

@@ -63,7 +63,7 @@ pub async fn check(
     let produces = has_topic && brokers.iter().all(|broker| limit(broker) >= REPLICA_LIMIT_MIN);
     let client = client_hosts::on_host("slow-disks", 17, go_on(tape.seed, others, produces));
     let mut failure = in_time(client, waits).await.is_none().then_some("clients do not go on");
-    for broker in brokers.iter() {
+    for broker in brokers {
         DiskCtl::current().set_latency(broker.key, broker.spec.disk.latency(1));
     }
     tracing::info!(target: logs::LOSSES, "the lost broker is started again");

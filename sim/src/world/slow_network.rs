@@ -57,7 +57,7 @@ pub async fn check(tape: &Tape, brokers: &[BrokerHost], bootstrap: Vec<SocketAdd
 
     let deadline = clock::now() + COPIED_WITHIN;
     let copied =
-        clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, (slowness, deadline))).await;
+        clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, slowness, deadline)).await;
     let [leader, follower] = replicas.map(|index| brokers[index].key);
     NetCtl::current().unthrottle(leader, follower);
     slow_down_names(brokers, slowness, clock::now());
@@ -75,7 +75,8 @@ async fn copy(
     brokers: &[BrokerHost],
     bootstrap: Vec<SocketAddr>,
     replicas: [usize; 2],
-    (slowness, until): (Slowness, Instant),
+    slowness: Slowness,
+    until: Instant,
 ) {
     let [leader, follower] = replicas.map(|index| &brokers[index]);
     let bytes = match slowness {

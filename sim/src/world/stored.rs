@@ -70,7 +70,7 @@ impl StoredLog {
     fn add_segment(&mut self, name: SegmentName, bytes: &Bytes) {
         self.end = self.end.max(name.base.0);
         self.active_base = name.base.0;
-        self.cleaned_end = self.cleaned_end.max(name.rewritten.map_or(0, |it| it.end.0));
+        self.cleaned_end = self.cleaned_end.max(name.rewritten.map_or(0, |rewritten| rewritten.end.0));
         for (at, header) in disks::stored_batches(bytes) {
             self.batches.push((header, bytes.slice(at..bytes.len().min(at + header.total_len()))));
             self.end = self.end.max(header.next_offset().0);

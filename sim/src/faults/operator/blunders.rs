@@ -34,8 +34,9 @@ impl Operator {
         let image = self.newest.image();
         let node = host.node();
         let voters = self.newest.voters();
-        let needs_all =
-            |topic: &Topic| topic.partitions().all(|(_, it)| it.target().len() >= image.brokers().count());
+        let needs_all = |topic: &Topic| {
+            topic.partitions().all(|(_, partition)| partition.target().len() >= image.brokers().count())
+        };
         let is_unsafe = match blunder {
             Blunder::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),
             // A move that is under way may reduce one of them.
@@ -81,9 +82,14 @@ impl Operator {
         let answer = self.tools().remove_voter(host.node().0, members.get(own)?.directory).await;
         let is_down =
             |other: &BrokerHost| !other.is_running() && other.restarts().last() < Some(&known_since);
-        let lacks_majority =
-            hosts.iter().any(|it| it.key != host.key && voters.contains(&it.node()) && is_down(it));
+        let lacks_majority = hosts
+            .iter()
+            .any(|other| other.key != host.key && voters.contains(&other.node()) && is_down(other));
         self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
-        answer.filter(|_| lacks_majority)
+        if lacks_majority {
+            answer
+        } else {
+            None
+        }
     }
 }

@@ -24,8 +24,10 @@ impl Operator {
         let Fault::UncleanElection { ref topic, partition, lag_ms, down_ms } = *change else { return };
         let image = self.newest.image();
         let injector = self.injector.clone();
-        let partition = image.topic_by_name(topic).and_then(|it| it.partition(PartitionIndex(partition)));
-        let Some((partition, leader)) = partition.and_then(|it| Some((it, it.leader?))) else { return };
+        let partition =
+            image.topic_by_name(topic).and_then(|topic| topic.partition(PartitionIndex(partition)));
+        let Some(partition) = partition else { return };
+        let Some(leader) = partition.leader else { return };
         self.begin(change);
         self.log(|log| log.unclean = log.unclean.max(Unclean::OnRequest));
 
@@ -56,18 +58,12 @@ impl Operator {
         let offline = |topic: &Topic| {
             topic
                 .partitions()
-                .filter(|(_, it)| it.leader.is_none())
+                .filter(|(_, partition)| partition.leader.is_none())
                 .map(|(index, _)| index.0)
-                .into_iter()
                 .collect::<Vec<_>>()
         };
-        let mut topics: Vec<_> = self
-            .newest
-            .image()
-            .topics()
-            .map(|topic| (topic.name.to_string(), offline(topic)))
-            .into_iter()
-            .collect();
+        let mut topics: Vec<_> =
+            self.newest.image().topics().map(|topic| (topic.name.to_string(), offline(topic))).collect();
 
         // With the default, a transaction that its coordinator loses would stay open beyond the end of the run.
         let may_lose_transactions = self.injector.brokers[0].setting("transaction.max.timeout.ms").is_some();
@@ -101,14 +97,15 @@ impl Operator {
             log.needs_all_voters = true;
             log.unclean = log.unclean.max(Unclean::OnRequest);
         });
-        for host in hosts.iter() {
+        for host in &hosts {
             host.set_presence(Presence::Lost);
         }
 
         // The checks of the metadata know no losses, so the survivor has the newest.
         let mut ranked = vec![];
         for host in &hosts {
-            let last = recover(host, None).await.metadata.map(|it| (it.last_term, it.last_index));
+            let last =
+                recover(host, None).await.metadata.map(|metadata| (metadata.last_term, metadata.last_index));
             ranked.push((last, host.index == broker, host));
         }
 
@@ -127,7 +124,7 @@ impl Operator {
                 let _ = recover(lost, Some(vec![report.clone()])).await;
             }
         }
-        for host in hosts.iter() {
+        for host in &hosts {
             host.set_presence(Presence::Member);
         }
         while !hosts.iter().all(|host| host.monitor().is_some()) || (is_wiped && self.elect_uncleanly().await)
@@ -166,7 +163,7 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
         match node.spawn(norn_env::task::supervised("norn metadata recover", command)).await {
             Ok(Ok(report)) if report.problems.is_empty() => return report,
             Ok(ended) => {
-                tracing::info!(target: "norn_sim::fault", "the recovery of {} is repeated: {:?}", host.name(), ended.map(|it| it.problems))
+                tracing::info!(target: "norn_sim::fault", "the recovery of {} is repeated: {:?}", host.name(), ended.map(|report| report.problems))
             }
             Err(_) => {}
         }
@@ -177,7 +174,7 @@ async fn recover(host: &BrokerHost, others: Option<Vec<Report>>) -> Report {
 /// Gives a lost node empty disks. Its settings must name the survivor, since initial voters that are all empty bootstrap a new cluster.
 fn replace(lost: &BrokerHost, survivor: &BrokerHost) {
     const VOTERS: &str = "controller.quorum.voters";
-    for dir in lost.data_dirs().iter() {
+    for dir in &lost.data_dirs() {
         DiskCtl::current().replace(lost.key, dir);
     }
     let voter = format!("{}@{}:5001", survivor.node(), survivor.name());

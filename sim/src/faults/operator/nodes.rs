@@ -128,11 +128,11 @@ impl Operator {
         let hosts = &self.injector.brokers;
         let staying = || hosts.iter().filter(|host| host.is_member() && host.key != leaving.key);
         let servers = hosts.iter().rev().find_map(|host| host.spec.config.get_key_value(BOOTSTRAP_SERVERS));
-        let Some((name, servers)) =
-            servers.filter(|_| staying().filter(|host| host.spec.is_voter()).count() < 2)
-        else {
+        let Some((name, servers)) = servers else { return };
+        if staying().filter(|host| host.spec.is_voter()).count() >= 2 {
             return;
-        };
+        }
+
         for founder in staying().filter(|host| !host.spec.is_newcomer()) {
             founder.change_settings(&[(name.clone(), servers.clone())].into());
         }
@@ -180,8 +180,10 @@ impl Operator {
             host.largest_setting(LEVEL_MAX, highest.into()) == u64::from(level)
                 && image.broker(host.node()).is_some()
         };
-        if let Some(old) = hosts.iter().find(objects).filter(|_| level < highest) {
-            if self.tools().raise_level(level as i16 + 1).await == Some(0) && objects(&old) {
+        let objector = if level < highest { hosts.iter().find(objects) } else { None };
+        if let Some(old) = objector {
+            let is_raised = self.tools().raise_level(level as i16 + 1).await == Some(0);
+            if is_raised && objects(&old) {
                 let detail =
                     format!("the feature level is raised, although {} does not support it", old.name());
                 self.log(|log| log.findings.push(Finding::new("feature-level", detail)));

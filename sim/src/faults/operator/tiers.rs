@@ -59,7 +59,9 @@ impl Operator {
             settings.iter().all(|(name, value)| topic.configs.get(*name).map(String::as_str) == *value)
         };
         for _ in 0..ATTEMPTS {
-            if !self.has_faults() || self.newest.image().topic_by_name(topic).is_none_or(|it| has_all(it)) {
+            if !self.has_faults()
+                || self.newest.image().topic_by_name(topic).is_none_or(|topic| has_all(topic))
+            {
                 return;
             }
             for (name, value) in &settings {

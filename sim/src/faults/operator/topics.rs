@@ -25,12 +25,12 @@ impl Operator {
 
     /// Returns when the topic has the setting of its plan, if the topic exists.
     pub(super) async fn reset(&mut self, topic: &str, name: &str) {
-        let planned = self.plan_of(topic).and_then(|it| it.configs.get(name).cloned());
+        let planned = self.plan_of(topic).and_then(|plan| plan.configs.get(name).cloned());
         while self
             .newest
             .image()
             .topic_by_name(topic)
-            .is_some_and(|it| it.configs.get(name) != planned.as_ref())
+            .is_some_and(|topic| topic.configs.get(name) != planned.as_ref())
         {
             self.set(topic, name, planned.as_deref()).await;
             pause().await;
@@ -49,7 +49,7 @@ impl Operator {
         let Fault::Trim { ref topic, partition, kept } = *change else { return };
         let image = self.newest.image();
         let leader =
-            image.topic_by_name(topic).and_then(|it| it.partitions().nth(partition as usize)?.1.leader);
+            image.topic_by_name(topic).and_then(|topic| topic.partitions().nth(partition as usize)?.1.leader);
         let Some(leader) = leader.map(|node| self.injector.brokers[node.0 as usize - 1].address()) else {
             return;
         };
@@ -66,7 +66,7 @@ impl Operator {
         let Fault::Recreate { ref topic } = *change else { return };
         let newest = self.newest.clone();
         let began = world().elapsed();
-        let found = || newest.image().topic_by_name(topic).map(|it| (it.id, it.partition_count()));
+        let found = || newest.image().topic_by_name(topic).map(|topic| (topic.id, topic.partition_count()));
         let Some(((id, _), plan)) = found().zip(self.plan_of(topic)) else { return };
         self.begin(change);
         self.history.record(Event::DeleteTopicAsked { topic: topic.as_str().into(), id: Uuid::nil() });

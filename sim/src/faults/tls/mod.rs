@@ -35,7 +35,11 @@ impl FaultLog {
 impl FaultInjector {
     /// Applies a fault of one of [`KINDS`], unless the world is still being secured.
     pub(super) async fn tls_fault(&self, fault: &Fault) {
-        let Some(keys) = self.security.keys.as_ref().filter(|_| self.security.is_complete()) else { return };
+        let Some(keys) = self.security.keys.as_ref() else { return };
+        if !self.security.is_complete() {
+            return;
+        }
+
         let visitor = |broker: usize, at_peer_port| Visitor {
             keys: keys.clone(),
             host: self.brokers[broker].clone(),
@@ -75,9 +79,11 @@ impl FaultInjector {
     }
 
     async fn rotate(&self, fault: &Fault, keys: &Keys, is_new_authority: bool) {
-        let Some(_claim) = keys.claim().filter(|_| self.has_time_for(3 * keys.tls.reloaded_within())) else {
+        let Some(_claim) = keys.claim() else { return };
+        if !self.has_time_for(3 * keys.tls.reloaded_within()) {
             return;
-        };
+        }
+
         self.note(fault);
         if is_new_authority {
             keys.replace_authority().await
@@ -88,9 +94,11 @@ impl FaultInjector {
 
     /// The certificate expires by the broker's own clock. Other clocks find it expired minutes earlier, or later.
     async fn expire(&self, fault: &Fault, keys: &Keys, broker: usize, for_ms: u64) {
-        let Some(_claim) = keys.claim().filter(|_| self.has_time_for(Duration::from_millis(for_ms))) else {
+        let Some(_claim) = keys.claim() else { return };
+        if !self.has_time_for(Duration::from_millis(for_ms)) {
             return;
-        };
+        }
+
         self.note(fault);
         let key = self.brokers[broker].key;
         let reloaded_ms = keys.tls.reloaded_within().as_millis() as u64;

@@ -26,7 +26,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 
 use self::objects::{end_of, Expected, Verified};
 use self::written::Written;
-use super::{ensure, of, Checked};
+use super::{ensure, in_partition, Checked};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::tier::{newest_manifest, prefix};
@@ -70,17 +70,18 @@ impl TierCheck {
                 self.follow(image, &faults())
             }
             Some(Observation::Replica(log, observation)) => {
-                self.of(log).of_replica(observation).map_err(|it| of(log, it))
+                self.tier_mut(log).observe_replica(observation).map_err(|finding| in_partition(log, finding))
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
                 let may_forget = || may_forget_producers(log, &faults());
-                self.of(log).of_batches(observation, may_forget).map_err(|it| of(log, it))
+                let checked = self.tier_mut(log).observe_batches(observation, may_forget);
+                checked.map_err(|finding| in_partition(log, finding))
             }
             _ => Ok(()),
         }
     }
 
-    fn of(&mut self, log: &LogId) -> &mut PartitionTier {
+    fn tier_mut(&mut self, log: &LogId) -> &mut PartitionTier {
         self.partitions.entry(log.partition_id()).or_default()
     }
 
@@ -101,36 +102,39 @@ impl TierCheck {
                     partition.exact_from = Offset(i64::MAX);
                 }
 
-                let tier = topic.tier(index).filter(|_| topic.is_tiered());
+                let tier = if topic.is_tiered() { topic.tier(index) } else { None };
                 let former = std::mem::replace(&mut partition.tier, tier);
                 if former != tier {
                     partition.committed = None;
                     partition.committed_in = assignment.leader_epoch;
-                    let moved = former
-                        .zip(tier)
-                        .map_or(Ok(()), |(former, next)| partition.check_commit(topic, &former, &next));
+                    let moved = match (former, tier) {
+                        (Some(former), Some(next)) => partition.check_commit(topic, &former, &next),
+                        _ => Ok(()),
+                    };
                     let stored = partition.check_store(topic, &prefix(image, topic, index), faults);
-                    checked = checked
-                        .and(moved.and(stored).map_err(|it| of(format_args!("{}-{index}", topic.name), it)));
+                    let with_name = |finding| in_partition(format_args!("{}-{index}", topic.name), finding);
+                    let committed = moved.and(stored).map_err(with_name);
+                    checked = checked.and(committed);
                 }
             }
         }
         checked
     }
 
-    fn store_changed(&mut self, Change { name, kind }: &Change, faults: &FaultLog) -> Checked {
+    fn store_changed(&mut self, change: &Change, faults: &FaultLog) -> Checked {
+        let Change { name, kind } = change;
         ensure(*kind != ChangeKind::Overwritten, COMPLETE, || format!("{name} has got other bytes"))?;
         let object = ObjectName::parse(name)
-            .filter(|it| it.kind == ObjectKind::Manifest || *kind == ChangeKind::Deleted);
-        let Some((topic, index)) =
-            object.and_then(|it| Some((self.image.topic(it.prefix.topic_id)?, it.prefix.partition)))
+            .filter(|object| object.kind == ObjectKind::Manifest || *kind == ChangeKind::Deleted);
+        let Some((topic, index)) = object
+            .and_then(|object| Some((self.image.topic(object.prefix.topic_id)?, object.prefix.partition)))
         else {
             return Ok(());
         };
         let partition = self.partitions.entry((topic.id, PartitionIndex(index))).or_default();
         let checked =
             partition.check_store(topic, &prefix(&self.image, topic, PartitionIndex(index)), faults);
-        checked.map_err(|finding| of(format_args!("{}-{index}", topic.name), finding))
+        checked.map_err(|finding| in_partition(format_args!("{}-{index}", topic.name), finding))
     }
 }
 
@@ -140,10 +144,11 @@ impl PartitionTier {
         let has_risen = (next.start >= former.start && next.end >= former.end) || next.manifest.is_none();
         ensure(has_risen, COMPLETE, || format!("the tier goes back from {former:?} to {next:?}"))?;
         let limit = topic.configs.get("retention.bytes").and_then(|bytes| bytes.parse().ok());
-        let Some(limit) = limit.filter(|_| next.start > former.start && self.exact_from == Offset::ZERO)
-        else {
+        let Some(limit) = limit else { return Ok(()) };
+        if next.start <= former.start || self.exact_from != Offset::ZERO {
             return Ok(());
-        };
+        }
+
         let left = self.written.bytes_max(next.start..Offset(i64::MAX));
         ensure(left >= limit, "retention", || {
             format!("at most {left} bytes are left from {} on, with retention.bytes={limit}", next.start)
@@ -184,7 +189,7 @@ impl PartitionTier {
         Ok(())
     }
 
-    fn of_replica(&mut self, observation: &ReplicaObservation) -> Checked {
+    fn observe_replica(&mut self, observation: &ReplicaObservation) -> Checked {
         match (observation, self.tier) {
             (ReplicaObservation::Cleans(end), _) => self.exact_from = self.exact_from.max(*end),
             (ReplicaObservation::LogStart(start), Some(tier)) if !self.was_untiered => {
@@ -201,7 +206,11 @@ impl PartitionTier {
         Ok(())
     }
 
-    fn of_batches(&mut self, observation: &DerivedObservation, may_forget: impl FnOnce() -> bool) -> Checked {
+    fn observe_batches(
+        &mut self,
+        observation: &DerivedObservation,
+        may_forget: impl FnOnce() -> bool,
+    ) -> Checked {
         match observation {
             DerivedObservation::Appends { epoch, after, batches, .. } => {
                 let begins_epoch = self.written.add(*epoch, *after, batches);
@@ -214,11 +223,11 @@ impl PartitionTier {
             }
             // A log that has just been reset has yet to ask its leader.
             DerivedObservation::State { start, producers, .. } if producers.end() >= *start => {
-                return self.check_producers(*start, producers).or_else(|it| {
+                return self.check_producers(*start, producers).or_else(|finding| {
                     if may_forget() {
                         Ok(())
                     } else {
-                        Err(it)
+                        Err(finding)
                     }
                 });
             }
@@ -230,7 +239,7 @@ impl PartitionTier {
     /// The leader of `epoch` writes its first batch behind `after`.
     fn check_continued(&self, epoch: LeaderEpoch, after: EpochEnd) -> Checked {
         let last = self.committed.as_ref().and_then(|manifest| self.verified.batches(manifest).next_back());
-        let Some(last) = last.filter(|it| it.base_offset >= self.exact_from).map(end_of) else {
+        let Some(last) = last.filter(|batch| batch.base_offset >= self.exact_from).map(end_of) else {
             return Ok(());
         };
         ensure(self.written.continues(after, last), COMPLETE, || {
@@ -245,21 +254,22 @@ impl PartitionTier {
         let batches = self
             .verified
             .batches(manifest)
-            .filter(|it| only_tiered.contains(&it.base_offset) && it.next_offset() <= start);
-        let mut lasts = batches.filter(|batch| {
+            .filter(|batch| only_tiered.contains(&batch.base_offset) && batch.next_offset() <= start);
+        let lasts = batches.filter(|batch| {
             batch.producer_id.0 >= 0
                 && !batch.is_control()
                 && self.written.is_last_of(batch.producer_id, batch.base_offset)
         });
-        lasts.try_for_each(|batch| {
+        for batch in lasts {
             ensure(producers.ids().any(|id| id == batch.producer_id), COMPLETE, || {
                 format!(
                     "{} does not know the producer of the tiered batch at {}",
                     node::name(node::current()),
                     batch.base_offset
                 )
-            })
-        })
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -275,5 +285,5 @@ fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
         || image
             .topic(log.topic_id)
             .and_then(|topic| topic.partition(PartitionIndex(log.partition)))
-            .is_some_and(|it| it.last_unclean_epoch != LeaderEpoch::NONE)
+            .is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE)
 }

@@ -48,7 +48,7 @@ impl Verified {
             }
 
             let ends = batches.first().into_iter().chain(batches.last());
-            for batch in ends.filter(|it| it.base_offset >= expected.exact_from.max(manifest.start)) {
+            for batch in ends.filter(|batch| batch.base_offset >= expected.exact_from.max(manifest.start)) {
                 let offset = batch.base_offset;
                 let epoch = batch.leader_epoch;
                 if manifest.epoch_at(offset) != Some(epoch) {

@@ -40,8 +40,10 @@ impl Written {
 
     /// Whether a log that ends with `last` may have the record that `earlier` ends with. An empty log knows no epoch.
     pub fn continues(&self, mut last: EpochEnd, earlier: EpochEnd) -> bool {
-        while let Some(before) =
-            self.inherited.get(&last.epoch).filter(|it| it.end >= earlier.end && it.epoch < last.epoch)
+        while let Some(before) = self
+            .inherited
+            .get(&last.epoch)
+            .filter(|before| before.end >= earlier.end && before.epoch < last.epoch)
         {
             last = *before;
         }

@@ -84,7 +84,7 @@ impl BrokerHost {
             match (state.presence, presence) {
                 (Presence::Spare, _) => state.joined_at = world().elapsed(),
                 (_, Presence::Removed) => {
-                    let _ = state.removed_at.get_or_insert(world().elapsed());
+                    state.removed_at.get_or_insert(world().elapsed());
                 }
                 _ => {}
             }

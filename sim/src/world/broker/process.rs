@@ -69,11 +69,12 @@ pub(super) async fn run(
         state.restarts.push(world().elapsed());
 
         // A broker that serves goes on when its disk is full. One that starts or stops may not find the space that it needs.
-        let is_of_shutdown = error.as_ref().is_some_and(|it| it.starts_with("the shutdown was not clean"));
+        let is_of_shutdown =
+            error.as_ref().is_some_and(|error| error.starts_with("the shutdown was not clean"));
         let stops = state.told_to_stop || (state.presence != Presence::Member && is_of_shutdown);
         let found_no_space = state.met_full_disk && (!state.served || stops);
         let has_left =
-            state.presence != Presence::Member && error.as_ref().is_none_or(|it| it.contains(REMOVED));
+            state.presence != Presence::Member && error.as_ref().is_none_or(|error| error.contains(REMOVED));
         let explained =
             state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
         let incarnation = state.incarnation;

@@ -22,9 +22,10 @@ use crate::faults::Fault;
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
 
 fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), String> {
-    (ours == theirs)
-        .then_some(())
-        .ok_or_else(|| format!("the copy has {what} {ours:?}, and the source {theirs:?}"))
+    if ours != theirs {
+        return Err(format!("the copy has {what} {ours:?}, and the source {theirs:?}"));
+    }
+    Ok(())
 }
 
 /// From the log start to the high watermark, for each partition of the source.
@@ -112,18 +113,19 @@ fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -
         return Ok(());
     }
     let written = pair.written.lock();
-    (0..).zip(ends).try_for_each(|(index, end): (i32, &i64)| {
+    for (index, end) in (0_i32..).zip(ends) {
         let ours = commits.get(&index).map(|commit| commit.offset);
-        if written
+        let is_uncertain = written
             .uncertain
             .iter()
-            .any(|(partition, offset)| *partition == index && ours == Some(*offset.min(end)))
-        {
-            return Ok(());
+            .any(|(partition, offset)| *partition == index && ours == Some(*offset.min(end)));
+        if is_uncertain {
+            continue;
         }
         let theirs = written.acked.get(&index).map(|offset| *offset.min(end));
-        agree(&format!("in partition {index} the committed offset"), ours, theirs)
-    })
+        agree(&format!("in partition {index} the committed offset"), ours, theirs)?;
+    }
+    Ok(())
 }
 
 /// `asked_at` has the source's high watermarks when the promotion began.
@@ -139,19 +141,24 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
     let has_records = !mirror.may_have_lost(pair.name());
     let has_offsets = !mirror.may_have_lost(OFFSETS_TOPIC);
 
-    for (index, offset, content) in reader.acked.iter().filter(|_| has_records) {
-        let Contents { offsets, records } = &contents[*index as usize];
-        let may_be_gone = *offset < offsets.start || (*offset < offsets.end && pair.spec.plan.is_compacted());
-        if !records.get(offset).map_or(may_be_gone, |record| record.content == *content) {
-            return Err(format!(
-                "partition {index} lacks {content}, which was acknowledged at offset {offset}"
-            ));
+    if has_records {
+        for (index, offset, content) in &reader.acked {
+            let Contents { offsets, records } = &contents[*index as usize];
+            let may_be_gone =
+                *offset < offsets.start || (*offset < offsets.end && pair.spec.plan.is_compacted());
+            if !records.get(offset).map_or(may_be_gone, |record| record.content == *content) {
+                return Err(format!(
+                    "partition {index} lacks {content}, which was acknowledged at offset {offset}"
+                ));
+            }
         }
     }
-    for index in reader.moved.iter().filter(|_| has_offsets) {
-        let found = moved.get(index);
-        if found.is_none_or(|commit| commit.metadata != COMMITTED_HERE) {
-            pair.fail(OFFSETS, format!("a local commit in partition {index} was replaced by {found:?}"));
+    if has_offsets {
+        for index in &reader.moved {
+            let found = moved.get(index);
+            if found.is_none_or(|commit| commit.metadata != COMMITTED_HERE) {
+                pair.fail(OFFSETS, format!("a local commit in partition {index} was replaced by {found:?}"));
+            }
         }
     }
 

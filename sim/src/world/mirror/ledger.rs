@@ -53,8 +53,8 @@ fn policy(topic: &Topic) -> String {
 }
 
 /// The batch as a consumer will get it.
-fn decode((batch, base): &(Batch, Offset), log_append_time: Option<i64>) -> Decoded {
-    decode_batches(&batch.patched(*base, LeaderEpoch::NONE, log_append_time).concat().into(), base.0)
+fn decode(batch: &Batch, base: Offset, log_append_time: Option<i64>) -> Decoded {
+    decode_batches(&batch.patched(base, LeaderEpoch::NONE, log_append_time).concat().into(), base.0)
 }
 
 impl Ledger {
@@ -83,8 +83,9 @@ impl Ledger {
                 DerivedObservation::Appends { epoch, after, batches, log_append_time },
             ) if log.topic.starts_with(PREFIX) => {
                 let original = self.originals.entry(log.partition_id()).or_default();
-                for written @ (Batch { header, bytes }, base) in batches {
-                    let records = decode(written, *log_append_time).records.into_iter();
+                for (batch, base) in batches {
+                    let Batch { header, bytes } = batch;
+                    let records = decode(batch, *base, *log_append_time).records.into_iter();
                     let producer = header.producer_id;
                     let entries = match EndMarker::of_batch(header, bytes) {
                         Some(marker) => vec![Entry::Marker { producer, is_commit: marker.is_commit }],
@@ -106,7 +107,8 @@ impl Ledger {
                 self.image = image.clone();
                 let topics = image.topics().filter(|topic| topic.name.starts_with(PREFIX));
                 // A finding of one topic does not keep the others from being followed.
-                topics.map(|topic| self.follow(topic)).into_iter().collect::<Vec<_>>().into_iter().collect()
+                let followed: Vec<_> = topics.map(|topic| self.follow(topic)).collect();
+                followed.into_iter().collect()
             }
             Observation::Replica(log, ReplicaObservation::State(state)) if log.topic.starts_with(PREFIX) => {
                 let highest = self.high_watermarks.entry((log.topic.to_string(), log.partition)).or_default();
@@ -117,7 +119,11 @@ impl Ledger {
                 log,
                 DerivedObservation::Appends { epoch, batches, log_append_time, .. },
             ) if log.topic.starts_with(PREFIX) => {
-                batches.iter().try_for_each(|it| self.appends(log, *epoch, it, decode(it, *log_append_time)))
+                for (batch, base) in batches {
+                    let decoded = decode(batch, *base, *log_append_time);
+                    self.appends(log, *epoch, batch, *base, decoded)?;
+                }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -129,7 +135,7 @@ impl Ledger {
             match topic.mirrored() {
                 Some(_) => copied.mirrored_in = Some(partition.leader_epoch),
                 None => {
-                    let _ = copied.promoted_in.get_or_insert(partition.leader_epoch);
+                    copied.promoted_in.get_or_insert(partition.leader_epoch);
                 }
             }
         }
@@ -145,13 +151,13 @@ impl Ledger {
         }
 
         let is_clean = |original: &Arc<Topic>| {
-            original.partitions().all(|(_, it)| it.last_unclean_epoch == LeaderEpoch::NONE)
+            original.partitions().all(|(_, partition)| partition.last_unclean_epoch == LeaderEpoch::NONE)
         };
-        match origin.halt().filter(|_| self.source.topic(origin.source_id).is_some_and(is_clean)) {
-            Some(reason) => {
+        match origin.halt() {
+            Some(reason) if self.source.topic(origin.source_id).is_some_and(is_clean) => {
                 fail(format!("the copy has halted, although its source has lost nothing: {reason}"))
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 
@@ -159,7 +165,8 @@ impl Ledger {
         &mut self,
         log: &LogId,
         epoch: LeaderEpoch,
-        (batch, base): &(Batch, Offset),
+        batch: &Batch,
+        base: Offset,
         decoded: Decoded,
     ) -> Checked {
         let fail = |checker: &str, detail: &str| Err(Finding::new(checker, format!("{log}: {detail}")));
@@ -185,7 +192,8 @@ impl Ledger {
         self.judge(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
     }
 
-    pub fn original_of(&self, (topic, index): PartitionId) -> Option<&Original> {
+    pub fn original_of(&self, id: PartitionId) -> Option<&Original> {
+        let (topic, index) = id;
         self.originals.get(&(*self.origins.get(&topic)?, index))
     }
 

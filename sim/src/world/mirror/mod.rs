@@ -70,7 +70,7 @@ impl Cluster {
     /// Whether a topic may have corrupt records that no replica can provide.
     fn is_corrupt(&self, topic: &str) -> bool {
         let log = self.fault_log.lock();
-        log.corrupted.iter().any(|it| it.topic == topic)
+        log.corrupted.iter().any(|flip| flip.topic == topic)
             || (log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
     }
 

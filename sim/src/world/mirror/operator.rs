@@ -61,7 +61,12 @@ impl Commands {
         let errors = mirrors.into_iter().flat_map(|mirror| [mirror.errors, mirror.warnings].concat());
         self.said = format!(
             "{:?}",
-            [error].into_iter().chain(waits).chain(errors).filter(|it| !it.is_empty()).collect::<Vec<_>>()
+            [error]
+                .into_iter()
+                .chain(waits)
+                .chain(errors)
+                .filter(|text| !text.is_empty())
+                .collect::<Vec<_>>()
         );
     }
 
@@ -105,7 +110,8 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
 }
 
 /// Gives the brokers their file if they need one, and returns the options of the mirror.
-fn prepare(Shared { spec, has_acls, .. }: &Shared) -> MirrorOptions {
+fn prepare(shared: &Shared) -> MirrorOptions {
+    let Shared { spec, has_acls, .. } = shared;
     let servers = |port: u16| {
         (0..spec.source.len())
             .map(|index| format!("{}:{port}", source_ip(index)))
@@ -165,7 +171,7 @@ impl Operator {
         while pair.shared.has_faults() {
             self.delete_if_halted().await;
             let lacks = |(name, value): &(&String, &String)| {
-                pair.copy().is_some_and(|it| it.configs.get(*name) != Some(*value))
+                pair.copy().is_some_and(|copy| copy.configs.get(*name) != Some(*value))
             };
             for (name, value) in pair.spec.local_configs.iter().filter(lacks).collect::<Vec<_>>() {
                 self.commands.tools().configure(pair.name(), name, Some(value)).await;
@@ -181,7 +187,8 @@ impl Operator {
 
     /// Returns whether the present copy is being deleted.
     async fn delete_if_halted(&mut self) -> bool {
-        let Some(copy) = self.pair.copy().filter(|copy| copy.mirrored().is_some_and(|it| !it.is_copying()))
+        let Some(copy) =
+            self.pair.copy().filter(|copy| copy.mirrored().is_some_and(|origin| !origin.is_copying()))
         else {
             return false;
         };

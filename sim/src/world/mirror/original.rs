@@ -66,7 +66,7 @@ impl Original {
     /// The leader of `epoch` writes these entries at `base`. Its log ends with `after`.
     pub fn append(&mut self, epoch: LeaderEpoch, after: EpochEnd, base: usize, entries: Vec<Entry>) {
         if !self.branches.contains_key(&epoch) {
-            let inherited = self.branch_of(after).map(|it| self.branches[&it].entries.clone());
+            let inherited = self.branch_of(after).map(|parent| self.branches[&parent].entries.clone());
             self.branches.insert(epoch, Branch { entries: inherited.unwrap_or_default(), committed: 0 });
         }
         self.branches.entry(epoch).or_default().entries.splice(base.., entries);
@@ -81,7 +81,7 @@ impl Original {
 
     pub fn leads(&mut self, host: u64, epoch: LeaderEpoch, last: EpochEnd, high_watermark: i64) {
         let own = self.branch_of(last);
-        if let Some(branch) = own.and_then(|it| self.branches.get_mut(&it)) {
+        if let Some(branch) = own.and_then(|epoch| self.branches.get_mut(&epoch)) {
             branch.committed = branch.committed.max(high_watermark as usize);
         }
         if self.leader.is_none_or(|(newest, ..)| newest <= epoch) {
@@ -161,8 +161,9 @@ mod tests {
             let mut original = Original::default();
             let producer = ProducerId(3);
             let written = record(0, 0);
-            let allowed =
-                |original: &Original| [Some(&written), None].map(|it| original.judge(0, it, None).is_ok());
+            let allowed = |original: &Original| {
+                [Some(&written), None].map(|copy| original.judge(0, copy, None).is_ok())
+            };
             commit(&mut original, 0, 0, vec![Entry::InTransaction(written.clone(), producer)]);
             assert_eq!(allowed(&original), [false, false]);
             commit(&mut original, 0, 1, vec![Entry::Marker { producer, is_commit }]);
@@ -191,9 +192,9 @@ mod tests {
         commit(&mut original, 1, 1, vec![Entry::Plain(record(1, 2))]);
         let copies = [1, 2, 3].map(|counter| record(1, counter));
         assert_eq!(
-            copies.each_ref().map(|it| original.judge(1, Some(it), None).is_ok()),
+            copies.each_ref().map(|copy| original.judge(1, Some(copy), None).is_ok()),
             [true, true, false]
         );
-        assert_eq!(copies.each_ref().map(|it| original.continues(it)), [false, true, false]);
+        assert_eq!(copies.each_ref().map(|copy| original.continues(copy)), [false, true, false]);
     }
 }

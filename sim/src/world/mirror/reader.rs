@@ -133,7 +133,7 @@ impl Reader {
             pair.fail(EQUAL, format!("a consumer of partition {partition} finds that {detail}"));
         }
         let start = fetched.log_start;
-        let deleted = ledger.original_of(id).map_or(0, |it| it.deleted_below);
+        let deleted = ledger.original_of(id).map_or(0, |original| original.deleted_below);
         if start > deleted && !may_start_later {
             pair.fail(
                 EQUAL,

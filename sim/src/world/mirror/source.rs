@@ -69,7 +69,9 @@ impl Source {
 
     /// Kills all brokers, and returns what they have done wrong.
     pub fn stop(self) -> Vec<Finding> {
-        self.cluster.hosts.iter().for_each(BrokerHost::take_down);
+        for host in self.cluster.hosts.iter() {
+            host.take_down();
+        }
         let fault_log = self.cluster.fault_log.lock().clone();
         let exits = self.cluster.hosts.iter().flat_map(BrokerHost::exits);
         let exits =

@@ -63,7 +63,7 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
 
 /// Open connections outlive their certificates, so only new ones show whether the nodes dial with the new keys.
 async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
-    for host in nodes.iter() {
+    for host in nodes {
         NetCtl::current().reset_connections(host.key, None);
     }
     let deadline = clock::now() + CONNECTED_WITHIN;

@@ -109,7 +109,7 @@ impl Secured {
     pub fn add_settings(&self, index: usize, settings: &mut BTreeMap<String, String>) {
         if !self.spec.is_off() {
             let hosts = self.keys.as_ref().map_or(0, Keys::hosts);
-            settings::add(&self.spec, self.stage(), (index, hosts), settings);
+            settings::add(&self.spec, self.stage(), index, hosts, settings);
         }
     }
 

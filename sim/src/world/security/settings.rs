@@ -41,12 +41,7 @@ pub(super) fn set(settings: &mut Settings, name: &str, value: impl Into<String>)
 }
 
 /// Completes the settings of the host with this `index`, in a world with this number of `hosts`.
-pub(super) fn add(
-    security: &Security,
-    stage: Stage,
-    (index, hosts): (usize, usize),
-    settings: &mut Settings,
-) {
+pub(super) fn add(security: &Security, stage: Stage, index: usize, hosts: usize, settings: &mut Settings) {
     for name in ["listeners", "advertised.listeners"] {
         if let Some(list) = settings.get_mut(name) {
             *list = list.split(',').map(|listener| at_stage(listener, stage)).collect::<Vec<_>>().join(",");
@@ -106,7 +101,7 @@ fn add_peer_port(tls: &Tls, stage: Stage, hosts: usize, settings: &mut Settings)
     set(settings, "controller.listener.names", "CONTROLLER");
     if tls.names_peers {
         let principals = (0..hosts).map(|index| format!("User:CN={}", keys::subject(tls, index)));
-        set(settings, "peer.principals", principals.into_iter().collect::<Vec<_>>().join(";"));
+        set(settings, "peer.principals", principals.collect::<Vec<_>>().join(";"));
     }
     if stage == Stage::Mixed {
         set(settings, "peer.tls.optional", "true");
@@ -126,7 +121,7 @@ mod tests {
             for (index, host) in world.brokers.iter().enumerate() {
                 for stage in [Stage::Open, Stage::Mixed, Stage::Secured] {
                     let mut settings = host.config.clone();
-                    add(&world.security, stage, (index, world.brokers.len()), &mut settings);
+                    add(&world.security, stage, index, world.brokers.len(), &mut settings);
                     assert_eq!(is_accepted(&settings), Ok(()), "seed {}, {stage:?}", tape.seed);
                 }
             }

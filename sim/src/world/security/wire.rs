@@ -65,10 +65,13 @@ impl Wire {
             let records = connections.entry(conn).or_insert_with(|| is_judged().then(Default::default));
             let Some(records) = records else { return };
             let mut searched = bytes[..bytes.len().min(SEARCHED_BYTES)].windows(VALUE_BEGINS.len());
-            let what = match records[side].continue_with(bytes) {
-                false => "bytes outside of TLS",
-                true if searched.any(|window| window == VALUE_BEGINS) => "a readable record",
-                true => return,
+            let is_tls = records[side].continue_with(bytes);
+            let what = if !is_tls {
+                "bytes outside of TLS"
+            } else if searched.any(|window| window == VALUE_BEGINS) {
+                "a readable record"
+            } else {
+                return;
             };
             let at_s = world.elapsed().as_secs_f64();
             let detail = || format!("the connection from {from} to {to} carries {what} at {at_s:.3} s");

@@ -32,11 +32,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
     // The original would delete objects under the reader, or the store lacks offsets.
     let is_whole = |topic: &Topic| {
-        !topic.configs.contains_key("retention.ms") && log.corrupted.iter().all(|it| *it.topic != *topic.name)
+        !topic.configs.contains_key("retention.ms")
+            && log.corrupted.iter().all(|flip| *flip.topic != *topic.name)
     };
     let image = log.newest.image();
     let topics: Vec<_> =
-        image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned().into_iter().collect();
+        image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned().collect();
 
     let mut spec = Tape::idle(tape.seed).world.brokers.remove(0);
     let of_store = tape.world.brokers[0].config.clone().into_iter().filter(|(name, _)| {
@@ -139,7 +140,10 @@ impl Drill {
 
         let mut wanted = expected.range(stored.start.0..);
         let missing = wanted.find(|(offset, batch)| served.get(*offset) != Some(*batch));
-        missing.map_or(Ok(()), |(offset, _)| Err(format!("{tp} lacks the stored batch at offset {offset}")))
+        match missing {
+            Some((offset, _)) => Err(format!("{tp} lacks the stored batch at offset {offset}")),
+            None => Ok(()),
+        }
     }
 
     /// Returns when the new cluster has no objects any more.

@@ -52,7 +52,7 @@ impl TierLog {
 
     /// Whether a replica of the topic may have deleted records because the store had them.
     pub fn has_offloaded(&self, topic: &str) -> bool {
-        self.with(|observed| observed.history.iter().any(|it| it.topic == topic))
+        self.with(|observed| observed.history.iter().any(|start| start.topic == topic))
     }
 }
 
@@ -119,7 +119,10 @@ impl Observed {
         for topic in before.topics().filter(|topic| topic.is_tiered()) {
             // For the checkers, switching off is a request to delete what was tiered.
             let is_off = image.topic(topic.id).is_some_and(|next| !next.is_tiered());
-            for (index, tier) in topic.tiers().filter(|_| is_off) {
+            if !is_off {
+                continue;
+            }
+            for (index, tier) in topic.tiers() {
                 let tp = TopicPartition::new(&topic.name.to_string().into(), index.0);
                 history.record(Event::DeleteRecordsAsked { tp, before: tier.end.0 });
             }
@@ -158,7 +161,7 @@ pub(super) fn facts(
     Some(StoreFacts {
         latency_max,
         faults: faults.collect(),
-        local_starts: log.tiers.with(|it| it.history.clone()),
+        local_starts: log.tiers.with(|observed| observed.history.clone()),
     })
 }
 
@@ -177,8 +180,9 @@ pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog
     tape.world.store.as_ref().filter(|store| store.ends_dead && is_used)?;
     tracing::info!(target: "norn_sim::fault", "the store hangs from now on");
     store().set_faults(None, ObjectFaults { hangs: true, ..ObjectFaults::default() });
-    let is_silent =
-        |host: &&BrokerHost| host.monitor().is_some_and(|it| !it.failures().iter().any(|it| is_of_store(it)));
+    let is_silent = |host: &&BrokerHost| {
+        host.monitor().is_some_and(|monitor| !monitor.failures().iter().any(|failure| is_of_store(failure)))
+    };
     let silent = lasting(clock::now() + AGREED_WITHIN, || ready(brokers.iter().find(is_silent))).await?;
     Some(Finding::new(
         "tier-isolated",

@@ -48,15 +48,20 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
 }
 
 fn untidy(problem: Option<String>) -> Result<(), Finding> {
-    problem.map_or(Ok(()), |detail| Err(Finding::new(TIDY, detail)))
+    match problem {
+        Some(detail) => Err(Finding::new(TIDY, detail)),
+        None => Ok(()),
+    }
 }
 
 impl Survey<'_> {
     fn check(&self) -> Result<(), Finding> {
         let changes_under_way = store().late_puts();
-        let mut failures = self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|it| it.failures());
+        let mut failures =
+            self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|monitor| monitor.failures());
         untidy(failures.find(|failure| is_of_store(failure)))?;
-        let mut needed: BTreeSet<_> = self.log.tiers.with(|it| it.foreign.clone()).into_iter().collect();
+        let mut needed: BTreeSet<_> =
+            self.log.tiers.with(|observed| observed.foreign.clone()).into_iter().collect();
         untidy(
             needed
                 .iter()
@@ -66,9 +71,9 @@ impl Survey<'_> {
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
             for (index, tier) in topic.tiers() {
                 let checked = self.partition(topic, index, &tier);
-                let manifest = checked.map_err(|it| Finding {
-                    detail: format!("{}-{index}: {}", topic.name, it.detail),
-                    ..it
+                let manifest = checked.map_err(|finding| Finding {
+                    detail: format!("{}-{index}: {}", topic.name, finding.detail),
+                    ..finding
                 })?;
                 needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
                 needed.extend(tier.manifest.map(|id| manifest.prefix.manifest(id)));
@@ -82,7 +87,7 @@ impl Survey<'_> {
             .filter(|name| !needed.contains(name) && !name.ends_with("/marker"));
         let (claims, garbage): (Vec<_>, Vec<_>) = others.partition(|name| Claim::of_name(name).is_some());
         let is_used = self.image.topics().any(|topic| topic.is_tiered());
-        let surplus = claims.get(CLAIMS_MAX).filter(|_| is_used);
+        let surplus = if is_used { claims.get(CLAIMS_MAX) } else { None };
         untidy(garbage.first().or(surplus).map(|name| format!("{name} stays, and nothing needs it")))?;
         untidy(
             self.image.deleted_tiers().next().map(|id| format!("the metadata keeps the deleted topic {id}")),
@@ -99,8 +104,10 @@ impl Survey<'_> {
             .filter(|host| assignment.isr.contains(&host.node()))
             .filter_map(|host| {
                 let logs = self.disks.get(&(format!("{}-{index}", topic.name), topic.id.to_string()))?;
-                let start =
-                    self.log.tiers.with(|it| it.starts.get(&(host.index, topic.id, index.0)).copied())?;
+                let start = self
+                    .log
+                    .tiers
+                    .with(|observed| observed.starts.get(&(host.index, topic.id, index.0)).copied())?;
                 Some((host, start, &logs.iter().find(|(name, _)| *name == host.name())?.1))
             })
             .collect();
@@ -146,12 +153,12 @@ impl Survey<'_> {
 fn last_stable(log: &StoredLog) -> i64 {
     let mut open = BTreeMap::new();
     for (header, _) in
-        log.batches.iter().filter(|(it, bytes)| it.is_transactional() && verify_crc(bytes).is_ok())
+        log.batches.iter().filter(|(header, bytes)| header.is_transactional() && verify_crc(bytes).is_ok())
     {
         if header.is_control() {
             open.remove(&header.producer_id);
         } else {
-            let _ = open.entry(header.producer_id).or_insert(header.base_offset.0);
+            open.entry(header.producer_id).or_insert(header.base_offset.0);
         }
     }
     open.into_values().min().unwrap_or(log.end)
@@ -159,7 +166,11 @@ fn last_stable(log: &StoredLog) -> i64 {
 
 /// Why the oldest object had expired at this time of its leader, if it had. The source of a mirror decides that for it.
 fn expired(topic: &Topic, manifest: &Manifest, now_ms: i64) -> Option<String> {
-    let oldest = manifest.objects.first().filter(|_| topic.mirrored().is_none())?;
+    if topic.mirrored().is_some() {
+        return None;
+    }
+
+    let oldest = manifest.objects.first()?;
     let amounts = [
         ("retention.bytes", (manifest.bytes() - oldest.bytes) as i64),
         ("retention.ms", now_ms - oldest.max_timestamp.max(oldest.copied_ms)),

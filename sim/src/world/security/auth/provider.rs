@@ -94,7 +94,8 @@ impl Provider {
             let (x, y) = pair.public_key_raw()[1..].split_at(NUMBER_LEN);
             json!({ "kty": "EC", "crv": "P-256", "kid": format!("key-{key}"), "x": encoded(x), "y": encoded(y) })
         });
-        json!({ "keys": Vec::from_iter(keys) }).to_string()
+        let keys: Vec<_> = keys.collect();
+        json!({ "keys": keys }).to_string()
     }
 }
 

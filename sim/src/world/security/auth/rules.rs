@@ -84,7 +84,7 @@ impl State {
 fn rules_of(image: &Image) -> Rules {
     // `mirror-progress` judges the copied ones.
     let acls = image.acls().iter().filter(|acl| !acl.name.starts_with(crate::tape::mirror::PREFIX));
-    let acls = acls.map(|acl| (Rule::Acl(of_clients(acl)), 1));
+    let acls = acls.map(|acl| (Rule::Acl(to_client_acl(acl)), 1));
     let mode = image.authorizer_mode().map(|mode| (Rule::Audit, u64::from(mode == Mode::Audit)));
     // Each byte of a salt is the number of its password.
     let users = image.users().iter().filter(|(user, ..)| *user != FIRST_USER);
@@ -97,9 +97,9 @@ fn rules_of(image: &Image) -> Rules {
     acls.chain(mode).chain(users).chain(rates).collect()
 }
 
-fn of_clients(acl: &norn_core::acl::Acl) -> Acl {
-    let resource = Resource::ALL.into_iter().find(|it| *it as i8 == acl.resource_type.code());
-    let operation = Operation::ALL.into_iter().find(|it| *it as i8 == acl.operation.code());
+fn to_client_acl(acl: &norn_core::acl::Acl) -> Acl {
+    let resource = Resource::ALL.into_iter().find(|resource| *resource as i8 == acl.resource_type.code());
+    let operation = Operation::ALL.into_iter().find(|operation| *operation as i8 == acl.operation.code());
     let (resource, operation) = resource.zip(operation).expect("an ACL has the codes that a client has sent");
     Acl {
         resource,

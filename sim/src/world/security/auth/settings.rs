@@ -33,7 +33,7 @@ pub fn add(plan: &AccessPlan, stage: Stage, settings: &mut BTreeMap<String, Stri
         ("sasl.oauthbearer.expected.audience", AUDIENCE.to_owned()),
         ("sasl.oauthbearer.clock.skew.seconds", plan.skew_s.to_string()),
         ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer".to_owned()),
-        ("super.users", supers.map(|user| format!("User:{user}")).into_iter().collect::<Vec<_>>().join(";")),
+        ("super.users", supers.map(|user| format!("User:{user}")).collect::<Vec<_>>().join(";")),
         ("allow.everyone.if.no.acl.found", plan.allows_without_acl.to_string()),
         ("quota.window.num", plan.quota_windows.to_string()),
         ("controller.quota.window.num", plan.quota_windows.to_string()),
