@@ -59,8 +59,8 @@ const DAMAGES: [&str; 6] =
 
 /// A broken invariant is an error.
 ///
-/// A check also updates its own account, so it must run even if another has failed. Callers therefore run all checks first, and
-/// then join the results with `and`, which keeps the first finding.
+/// A check also updates its own account. Where it must do so even after another has failed, the caller runs all checks first, and
+/// then joins the results with `and`, which keeps the first finding.
 type Checked = Result<(), Finding>;
 
 fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {

@@ -22,8 +22,8 @@ fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
 fn counts(trials: &[&Trial]) -> String {
     let counted = || trials.iter().filter(|trial| trial.is_counted && trial.outcome != Outcome::FailsAnyway);
     // A fork may only repeat what its seed has detected.
-    let seeds: BTreeSet<_> =
-        counted().filter_map(|trial| trial.detection().map(|_| trial.run.seed)).collect();
+    let detections = counted().filter(|trial| trial.detection().is_some());
+    let seeds: BTreeSet<_> = detections.map(|trial| trial.run.seed).collect();
     let cpu_s = counted().fold(0.0, |sum, trial| sum + trial.cpu_s);
     format!("{} of {} | {cpu_s:.0}", seeds.len(), counted().count())
 }
@@ -41,15 +41,16 @@ pub fn summary(trials: &[Trial]) -> String {
 
 /// A row for each mutant.
 pub fn board(trials: &[Trial]) -> String {
-    let row = |(id, trials): (&str, Vec<&Trial>)| {
+    let mut table = HEAD.to_owned();
+    for (id, trials) in by_mutant(trials) {
         let detections: Vec<_> = trials.iter().filter_map(|trial| trial.detection()).collect();
-        let checks: Vec<_> =
-            detections.iter().map(|(check, _)| *check).collect::<BTreeSet<_>>().into_iter().collect();
+        let checks: BTreeSet<_> = detections.iter().map(|(check, _)| *check).collect();
+        let checks: Vec<_> = checks.into_iter().collect();
         let checks = if checks.is_empty() { "not found".to_owned() } else { checks.join(", ") };
         let report = detections.first().map_or(String::new(), |(_, finding)| shortened(finding));
-        format!("| `{id}` | {checks} | {} | {report} |\n", counts(&trials))
-    };
-    by_mutant(trials).into_iter().map(row).fold(HEAD.to_owned(), |table, row| table + &row)
+        table += &format!("| `{id}` | {checks} | {} | {report} |\n", counts(&trials));
+    }
+    table
 }
 
 /// A row for each mutant with trials in both ledgers.

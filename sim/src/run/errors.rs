@@ -107,10 +107,9 @@ fn is_from_wiped_node(error: &Logged, fault_log: &FaultLog) -> bool {
         .periods
         .iter()
         .filter(|period| matches!(period.fault, Fault::LostMajority { is_wiped: true, .. }));
-    ["is missing. Mount its disk", "replicas are offline. Mount the disk"]
-        .iter()
-        .any(|text| error.line.contains(text))
-        && wipes.any(|wipe| wipe.span.contains(&error.at))
+    let texts = ["is missing. Mount its disk", "replicas are offline. Mount the disk"];
+    let is_of_missing_disk = texts.iter().any(|text| error.line.contains(text));
+    is_of_missing_disk && wipes.any(|wipe| wipe.span.contains(&error.at))
 }
 
 fn is_from_spoilt_keys(error: &Logged, fault_log: &FaultLog) -> bool {
@@ -129,21 +128,25 @@ fn is_from_declared_loss(error: &Logged, fault_log: &FaultLog) -> bool {
     let has = |text| error.line.contains(text);
     fault_log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at).any(|loss| {
         let is_named = names(&error.line, &loss.topic, loss.partition);
-        (has("aborted a hanging transaction")
-            && (is_named || loss.topic.starts_with("__") || fault_log.any(&["lost-majority"])))
-            || (has("which an unclean election has lost") && is_named)
-            // A replica that has lost records may be elected before it is repaired.
-            || (has("is corrupt at byte") && is_named && fault_log.damaged_logs.contains(&(loss.topic.clone(), loss.partition)))
+        let may_doubt = is_named || loss.topic.starts_with("__") || fault_log.any(&["lost-majority"]);
+        let is_abort = may_doubt && has("aborted a hanging transaction");
+        let is_loss = is_named && has("which an unclean election has lost");
+
+        // A replica that has lost records may be elected before it is repaired.
+        let is_damaged = is_named && fault_log.damaged_logs.contains(&(loss.topic.clone(), loss.partition));
+        let is_corruption = is_damaged && has("is corrupt at byte");
+        is_abort || is_loss || is_corruption
     })
 }
 
 fn is_from_flip(error: &Logged, fault_log: &FaultLog) -> bool {
     let mut flips = fault_log.corrupted.iter().filter(|flip| flip.at <= error.at);
-    flips.any(|flip| names(&error.line, &flip.topic, flip.partition))
-        || fault_log
-            .damaged_logs
-            .iter()
-            .any(|(topic, partition)| is_of_loss(&error.line) && names(&error.line, topic, *partition))
+    if flips.any(|flip| names(&error.line, &flip.topic, flip.partition)) {
+        return true;
+    }
+
+    let mut damaged = fault_log.damaged_logs.iter();
+    is_of_loss(&error.line) && damaged.any(|(topic, partition)| names(&error.line, topic, *partition))
 }
 
 /// Whether a line tells what a start has found, and not that the loss has consequences.

@@ -78,12 +78,8 @@ impl Part {
 }
 
 fn kinds(tape: &Tape) -> Vec<&'static str> {
-    tape.faults
-        .iter()
-        .map(|timed| timed.fault.kind())
-        .collect::<BTreeSet<_>>()
-        .into_iter()
-        .collect::<Vec<_>>()
+    let kinds: BTreeSet<_> = tape.faults.iter().map(|timed| timed.fault.kind()).collect();
+    kinds.into_iter().collect()
 }
 
 /// Removes faults whose targets have been removed.
@@ -123,8 +119,13 @@ pub fn shortened(tape: &Tape, found_ms: u64) -> Vec<Tape> {
         tape.world.phases.chaos_ms = end;
         tape
     };
-    let ends = CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms);
-    ends.chain((count < tape.faults.len()).then_some(phases.chaos_ms)).map(with_end).collect()
+
+    let mut ends: Vec<u64> =
+        CALM_MS.iter().map(|calm| last + calm).filter(|end| *end < phases.chaos_ms).collect();
+    if count < tape.faults.len() {
+        ends.push(phases.chaos_ms);
+    }
+    ends.into_iter().map(with_end).collect()
 }
 
 #[cfg(test)]

@@ -147,11 +147,12 @@ impl Simplification {
 
 fn keep_brokers(tape: &mut Tape, count: usize) {
     tape.world.brokers.truncate(count);
-    for voters in
-        tape.world.brokers.iter_mut().filter_map(|broker| broker.config.get_mut("controller.quorum.voters"))
-    {
-        *voters = voters.split(',').take(count).collect::<Vec<_>>().join(",");
+    for broker in &mut tape.world.brokers {
+        if let Some(voters) = broker.config.get_mut("controller.quorum.voters") {
+            *voters = voters.split(',').take(count).collect::<Vec<_>>().join(",");
+        }
     }
+
     let exists = |index: u64| index < count as u64;
     tape.faults.retain(|timed| {
         ["broker", "other", "to"].iter().all(|field| timed.fault.number(field).is_none_or(exists))

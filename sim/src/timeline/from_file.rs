@@ -17,9 +17,10 @@ impl Timeline {
         let clients = file.events.iter().filter_map(facts::of).map(|(client, ..)| names::node(client));
         let others =
             file.faults.iter().map(|fault| &fault.node).chain(file.log.iter().map(|line| &line.node));
-        let names: Vec<_> =
-            others.cloned().chain(clients).collect::<BTreeSet<String>>().into_iter().collect();
+        let names: BTreeSet<String> = others.cloned().chain(clients).collect();
+        let names: Vec<_> = names.into_iter().collect();
         let lanes = Lanes { of: (0..).zip(0..names.len()).collect(), names };
+
         let faults = file.faults.iter().map(|fault| {
             (us(*fault.span.start()), us(*fault.span.end()), lanes.named(&fault.node), fault.what.clone())
         });
@@ -35,6 +36,7 @@ impl Timeline {
             requests: requests.collect(),
             ..Timeline::default()
         };
+
         let mut log: Vec<_> = file.log.iter().collect();
         log.sort_by_key(|line| line.at);
         for line in log {

@@ -23,6 +23,7 @@ impl Timeline {
         let span = *sent..=*done;
         let asked = (*asked)?;
         let broker = &self.lanes[asked];
+
         let mut lines = vec![(*sent, format!("{client}: sends {api} to {broker}"))];
         for (src, dst, left, arrived, bytes) in &self.messages {
             if span.contains(left) && [(own, asked), (asked, own)].contains(&(*src, *dst)) {
@@ -49,8 +50,9 @@ impl Timeline {
                 lines.push((us(line.at), format!("{node}: {}", line.text())));
             }
         }
-        lines
-            .push((*done, format!("{client}: {api}: {}", if ended.is_empty() { "answered" } else { ended })));
+
+        let outcome = if ended.is_empty() { "answered" } else { ended };
+        lines.push((*done, format!("{client}: {api}: {outcome}")));
         lines.sort_by_key(|(at, _)| *at);
         Some(lines.into_iter().map(|(at, text)| format!("{:11.6}s {text}", at as f64 / 1e6)).collect())
     }

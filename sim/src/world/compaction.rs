@@ -72,7 +72,7 @@ fn observations(events: &[Event]) -> BTreeMap<TopicPartition, Observed> {
             }
             Event::Acked { tp, first, base, .. } => {
                 let last = observed.entry(tp).or_default().last_batches.get_mut(&first.client);
-                for (_, offset) in last.into_iter().filter(|(last, _)| last == first) {
+                if let Some((_, offset)) = last.filter(|(last, _)| last == first) {
                     *offset = *base;
                 }
             }
@@ -123,21 +123,21 @@ fn keeps_markers(tape: &Tape, topic: &str, fault_log: &FaultLog) -> bool {
 
 /// A transaction has one epoch, so a marker stands between two batches of a producer with different epochs.
 fn lost_marker(replicas: &[(String, StoredLog)]) -> Option<Finding> {
-    replicas.iter().find_map(|(broker, log)| {
+    for (broker, log) in replicas {
         let mut open = BTreeMap::new();
-        let mut headers =
-            log.batches.iter().map(|(header, _)| header).filter(|header| header.producer_id.0 >= 0);
-        headers.find_map(|header| {
+        for (header, _) in log.batches.iter().filter(|(header, _)| header.producer_id.0 >= 0) {
             let earlier = open.remove(&header.producer_id.0);
             if header.is_control() {
-                return None;
+                continue;
             }
             open.insert(header.producer_id.0, (header.producer_epoch, header.base_offset));
-            let (_, offset) = earlier.filter(|(epoch, _)| *epoch != header.producer_epoch)?;
-            let detail = format!("the transaction at offset {offset} has no marker on {broker}");
-            Some(Finding::new("compaction", detail))
-        })
-    })
+            if let Some((_, offset)) = earlier.filter(|(epoch, _)| *epoch != header.producer_epoch) {
+                let detail = format!("the transaction at offset {offset} has no marker on {broker}");
+                return Some(Finding::new("compaction", detail));
+            }
+        }
+    }
+    None
 }
 
 /// The offset of the last record of each key that is not deleted, among those from `start` on.
@@ -183,16 +183,19 @@ fn unfinished(
     let expires =
         retention_ms.is_some_and(|ms| ms < AGREED_WITHIN.as_millis() / 2) && !fault_log.any(&["clock-jump"]);
     let mut keys = BTreeSet::new();
-    let mut closed =
+    let closed =
         log.records().into_iter().filter(|(offset, _)| (everywhere.start..log.active_base).contains(offset));
-    closed.find_map(|(offset, record)| {
+    for (offset, record) in closed {
         // The last record of a log stays, so that consumers reach its end.
         if expires && record.value.is_none() && everywhere.contains(&offset) && offset + 1 < log.end {
             return Some(format!("the tombstone at offset {offset} stays"));
         }
-        (!keys.insert(record.key))
-            .then(|| format!("the record at offset {offset} has not replaced the one before it"))
-    })
+        let is_first_of_key = keys.insert(record.key);
+        if !is_first_of_key {
+            return Some(format!("the record at offset {offset} has not replaced the one before it"));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

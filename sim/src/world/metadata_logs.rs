@@ -93,9 +93,9 @@ pub async fn is_redundant(brokers: &[BrokerHost], broker: usize, learns_of_loss:
             let is_nowhere = state.image().topics().all(|topic| {
                 let is_sync =
                     topic.configs.get("flush.mode").map_or(is_sync_by_default, |mode| mode == "sync");
+                let may_be_eligible = learns_of_loss && is_sync;
                 topic.partitions().all(|(_, partition)| {
-                    !partition.isr.contains(&node)
-                        && ((learns_of_loss && is_sync) || !partition.elr.contains(&node))
+                    !partition.isr.contains(&node) && (may_be_eligible || !partition.elr.contains(&node))
                 })
             });
             Ok(is_nowhere)
@@ -113,7 +113,8 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
     let mut images = vec![];
     for other in others() {
         let newest = |stored: StoredMetadata| {
-            Ok(Image::clone(stored.state(stored.last()).map_err(|error| error.to_string())?.image()))
+            let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
+            Ok(Image::clone(state.image()))
         };
         if !other.serves() {
             return None;
@@ -131,7 +132,7 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
     let node = broker as u64 + 1;
     for other in others() {
         let all_vote = move |stored: StoredMetadata| {
-            Ok(stored.members().replacements().all(|member| member.node == node))
+            Ok(stored.members().replacements().all(|replacement| replacement.node == node))
         };
         if other.monitor().is_none() || read_stored(other, all_vote).await != Ok(true) {
             return false;
@@ -150,7 +151,11 @@ pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool
         .map(|broker| (broker.node(), rack_of(broker)))
         .collect();
     let has_several = racks.values().any(|rack| rack.is_some() && Some(rack) != racks.values().next());
-    let Some(reader) = brokers.iter().find(|broker| has_several && broker.is_running()) else { return false };
+    if !has_several {
+        return false;
+    }
+
+    let Some(reader) = brokers.iter().find(|broker| broker.is_running()) else { return false };
     let inspected = read_stored(reader, move |stored| {
         let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
         let topic = state.image().topic_by_name(topic).ok_or("there is no such topic")?.clone();

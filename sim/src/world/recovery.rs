@@ -12,7 +12,7 @@ use std::time::Duration;
 use norn_broker::Observation;
 use norn_clients::check::{Causes, FaultSpan};
 use norn_clients::workload::txn_plan;
-use norn_core::metadata::{Departure, Image, ImageDelta, Partition};
+use norn_core::metadata::{Departure, Image, ImageDelta, Partition, Topic};
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
@@ -38,7 +38,7 @@ pub(super) const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an appe
 pub struct Aftermath {
     /// The recoveries, in order. The cluster has recovered at the end of each from all that had ended at its start.
     recoveries: Vec<RangeInclusive<Duration>>,
-    /// Whether it has yet to recover from anything.
+    /// Whether the cluster has yet to recover from anything.
     pub is_recovering: bool,
     /// When a topic of the plan was created. Its partitions take a moment to open.
     creations: Vec<Duration>,
@@ -177,14 +177,11 @@ impl Watcher {
     fn note_changes(&self, before: &Image, image: &Image) {
         // A node that leaves closes its connections.
         let stops = |node: &NodeId| image.departure(*node) == Some(Departure::Stopping);
-        if image
-            .node_changes()
-            .departures
-            .keys()
-            .any(|node| stops(node) && before.departure(*node) != image.departure(*node))
-        {
+        let begins_to_stop = |node: &NodeId| stops(node) && before.departure(*node) != image.departure(*node);
+        if image.node_changes().departures.keys().any(begins_to_stop) {
             self.note_upset(true);
         }
+
         for changed in ImageDelta::between(before, image).changed {
             let Some(former) = before.topic(changed.topic.id) else {
                 if self.topics.contains(&changed.topic.name.to_string()) {
@@ -224,9 +221,11 @@ impl Watcher {
             clock::sleep(POLL_INTERVAL).await;
             let count = NetCtl::current().stats().random_resets + probes::hits(COORDINATOR_GIVES_UP);
             let is_due = self.log(|log| {
-                if std::mem::replace(&mut counted, count) < count {
+                if counted < count {
                     log.aftermath.upsets.push(before..=world().elapsed());
                 }
+                counted = count;
+
                 let last = disturbances(log).chain(beginnings(log)).map(|(_, span)| *span.end()).max();
                 log.aftermath.is_recovering =
                     log.aftermath.recovered_from(last.unwrap_or_default()) == Duration::MAX;
@@ -276,18 +275,23 @@ impl Watcher {
             return false;
         };
         let image = self.images.lock().newest.clone();
-        let is_whole = |partition: &Partition| {
+        let is_in_sync = |partition: &Partition| {
             partition.leader.is_some() && partition.original().iter().all(|node| partition.isr.contains(node))
         };
-        monitors.iter().all(|monitor| monitor.failures().iter().all(|failure| tier::is_of_store(failure)))
-            && image
-                .topics()
-                .all(|topic| !topic.is_tiered() || topic.tiers().all(|(_, tier)| !tier.is_outdated))
-            && monitors.iter().filter(|monitor| monitor.is_controller()).count() == 1
-            && members().all(|host| {
-                image.is_alive(host.node()) && image.departure(host.node()) != Some(Departure::Stopping)
+        let has_current_tiers =
+            |topic: &Topic| !topic.is_tiered() || topic.tiers().all(|(_, tier)| !tier.is_outdated);
+        let stays = |node: NodeId| image.is_alive(node) && image.departure(node) != Some(Departure::Stopping);
+        let are_healthy = monitors
+            .iter()
+            .all(|monitor| monitor.failures().iter().all(|failure| tier::is_of_store(failure)));
+        let controllers = monitors.iter().filter(|monitor| monitor.is_controller()).count();
+
+        are_healthy
+            && controllers == 1
+            && members().all(|host| stays(host.node()))
+            && image.topics().all(|topic| {
+                has_current_tiers(topic) && topic.partitions().all(|(_, partition)| is_in_sync(partition))
             })
-            && image.topics().all(|topic| topic.partitions().all(|(_, partition)| is_whole(partition)))
     }
 }
 

@@ -32,7 +32,10 @@ struct Batches {
 
 /// Waits until all replicas agree, and reports those that do not.
 pub async fn differences(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
-    let look = || ready(Some(compare(brokers, fault_log)).filter(|different| !different.is_empty()));
+    let look = || {
+        let different = compare(brokers, fault_log);
+        ready(if different.is_empty() { None } else { Some(different) })
+    };
     let different = lasting(clock::now() + AGREED_WITHIN, look).await?;
     let named = different[..different.len().min(NAMED_MAX)].join("; ");
     Some(Finding::new("log-matching", format!("{} partitions differ: {named}", different.len())))
@@ -95,23 +98,23 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
 fn hole(log: &StoredLog) -> Option<String> {
     let bases = log.batches.iter().skip(1).map(|(header, _)| header.base_offset.0).chain([log.end]);
     let mut steps = log.batches.iter().map(|(header, _)| header.next_offset().0).zip(bases);
-    steps
-        .find(|(next, base)| next != base)
-        .map(|(next, base)| format!("it goes on at {base} after a batch that ends at {next}"))
+    let (next, base) = steps.find(|(next, base)| next != base)?;
+    Some(format!("it goes on at {base} after a batch that ends at {next}"))
 }
 
 /// How two cleaned logs differ in the leader epoch of an offset, or in a record that both have.
 fn cleaned_difference(one: &StoredLog, other: &StoredLog) -> Option<String> {
     let epoch_at = |log: &StoredLog, offset| {
-        let (header, _) =
-            log.batches.get(log.batches.partition_point(|(header, _)| header.next_offset() <= offset))?;
+        let position = log.batches.partition_point(|(header, _)| header.next_offset() <= offset);
+        let (header, _) = log.batches.get(position)?;
         (header.base_offset <= offset).then_some(header.leader_epoch)
     };
-    let mut bases = one.batches.iter().chain(&other.batches).map(|(header, _)| header.base_offset);
-    if let Some(offset) =
-        bases.find(|at| epoch_at(one, *at).zip(epoch_at(other, *at)).is_some_and(|(a, b)| a != b))
-    {
-        return Some(format!("offset {offset} has two leader epochs"));
+    for (header, _) in one.batches.iter().chain(&other.batches) {
+        let offset = header.base_offset;
+        let Some(ours) = epoch_at(one, offset) else { continue };
+        if epoch_at(other, offset).is_some_and(|theirs| theirs != ours) {
+            return Some(format!("offset {offset} has two leader epochs"));
+        }
     }
 
     let theirs = other.records();
@@ -144,7 +147,9 @@ fn difference_beside(one: &Batches, other: &Batches, was_corrupted: impl Fn(i64)
     };
     let one = valid(one);
     let other = valid(other);
-    let covered = one.first()?.0.max(other.first()?.0)..=one.last()?.0.min(other.last()?.0);
+    let start = one.first()?.0.max(other.first()?.0);
+    let end = one.last()?.0.min(other.last()?.0);
+    let covered = start..=end;
     let mut different = one.symmetric_difference(&other).filter(|batch| covered.contains(&batch.0));
     different.next().map(|batch| format!("only one of them has {batch:?}"))
 }

@@ -27,7 +27,7 @@ struct RetainedLog<'a> {
 
 /// Inspects the logs of these topics on all disks. Waits for retention to remove what has expired by now.
 pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<Finding> {
-    let logs = || brokers.iter().flat_map(|broker| logs(topics, broker, fault_log));
+    let logs = || brokers.iter().flat_map(|broker| retained_logs(topics, broker, fault_log));
     // Retention counts records at the end too, which a loss of power or another leader may take away.
     let can_lose = brokers.len() > 1 || !fault_log.losses.is_empty();
     let began = clock::now();
@@ -35,11 +35,19 @@ pub async fn check(topics: &[TopicPlan], brokers: &[BrokerHost], fault_log: &Fau
     let limit = brokers[0].duration("log.retention.check.interval.ms", 300_000) + AGREED_WITHIN;
     let too_much =
         lasting(began + limit, || async { logs().find_map(|log| log.keeps_too_much(now_ms)) }).await;
-    let too_little = || if can_lose { None } else { logs().find_map(|log| log.keeps_too_little()) };
-    Some(Finding::new("retention", too_much.or_else(too_little)?))
+    let detail = match too_much {
+        Some(detail) => detail,
+        None if can_lose => return None,
+        None => logs().find_map(|log| log.keeps_too_little())?,
+    };
+    Some(Finding::new("retention", detail))
 }
 
-fn logs<'a>(topics: &'a [TopicPlan], broker: &'a BrokerHost, fault_log: &FaultLog) -> Vec<RetainedLog<'a>> {
+fn retained_logs<'a>(
+    topics: &'a [TopicPlan],
+    broker: &'a BrokerHost,
+    fault_log: &FaultLog,
+) -> Vec<RetainedLog<'a>> {
     let files = DiskCtl::current().files(broker.key);
     let image = fault_log.newest.image();
     let of_dir = |(dir, _): (String, String)| {
@@ -83,8 +91,10 @@ impl RetainedLog<'_> {
             || self.plan.trim == TrimPlan::Records
             || self.setting("retention.ms").is_some();
         let has_removed = segment_name(oldest)?.base.0 > 0 && !has_other_cause;
-        (has_removed && left < kept)
-            .then(|| format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"))
+        if has_removed && left < kept {
+            return Some(format!("{left} bytes are left from {oldest} on, with retention.bytes={kept}"));
+        }
+        None
     }
 
     /// Why the oldest segment had expired at this true time (Unix ms), if it had.

@@ -48,15 +48,13 @@ impl Operator {
     pub(super) async fn trim(&mut self, change: &Fault) {
         let Fault::Trim { ref topic, partition, kept } = *change else { return };
         let image = self.newest.image();
-        let leader =
-            image.topic_by_name(topic).and_then(|topic| topic.partitions().nth(partition as usize)?.1.leader);
-        let Some(leader) = leader.map(|node| self.injector.brokers[node.0 as usize - 1].address()) else {
-            return;
-        };
+        let found = image.topic_by_name(topic).and_then(|topic| topic.partitions().nth(partition as usize));
+        let Some(leader) = found.and_then(|(_, state)| state.leader) else { return };
+        let leader = self.injector.brokers[leader.0 as usize - 1].address();
+
         let tp = TopicPartition::new(&topic.as_str().into(), partition);
-        let Some(before) = self.tools.end_of(leader, &tp).await.map(|end| (end - kept).max(0)) else {
-            return;
-        };
+        let Some(end) = self.tools.end_of(leader, &tp).await else { return };
+        let before = (end - kept).max(0);
         self.begin(change);
         self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
         self.tools.delete_records(leader, &tp, before).await;
@@ -67,10 +65,11 @@ impl Operator {
         let newest = self.newest.clone();
         let began = world().elapsed();
         let found = || newest.image().topic_by_name(topic).map(|topic| (topic.id, topic.partition_count()));
-        let Some(((id, _), plan)) = found().zip(self.plan_of(topic)) else { return };
+        let Some((id, _)) = found() else { return };
+        let Some(plan) = self.plan_of(topic) else { return };
         self.begin(change);
         self.history.record(Event::DeleteTopicAsked { topic: topic.as_str().into(), id: Uuid::nil() });
-        while found().is_some_and(|(now, _)| now == id) {
+        while found().is_some_and(|(current, _)| current == id) {
             self.tools().delete(id.0).await;
             pause().await;
         }

@@ -32,13 +32,13 @@ fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), Str
 pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
     let Some(original) = pair.original() else { return vec![] };
     let ledger = pair.shared.ledger.lock();
-    let of = |index| {
+    let offsets_of = |index| {
         ledger
             .originals
             .get(&(original.id, PartitionIndex(index)))
             .map_or(0..0, |original| original.start()..original.high_watermark)
     };
-    (0..original.partition_count()).map(of).collect()
+    (0..original.partition_count()).map(offsets_of).collect()
 }
 
 fn was_recreated(pair: &Pair) -> bool {
@@ -69,7 +69,8 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
         ));
     }
     let commits = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
-    compare_commits(pair, &commits, &contents.iter().map(|content| content.offsets.end).collect::<Vec<_>>())
+    let ends: Vec<_> = contents.iter().map(|content| content.offsets.end).collect();
+    compare_commits(pair, &commits, &ends)
 }
 
 fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {
@@ -103,7 +104,8 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     let ledger = pair.shared.ledger.lock();
     (0..).zip(contents).find_map(|(index, ours)| {
         let original = ledger.original_of((copy.id, PartitionIndex(index)))?;
-        Some((index, ours.records.values().find(|record| !original.continues(record))?.offset))
+        let replaced = ours.records.values().find(|record| !original.continues(record))?;
+        Some((index, replaced.offset))
     })
 }
 
@@ -128,7 +130,7 @@ fn compare_commits(pair: &Pair, commits: &BTreeMap<i32, Commit>, ends: &[i64]) -
     Ok(())
 }
 
-/// `asked_at` has the source's high watermarks when the promotion began.
+/// Checks a topic after its promotion. `asked_at` has the source's high watermarks when the promotion began.
 pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
     let copy = pair.copy().ok_or("it is gone")?;
     let mirror = &pair.shared.mirror;
@@ -167,8 +169,10 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         return Ok(());
     };
     if has_offsets {
-        let compared = compare_commits(pair, &staying, &ends.iter().map(|end| end.0).collect::<Vec<_>>());
-        compared.unwrap_or_else(|detail| pair.fail(PROMOTE, format!("after a planned promotion {detail}")));
+        let ends: Vec<_> = ends.iter().map(|end| end.0).collect();
+        if let Err(detail) = compare_commits(pair, &staying, &ends) {
+            pair.fail(PROMOTE, format!("after a planned promotion {detail}"));
+        }
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
         let ledger = pair.shared.ledger.lock();

@@ -47,27 +47,21 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
     lasting(clock::now() + limit, look).await
 }
 
-fn untidy(problem: Option<String>) -> Result<(), Finding> {
-    match problem {
-        Some(detail) => Err(Finding::new(TIDY, detail)),
-        None => Ok(()),
-    }
-}
-
 impl Survey<'_> {
     fn check(&self) -> Result<(), Finding> {
         let changes_under_way = store().late_puts();
         let mut failures =
             self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|monitor| monitor.failures());
-        untidy(failures.find(|failure| is_of_store(failure)))?;
+        if let Some(failure) = failures.find(|failure| is_of_store(failure)) {
+            return Err(Finding::new(TIDY, failure));
+        }
+
         let mut needed: BTreeSet<_> =
             self.log.tiers.with(|observed| observed.foreign.clone()).into_iter().collect();
-        untidy(
-            needed
-                .iter()
-                .find(|name| !store().contains(name))
-                .map(|name| format!("the foreign object {name} is deleted")),
-        )?;
+        if let Some(name) = needed.iter().find(|name| !store().contains(name)) {
+            return Err(Finding::new(TIDY, format!("the foreign object {name} is deleted")));
+        }
+
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
             for (index, tier) in topic.tiers() {
                 let checked = self.partition(topic, index, &tier);
@@ -88,14 +82,19 @@ impl Survey<'_> {
         let (claims, garbage): (Vec<_>, Vec<_>) = others.partition(|name| Claim::of_name(name).is_some());
         let is_used = self.image.topics().any(|topic| topic.is_tiered());
         let surplus = if is_used { claims.get(CLAIMS_MAX) } else { None };
-        untidy(garbage.first().or(surplus).map(|name| format!("{name} stays, and nothing needs it")))?;
-        untidy(
-            self.image.deleted_tiers().next().map(|id| format!("the metadata keeps the deleted topic {id}")),
-        )?;
-        untidy((changes_under_way > 0).then(|| "the brokers keep changing the store".to_owned()))
+        if let Some(name) = garbage.first().or(surplus) {
+            return Err(Finding::new(TIDY, format!("{name} stays, and nothing needs it")));
+        }
+        if let Some(id) = self.image.deleted_tiers().next() {
+            return Err(Finding::new(TIDY, format!("the metadata keeps the deleted topic {id}")));
+        }
+        if changes_under_way > 0 {
+            return Err(Finding::new(TIDY, "the brokers keep changing the store"));
+        }
+        Ok(())
     }
 
-    /// Returns the partition's newest manifest.
+    /// Checks one partition, and returns its newest manifest.
     fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Manifest, Finding> {
         let assignment = topic.partition(index).expect("a tier has its partition");
         let in_sync: Vec<_> = self
@@ -104,32 +103,34 @@ impl Survey<'_> {
             .filter(|host| assignment.isr.contains(&host.node()))
             .filter_map(|host| {
                 let logs = self.disks.get(&(format!("{}-{index}", topic.name), topic.id.to_string()))?;
-                let start = self
-                    .log
-                    .tiers
-                    .with(|observed| observed.starts.get(&(host.index, topic.id, index.0)).copied())?;
-                Some((host, start, &logs.iter().find(|(name, _)| *name == host.name())?.1))
+                let replica = (host.index, topic.id, index.0);
+                let start = self.log.tiers.with(|observed| observed.starts.get(&replica).copied())?;
+                let (_, log) = logs.iter().find(|(name, _)| *name == host.name())?;
+                Some((host, start, log))
             })
             .collect();
         let leader = in_sync.iter().find(|(host, ..)| Some(host.node()) == assignment.leader);
         let &(leader, local_start, log) = leader.ok_or_else(|| Finding::new(TIDY, "it has no leader"))?;
+
         let copies = topic.configs.get("remote.log.copy.disable").is_none_or(|value| value != "true");
         let stable = last_stable(log);
-        untidy(
-            (copies && tier.end.0.max(local_start) < stable)
-                .then(|| format!("copying stays at {}, and the records up to {stable} are stable", tier.end)),
-        )?;
+        if copies && tier.end.0.max(local_start) < stable {
+            let detail = format!("copying stays at {}, and the records up to {stable} are stable", tier.end);
+            return Err(Finding::new(TIDY, detail));
+        }
+
         for (host, start, log) in in_sync.iter().copied() {
             let unneeded_below = if start >= log.end { log.end } else { log.active_base };
             let is_behind = start < local_start.max(tier.start.0)
                 || (log.start() < unneeded_below && unneeded_below <= start);
-            untidy(is_behind.then(|| {
-                format!(
+            if is_behind {
+                let detail = format!(
                     "{} keeps records from {} on, and its leader begins at {local_start}",
                     host.name(),
                     log.start()
-                )
-            }))?;
+                );
+                return Err(Finding::new(TIDY, detail));
+            }
         }
 
         let newest =
@@ -144,7 +145,11 @@ impl Survey<'_> {
                 format!("the newest manifest has {stored:?}, and the metadata {known:?}"),
             ));
         }
-        untidy(expired(topic, &newest, self.began_ms + ClockCtl::current().error_ms(leader.key)))?;
+
+        let leader_ms = self.began_ms + ClockCtl::current().error_ms(leader.key);
+        if let Some(detail) = expired(topic, &newest, leader_ms) {
+            return Err(Finding::new(TIDY, detail));
+        }
         Ok(newest)
     }
 }

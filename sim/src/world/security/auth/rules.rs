@@ -23,8 +23,10 @@ struct State {
     indexes: BTreeMap<usize, u64>,
     /// By host, the index and the rules of its last event.
     recorded: BTreeMap<usize, (u64, Rules)>,
-    /// The newest of all images.
-    newest: (u64, Rules),
+    /// The index of the newest of all images.
+    newest_index: u64,
+    /// The rules of the newest image.
+    newest_rules: Rules,
     /// The index of the image in which those rules were seen first.
     changed: u64,
 }
@@ -63,10 +65,10 @@ impl Applied {
 impl State {
     /// Whether the history needs this image. A node that lags may have equal rules before and after some changes.
     fn is_news(&mut self, host: usize, index: u64, rules: &Rules) -> bool {
-        if index > self.newest.0 {
-            self.newest.0 = index;
-            if self.newest.1 != *rules {
-                self.newest.1 = rules.clone();
+        if index > self.newest_index {
+            self.newest_index = index;
+            if self.newest_rules != *rules {
+                self.newest_rules = rules.clone();
                 self.changed = index;
             }
         }
@@ -82,7 +84,7 @@ impl State {
 }
 
 fn rules_of(image: &Image) -> Rules {
-    // `mirror-progress` judges the copied ones.
+    // `mirror-progress` judges the ACLs that a mirror has copied.
     let acls = image.acls().iter().filter(|acl| !acl.name.starts_with(crate::tape::mirror::PREFIX));
     let acls = acls.map(|acl| (Rule::Acl(to_client_acl(acl)), 1));
     let mode = image.authorizer_mode().map(|mode| (Rule::Audit, u64::from(mode == Mode::Audit)));
