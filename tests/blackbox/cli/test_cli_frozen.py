@@ -39,6 +39,7 @@ def node(tmp_path):
         yield running
 
 
+@pytest.mark.timed
 def test_the_timeout_holds_for_commands_that_start_or_run_at_a_frozen_node(node, tmp_path):
     cli, pipe = Commands(node.bootstrap), subprocess.PIPE
     cli.create("t")
@@ -88,6 +89,7 @@ def test_a_join_may_take_longer_than_the_timeout_until_the_coordinator_freezes(t
                 assert member.wait(60) == 1 and "gave up after 5 s" in member.stderr.read()
 
 
+@pytest.mark.timed
 def test_commands_go_on_with_the_other_nodes(tmp_path):
     with three_voters(tmp_path, lambda _, node: node.settings.update(QUICK_DETECTION)) as nodes, contextlib.ExitStack() as stack:
         cli = Commands(bootstrap(nodes))

@@ -83,6 +83,7 @@ def test_a_record_whose_lock_expires_is_delivered_again(clients, commands, topic
     assert all(group.deliveries("slow")[:2] == [1, 2] for group in both)
 
 
+@pytest.mark.timed
 def test_a_java_member_keeps_a_slow_record_by_renewals_and_gets_no_more_than_its_limit(commands, topic):
     commands.create(topic, 3, replicas=3)
     commands.write(topic, ["slow"])

@@ -189,6 +189,7 @@ RENEWING = {"version": 2, "renews": True}
 NO_RECORDS = {"min_bytes": 0, "max_bytes": 0, "max_records": 0}
 
 
+@pytest.mark.timed
 def test_a_renewed_lock_outlasts_its_neighbour_also_in_a_forgotten_partition(node, queue):
     queue.configure(record_lock_duration_ms=3000)
     slow, other, before = queue.member(), queue.member(), metric(node, "renewed_locks_total")

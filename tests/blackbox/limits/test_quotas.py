@@ -121,6 +121,7 @@ def test_a_small_producer_does_not_pay_for_the_large_request_of_another(node, jo
             wait_for(lambda: throttle_ms(producer, name, 1) < 500)
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize(("acks", "appended"), [(-1, 1), (0, 2)])
 def test_a_paused_produce_is_dropped_if_its_client_has_gone_and_will_send_it_again(tmp_path, acks, appended):
     with Broker(tmp_path) as node:

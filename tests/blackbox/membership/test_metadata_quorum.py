@@ -77,7 +77,8 @@ HARMS = {
 
 
 def test_each_node_in_turn_replaces_a_lost_metadata_log_and_keeps_its_partitions(tmp_path):
-    with Cluster(3, tmp_path) as cluster:
+    # Each round waits for this timeout, and a further election does no harm.
+    with Cluster(3, tmp_path, controller__quorum__fetch__timeout__ms=1000) as cluster:
         wait_until_healthy(cluster.bootstrap)
         for node in cluster.nodes:
             create(node, f"only-{node.id}", replica_assignment=[[node.id]], config={"min.insync.replicas": "1"})
@@ -135,7 +136,7 @@ def test_without_a_majority_a_corrupt_log_stays_as_it_is_and_its_node_waits(tmp_
 
 
 def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
-    with Cluster(3, tmp_path, internal__metadata__snapshot__entries=30) as cluster:
+    with Cluster(3, tmp_path, internal__metadata__snapshot__entries=30, controller__quorum__fetch__timeout__ms=20_000) as cluster:
         wait_until_healthy(cluster.bootstrap)
         leader, follower, _ = roles(cluster.nodes)
         stop(follower)

@@ -177,7 +177,15 @@ def test_each_client_goes_on_when_a_node_is_killed(cluster, number, client_type)
     assert_complete_and_in_order(records, 2 * half)
 
 
-def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(cluster):
+@pytest.fixture
+def patient_cluster(tmp_path):
+    """A frozen node stays in the ISR for longer than a client needs to start."""
+    with Cluster(3, tmp_path, broker__session__timeout__ms=60_000, broker__silence__timeout__ms=60_000) as cluster:
+        yield cluster
+
+
+def test_the_wait_for_report_names_the_replica_that_holds_up_a_producer(patient_cluster):
+    cluster = patient_cluster
     wait_until_healthy(cluster.bootstrap)
     create_topics(cluster.bootstrap, "orders")
     time.sleep(1.2)

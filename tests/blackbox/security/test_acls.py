@@ -235,6 +235,7 @@ def test_acls_and_the_mode_wait_for_the_feature_level(tmp_path):
         assert append(server.user(), "t") == {TOPIC_DENIED}
 
 
+@pytest.mark.timed
 def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
     nodes = Cluster(3, tmp_path, **SETTINGS).nodes
     del nodes[2].settings["authorizer.class.name"]

@@ -126,6 +126,7 @@ def assert_no_late_record(server, client, name):
     assert not [frame for frame in (client.receive_frame() for _ in range(POLLS)) if b"late" in frame]
 
 
+@pytest.mark.timed
 def test_long_polls_end_with_their_token_and_with_their_session(server):
     name = topic(server, "expiry")
     with with_token(server) as bearer, Connection(server.broker.ports["BRIEF"], "admin") as brief:
@@ -159,7 +160,7 @@ def test_a_share_fetch_ends_with_its_user(server):
         assert b"late" not in member.receive_frame()
 
 
-@pytest.mark.parametrize("end", ["expired", "revoked"])
+@pytest.mark.parametrize("end", [pytest.param("expired", marks=pytest.mark.timed), "revoked"])
 @pytest.mark.parametrize("listener", ["MUTUAL", "CONTROLLER"])
 def test_a_connection_ends_with_its_certificate(server, listener, end):
     name, issuer = topic(server, f"{listener}-{end}"), server.broker.issuer
@@ -208,6 +209,7 @@ def leave(server, group, member):
     assert not codes(server.admin.ask("LeaveGroup", 1, group_id=group, member_id=member))
 
 
+@pytest.mark.timed
 def test_a_join_ends_with_its_token_and_outlasts_a_session_that_only_needs_a_renewal(server):
     firsts = {group: first_member(server, group) for group in ("bearer", "brief")}
     with with_token(server) as bearer, Connection(server.broker.ports["BRIEF"], "admin") as brief:
@@ -266,6 +268,7 @@ def test_a_request_behind_a_long_poll_needs_its_acl_when_its_turn_comes(server, 
         assert exists(server, name) != is_revoked
 
 
+@pytest.mark.timed
 def test_a_request_behind_unread_responses_needs_its_token_when_its_turn_comes(server):
     name = topic(server, "unread")
     server.commit(name, name)

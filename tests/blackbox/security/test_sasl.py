@@ -113,6 +113,7 @@ def test_java_logs_in_with_each_mechanism_and_a_certificate_and_renews_its_sessi
     node.wait_for_log("User:CN=carol")
 
 
+@pytest.mark.timed
 def test_sessions_are_renewed_under_load_and_no_record_is_lost_or_repeated(node):
     settings = {"bootstrap.servers": address(node, "RENEWED"), "log_level": 0, **alice(node, "SCRAM-SHA-256", "RENEWED").librdkafka()}
     topic, errors, values = create(node, "renewed"), [], []

@@ -1,12 +1,14 @@
 """The settings under which tests run their nodes. A node's own settings override its profile."""
 
-# No pause of a busy machine counts as a failure. A killed node is still noticed at once, by its closed port.
+# The pauses of a busy machine do not count as failures. A killed node is usually noticed at once, by its closed port.
 # The election timeout keeps its default: it applies only while there is no leader, so a longer one would only delay each start.
 TIMEOUTS = {
-    "controller.quorum.fetch.timeout.ms": "15000",
+    # A node with a new metadata log gets its vote back only after once or twice this time.
+    "controller.quorum.fetch.timeout.ms": "5000",
     "controller.quorum.request.timeout.ms": "15000",
-    # This is also the default of broker.silence.timeout.ms.
-    "broker.session.timeout.ms": "60000",
+    "broker.session.timeout.ms": "30000",
+    # A killed node is fenced only after this time if its port resets the controller's dial. Clients' timeouts must be longer.
+    "broker.silence.timeout.ms": "10000",
     "log.dir.stall.timeout.ms": "60000",
     "metadata.log.stall.timeout.ms": "60000",
     "offsets.commit.timeout.ms": "30000",
