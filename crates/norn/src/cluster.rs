@@ -22,7 +22,7 @@ use crate::troubles;
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// The partitions that `health` names for each problem.
+/// The most partitions that `health` names for each problem.
 const NAMED_MAX: usize = 5;
 
 /// What the commands show.
@@ -75,7 +75,8 @@ impl Cluster {
         let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
-        // Before and after, since a move may end or begin in between. Without a quorum each answer would take a second.
+        // Reassignments are read before and after the metadata, since a move may end or begin in between.
+        // Without a quorum each answer would take a second.
         let mut adding = if quorum.is_some() { read_adding(client).await? } else { Adding::new() };
         let topics = client.metadata(&request).await?.topics;
         if quorum.is_some() {
@@ -120,14 +121,18 @@ impl Cluster {
     ) -> Option<String> {
         let affected = self.partitions.iter().filter(|((topic, _), partition)| is_affected(topic, partition));
         let names: Vec<String> = affected.map(|((topic, index), _)| format!("{topic}-{index}")).collect();
-        let more = names.len().saturating_sub(NAMED_MAX);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        if names.is_empty() {
+            return None;
+        }
+
+        let unnamed = names.len().saturating_sub(NAMED_MAX);
+        let more = if unnamed > 0 { format!(" and {unnamed} more") } else { String::new() };
         let named = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
-        (!names.is_empty()).then(|| format!("{what}: {named}{more}"))
+        Some(format!("{what}: {named}{more}"))
     }
 
-    /// Whether the node is an observer now. One whose disk was replaced is listed as a voter too, with the directory that it has
-    /// lost, and once that has returned as an observer, with the other. Only the directory in use has an end of its log.
+    /// Whether the node is an observer now. After a change of disks a node may be listed as both voter and
+    /// observer, with different directories. Only the directory in use has a log end offset.
     fn follows_without_vote(&self, node: i32) -> bool {
         let is_listed = |members: &[ReplicaState]| members.iter().any(|member| member.replica_id.0 == node);
         let votes = self.voters.iter().any(|voter| voter.replica_id.0 == node && voter.log_end_offset >= 0);

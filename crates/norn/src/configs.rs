@@ -40,7 +40,7 @@ pub struct ConfigArgs {
     json: bool,
 }
 
-/// Whose settings are meant.
+/// The resource to which settings belong.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Resource<'a> {
     Topic(&'a str),
@@ -173,7 +173,7 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// A broker answers only for its own settings.
+    /// The connection for this resource's requests. A broker answers only for its own settings.
     async fn connection(self, client: &mut Client) -> Result<&mut Connection, ClientError> {
         let Resource::Broker(id) = self else { return client.any().await };
         client.brokers().await?;

@@ -86,6 +86,11 @@ async fn get(stream: Stream) -> io::Result<String> {
     let (mut reader, mut writer) = stream.split();
     writer.write_all(&mut VecDeque::from([Bytes::from_static(b"GET /debug/waits HTTP/1.0\r\n\r\n")])).await?;
     let mut response = BytesMut::with_capacity(RESPONSE_BYTES_MAX);
-    while response.len() < RESPONSE_BYTES_MAX && reader.read_buf(&mut response).await? > 0 {}
+    while response.len() < RESPONSE_BYTES_MAX {
+        let read = reader.read_buf(&mut response).await?;
+        if read == 0 {
+            break;
+        }
+    }
     Ok(String::from_utf8_lossy(&response).into_owned())
 }

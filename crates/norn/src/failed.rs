@@ -4,9 +4,9 @@ use crate::client::ClientError;
 
 /// What is printed of a command that failed.
 pub(crate) struct Failed {
-    /// What it did before; may be empty.
+    /// The command's output before the failure; may be empty.
     pub output: String,
-    /// Empty if the output says it all.
+    /// The error message. Empty if the output already explains the failure.
     pub error: String,
 }
 

@@ -1,6 +1,7 @@
 //! The entry point of `norn`.
 
-/// Requests of one record spend a sixth of the broker's CPU time in the C library's allocator, and a third of that in this one.
+/// With requests of one record, the C library's allocator takes a sixth of the broker's CPU time. mimalloc
+/// takes a third as much.
 #[cfg(not(madsim))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -176,7 +176,9 @@ fn describe_refounding(founding: &Refounding) -> Vec<String> {
 
 fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
     let mut lines = vec![format!("Node {node} is recovered.")];
-    lines.extend(done.former_log.iter().map(|path| format!("Its former metadata log is kept in {path}.")));
+    if let Some(path) = &done.former_log {
+        lines.push(format!("Its former metadata log is kept in {path}."));
+    }
     if plan.refounding.as_ref().is_none_or(|founding| founding.node != node) {
         lines.push(
             "Start it. Its controller.quorum.voters or controller.quorum.bootstrap.servers must name a node of the recovered cluster."

@@ -29,7 +29,7 @@ fn pkcs12(content: &[u8], password: &str, key_password: &str) -> Result<Entries,
         Error::MacError(_) if password.is_empty() => Cause::NoPassword,
         Error::MacError(_) => Cause::WrongPassword,
         _ if is_decryption_failure(&error) => Cause::WrongKeyPassword,
-        // The length of BER, which ends with a marker.
+        // 0x80 is BER's indefinite length: the content ends with a marker.
         Error::DerError(_) if content.get(1) == Some(&0x80) => unsupported("PKCS12 in BER"),
         Error::DerError(_) | Error::X509Error(_) => Cause::Corrupt("it is not valid PKCS12"),
         _ => unsupported("the encryption of this PKCS12 store"),
@@ -113,11 +113,12 @@ fn private_key(bag: &PrivateKeyBag) -> PrivateKeyDer<'static> {
     PrivateKeyDer::Pkcs8(bag.key.as_der().to_vec().into())
 }
 
-/// Honours `SSL_CERT_FILE` and `SSL_CERT_DIR`. Unreadable files are skipped, as by OpenSSL.
+/// Loads the system's CA certificates. Honours `SSL_CERT_FILE` and `SSL_CERT_DIR`. Unreadable files are
+/// skipped, as by OpenSSL.
 #[allow(clippy::disallowed_methods, reason = "the simulation has no system certificates")]
 fn system_roots() -> Vec<CertificateDer<'static>> {
     let mut roots = rustls_native_certs::load_native_certs().certs;
-    // The library overlooks a certificate after a byte order mark, and all in UTF-16.
+    // The library overlooks a certificate after a byte order mark, and all certificates of a file in UTF-16.
     if let Some(content) = std::env::var_os("SSL_CERT_FILE").and_then(|path| std::fs::read(path).ok()) {
         let text = norn_env::text::decode_lossy(&content).replace('\u{feff}', "");
         for certificate in CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok) {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 
-/// A terminal passes on no longer line.
+/// The longest line that a terminal passes on.
 const LINE_BYTES_MAX: usize = 4096;
 
 /// Whether the reader of standard output has ended. A write would tell too, but there may be nothing to write for hours.

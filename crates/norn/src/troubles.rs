@@ -24,7 +24,7 @@ pub fn request() -> DescribeClusterRequest {
 /// What the nodes say.
 #[derive(Default)]
 pub struct Troubles {
-    /// Each with the node that reports it.
+    /// A line for each problem, with the node that reports it.
     pub lines: Vec<String>,
     /// Nodes that did not answer. That alone is no trouble of the cluster: this machine may reach only some of them.
     pub silent: Vec<i32>,

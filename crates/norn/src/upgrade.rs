@@ -8,7 +8,7 @@ use norn_core::admin::NORN_VERSION;
 
 use crate::client::{str_bytes, Client, ClientError, Grant};
 
-/// Below the time that the client waits for a response.
+/// The request's timeout, which is below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;
 
 /// What the operator asks for.

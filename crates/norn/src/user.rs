@@ -24,7 +24,7 @@ use crate::target::Bootstrap;
 use crate::terminal;
 
 const SALT_BYTES: usize = 32;
-/// Longer input is some other file.
+/// The longest password. Longer input is probably the wrong file.
 const PASSWORD_BYTES_MAX: usize = 4096;
 
 const SET_HELP: &str = "\
@@ -153,7 +153,7 @@ async fn delete(
     Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
 }
 
-/// Makes the changes at once. Kafka takes only one change of a user in a request, and then gets one after the other.
+/// Sends all changes in one request. Kafka rejects several changes of one user, so it then gets a request for each.
 async fn alter<T: Clone>(
     client: &mut Client,
     name: &str,
@@ -200,8 +200,9 @@ async fn credentials(
     {
         grant.check(what, result.error_code, result.error_message.as_deref())?;
         for info in &result.credential_infos {
-            let known = ScramMechanism::from_code(info.mechanism);
-            credentials.extend(known.map(|mechanism| (result.user.to_string(), mechanism, info.iterations)));
+            if let Some(mechanism) = ScramMechanism::from_code(info.mechanism) {
+                credentials.push((result.user.to_string(), mechanism, info.iterations));
+            }
         }
     }
     credentials.sort();

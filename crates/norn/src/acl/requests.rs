@@ -10,7 +10,7 @@ use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use super::selection::Filter;
 use crate::client::{str_bytes, Client, ClientError, Grant};
 
-/// The code of all types in a filter.
+/// The code that matches any type in a filter.
 const ANY: i8 = 1;
 /// The pattern type in a filter for all ACLs that apply to a name.
 const MATCH: i8 = 2;

@@ -190,7 +190,8 @@ fn each_or_any<T>(values: impl IntoIterator<Item = T>) -> Vec<Option<T>> {
     }
 }
 
-/// A name without a type is that of a user. Brokers compare principals exactly, so `user:alice` would match nobody.
+/// Parses a principal. A name without a type is a user's. Brokers compare principals exactly, so `user:alice`
+/// would match nobody.
 pub(super) fn principal(text: &str) -> Result<String, String> {
     match text.split_once(':') {
         _ if text.is_empty() => Err("use a name, such as alice or User:alice".to_owned()),

@@ -10,7 +10,7 @@ use norn_core::acl::Operation;
 use super::offsets::Offsets;
 use super::{by_topic, str_bytes, Client, ClientError, Grant};
 
-/// Who commits: a member in one generation of its group, or nobody, which only a group without members accepts.
+/// The identity of a commit: a member in one generation of its group, or no member. Only an empty group accepts the latter.
 #[derive(Clone, Debug)]
 pub struct Committer {
     pub group: String,

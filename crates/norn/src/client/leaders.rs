@@ -21,7 +21,8 @@ impl Leaders {
         topics: impl IntoIterator<Item = &'a str>,
         operation: Operation,
     ) -> Result<Leaders, ClientError> {
-        let (leaders, error) = Leaders::request(client, topics, operation, false).await?;
+        let creates = false;
+        let (leaders, error) = Leaders::request(client, topics, operation, creates).await?;
         match error {
             Some(error) => Err(error),
             None => Ok(leaders),
@@ -33,12 +34,14 @@ impl Leaders {
         client: &mut Client,
         topics: impl IntoIterator<Item = &'a str>,
     ) -> Result<Leaders, ClientError> {
-        Ok(Leaders::request(client, topics, Operation::Describe, false).await?.0)
+        let creates = false;
+        Ok(Leaders::request(client, topics, Operation::Describe, creates).await?.0)
     }
 
     /// Lets the broker create the topic, if its settings allow that.
     pub async fn create(client: &mut Client, topic: &str) -> Result<Leaders, ClientError> {
-        let (leaders, error) = Leaders::request(client, [topic], Operation::Create, true).await?;
+        let creates = true;
+        let (leaders, error) = Leaders::request(client, [topic], Operation::Create, creates).await?;
         match error {
             Some(error) => Err(error),
             None => Ok(leaders),

@@ -15,7 +15,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a command that has timed out tries to abort, to commit, or to leave its group.
 pub const PARTING_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A shorter trouble is not reported. A longer one is, at this interval.
+/// How long attempts fail before the first report, and the interval of further reports.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -81,7 +81,7 @@ async fn retrying_after<T>(
 #[derive(Clone, Copy)]
 pub struct Retry {
     timeout: Duration,
-    /// When the trouble since the last success began, and the time of the next report.
+    /// When the failures since the last success began, and the time of the next report.
     trouble: Option<(Instant, Instant)>,
     /// When the last attempt began, if its whole time counts.
     began: Option<Instant>,
@@ -92,7 +92,8 @@ impl Retry {
         Retry { timeout, trouble: None, began: None }
     }
 
-    /// Runs an attempt that waits for no response beyond the timeout. If it fails, the trouble has begun with it.
+    /// Runs an attempt that waits for no response beyond the timeout. If the attempt fails, its whole time
+    /// counts as failing.
     pub async fn attempt<T>(&mut self, attempt: impl Future<Output = T>) -> T {
         let began = clock::now();
         let outcome = self.limit(attempt).await;
@@ -100,7 +101,8 @@ impl Retry {
         outcome
     }
 
-    /// The same for a request that a broker may hold. Of its time, only the broker's silence counts.
+    /// Applies the timeout to a request that a broker may hold. Only the time in which the broker is silent
+    /// counts as failing.
     pub fn limit<F: Future>(&self, attempt: F) -> impl Future<Output = F::Output> + use<F> {
         let since = self.trouble.map_or_else(clock::now, |(since, _)| since);
         until(since + self.timeout, attempt)

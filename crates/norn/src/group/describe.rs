@@ -32,7 +32,7 @@ pub async fn list(client: &mut Client, format: Format) -> Result<String, ClientE
     .await?;
     let mut columns = Columns::new(&["GROUP", "STATE", "PROTOCOL", "TYPE"]);
     for (name, group) in groups {
-        // Brokers that state no type have only one.
+        // A broker that reports no group type supports only one type.
         let kind =
             if group.group_type.is_empty() { GroupType::Classic.name() } else { group.group_type.as_str() };
         columns.row([
@@ -72,11 +72,12 @@ async fn describe_one(
     let partitions: BTreeSet<Partition> = committed.keys().chain(assigned).cloned().collect();
     // Partitions without a leader, and those of deleted topics, have no end.
     let leaders = Leaders::of_existing(client, partitions.iter().map(|(topic, _)| topic.as_str())).await?;
-    let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, false).await;
+    let read_committed = false;
+    let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, read_committed).await;
     let mut committed = committed.clone();
     if *kind == GroupType::Share {
-        // Deleted records are done with, but a leader stores that only while the group has members.
-        let (log_starts, _) = offsets::list(client, &leaders, &partitions, EARLIEST, false).await;
+        // Deleted records count as consumed, but a leader stores the new start offset only while the group has members.
+        let (log_starts, _) = offsets::list(client, &leaders, &partitions, EARLIEST, read_committed).await;
         for (partition, start) in &mut committed {
             *start = log_starts.get(partition).map_or(*start, |log_start| i64::max(*log_start, *start));
         }

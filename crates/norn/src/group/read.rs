@@ -25,7 +25,7 @@ pub(super) struct Group {
 pub(super) struct Described {
     pub kind: GroupType,
     pub state: String,
-    /// Empty while the group has none.
+    /// The assignor's name. Empty while the group has no assignor.
     pub assignor: String,
     pub members: Vec<Member>,
 }
@@ -38,7 +38,7 @@ pub(super) struct Member {
 }
 
 impl Group {
-    /// A denial names `operation`, which is what the caller is about to do.
+    /// Reads the group from its coordinator. A denial names `operation`, which is what the caller is about to do.
     pub async fn read(client: &mut Client, name: &str, operation: Operation) -> Result<Group, ClientError> {
         until_ready(async || {
             let coordinator = client.coordinator(name, operation).await?;

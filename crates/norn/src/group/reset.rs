@@ -59,8 +59,10 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     }
 
     let position = asked.to.unwrap_or(Position::Start);
+    let read_committed = false;
     let located =
-        through_failover(async || offsets::locate(&mut client, &partitions, position, false).await).await?;
+        through_failover(async || offsets::locate(&mut client, &partitions, position, read_committed).await)
+            .await?;
     let mut offsets = Offsets::new();
     let mut columns = Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]);
     for (partition, at) in located {

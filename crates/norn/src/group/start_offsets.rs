@@ -10,7 +10,7 @@ use norn_core::acl::Operation;
 use crate::client::offsets::Offsets;
 use crate::client::{by_topic, str_bytes, Client, ClientError, Connection, Grant};
 
-/// A partition that no member has read yet has none.
+/// Reads the group's start offsets. A partition that no member has read yet has no start offset.
 pub async fn read(coordinator: &mut Connection, name: &str) -> Result<Offsets, ClientError> {
     let asked = DescribeShareGroupOffsetsRequestGroup::default()
         .with_group_id(GroupId(str_bytes(name)))
@@ -36,7 +36,7 @@ pub async fn read(coordinator: &mut Connection, name: &str) -> Result<Offsets, C
     Ok(offsets)
 }
 
-/// The group forgets its acknowledgements and delivery counts in these partitions.
+/// Sets the start offsets. The group forgets its acknowledgements and delivery counts in these partitions.
 pub async fn set(client: &mut Client, name: &str, offsets: &Offsets) -> Result<(), ClientError> {
     let partitions = offsets.iter().map(|((topic, index), offset)| {
         let partition = AlterShareGroupOffsetsRequestPartition::default().with_partition_index(*index);

@@ -18,12 +18,12 @@ use crate::output::warn;
 pub struct Directory {
     pub disk: Disk,
     pub stored: StoredDir,
-    /// The name of the log, if the path is that of one.
+    /// The name of the log, if the path is a partition's directory.
     pub only: Option<String>,
 }
 
 impl Directory {
-    /// Refuses the directory of a running node, unless `force` is set.
+    /// Opens the directory. Fails if a running node uses it, unless `force` is set.
     pub async fn open(path: &Path, force: bool) -> Result<Directory, Failed> {
         let failed =
             |error: std::io::Error| Failed::because(format!("could not open {}: {error}", path.display()));

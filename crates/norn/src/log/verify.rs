@@ -16,7 +16,7 @@ use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{size, Meter};
 
-/// The problems that are named for one log. A disk that has failed may have millions.
+/// The most problems that are named for one log. A disk that has failed may have millions.
 const PROBLEMS_MAX: usize = 20;
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct VerifyArgs {
 struct Report {
     logs: Columns,
     problems: Vec<String>,
-    /// What a start repairs without a loss.
+    /// The findings that the next startup repairs without a loss.
     notes: Vec<String>,
     meter: Meter,
     verified: usize,

@@ -168,7 +168,8 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
     Ok(format.either(|| json!(status), || format!("{}{last}\n", report::status(&status))))
 }
 
-/// Waits until the mirror has passed the first ends of the source that it knows. Those of a busy source keep moving.
+/// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy
+/// source keep moving.
 async fn catch_up(session: &mut Session, name: &str) -> Result<MirrorStatus, Failed> {
     let mut meter = Meter::start();
     let mut first = None;

@@ -28,7 +28,9 @@ pub(super) fn status(status: &MirrorStatus) -> String {
     if options.acls {
         facts.push(count(status.acls, "ACL"));
     }
-    facts.extend(options.rate.map(|rate| format!("at most {}/s", size(rate))));
+    if let Some(rate) = options.rate {
+        facts.push(format!("at most {}/s", size(rate)));
+    }
 
     let head =
         [format!("mirror {} of cluster {}, {contact}", status.name, status.source_cluster), facts.join(", ")];
@@ -65,7 +67,7 @@ pub(super) fn is_measured(status: &MirrorStatus) -> bool {
     status.last_contact_ms.is_some() && status.topics.iter().filter(is_due).all(|topic| topic.lag.is_some())
 }
 
-/// How many of the offsets that were missing at `first` still are.
+/// How many of the offsets that were not copied at `first` are still not copied.
 pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
     fn behind(status: &MirrorStatus) -> BTreeMap<(&str, usize), &Behind> {
         let copying = status.topics.iter().filter(|topic| topic.state == TopicState::Copying);

@@ -25,7 +25,7 @@ pub(super) struct Session {
 impl Session {
     pub async fn open(at: &Bootstrap) -> Result<Session, Failed> {
         let mut client = at.connect().await?;
-        // The client turns to these when its broker fails.
+        // The client learns the other brokers, so that it can turn to them when its broker fails.
         client.brokers().await?;
         Ok(Session { client, has_answered: false })
     }
@@ -48,7 +48,7 @@ impl Session {
                     self.has_answered = true;
                     match ErrorCode::try_from_code(answer.error_code) {
                         None => return Ok(answer),
-                        // The first attempt has deleted it.
+                        // An earlier attempt has deleted the mirror.
                         Some(ErrorCode::ResourceNotFound)
                             if is_repeated && matches!(command, Command::Delete { .. }) =>
                         {

@@ -17,7 +17,8 @@ use session::Session;
 
 /// How long `add` waits for a node that was started a moment ago.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two questions grows from the first to the second, so that short work ends soon and long work costs little.
+/// The pause between two polls grows from the minimum to the maximum, so that short work ends soon and long
+/// work costs little.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -140,7 +141,7 @@ async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
     while let Some(status) = answer.nodes.iter().find(|status| status.id == node) {
         match status.departure {
             Some(departure) => was_stopping = departure == Departure::Stopping,
-            // Another node has taken its id.
+            // Another node has taken the removed node's id.
             None if was_stopping => break,
             None => return Err(NodeError::Cancelled(format!("the removal of node {node}"))),
         }

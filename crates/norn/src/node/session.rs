@@ -20,13 +20,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The way to one cluster.
+/// A command's connection to one cluster, through any of its brokers.
 pub(super) struct Session {
-    /// The stated addresses, and those of the last answer. The first is in use.
+    /// The configured addresses, and the addresses in the last answer. The first is in use.
     addresses: VecDeque<String>,
     settings: Arc<ClientSettings>,
     connection: Option<Connection>,
-    /// Known from the first answer on. Another cluster may get the address of a node that has left.
+    /// The cluster's id, known from the first answer on. Another cluster may get the address of a node that has left.
     cluster_id: Option<String>,
 }
 
@@ -120,7 +120,7 @@ impl Session {
 
     async fn connect(&self, address: &str) -> Result<Connection, NodeError> {
         let mut connection = Connection::open(address, &self.settings).await?;
-        // The builds that have the private API are those that have this one.
+        // ApiVersions does not list the private API, but each build with UnregisterBroker has it (Norn 0.3 and later).
         if connection.version_of::<UnregisterBrokerRequest>().is_err() {
             return Err(NodeError::Unknown { address: address.to_owned() });
         }

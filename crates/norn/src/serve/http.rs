@@ -54,7 +54,7 @@ pub trait Monitor: Send + Sync + 'static {
     }
 }
 
-/// The end of [`Monitor::measure`].
+/// The future of [`Monitor::measure`].
 pub type Measurement<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// The answer of [`Monitor::obstacles_to_stopping`].
@@ -194,8 +194,8 @@ async fn readyz(stage: CurrentStage) -> Response {
     }
 }
 
-/// Reports whether the node can be stopped safely now, or else each reason on a line. With `?ignore=permanent`, shortages that no
-/// waiting ends do not count, such as a partition with one replica.
+/// Reports whether the node can be stopped safely now, or else each reason on a line. `?ignore=permanent`
+/// leaves out the reasons that waiting cannot remove, such as a partition with one replica.
 async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
     let ignores_permanent = match uri.query() {
         None | Some("") => false,

@@ -162,10 +162,15 @@ impl Connection {
     /// Ends when a request is late, or another connection needs the slot. Single bytes do not count, in either direction.
     async fn until_evicted(&self) {
         if self.slot.guard(self.active.notified()).await.is_ok() {
-            let kept = async {
-                while clock::timeout_at(clock::now() + KEEP_ALIVE, self.active.notified()).await.is_ok() {}
+            let keeping_alive = async {
+                loop {
+                    let deadline = clock::now() + KEEP_ALIVE;
+                    if clock::timeout_at(deadline, self.active.notified()).await.is_err() {
+                        break;
+                    }
+                }
             };
-            let _either = self.slot.unless_displaced(kept).await;
+            let _either = self.slot.unless_displaced(keeping_alive).await;
         }
     }
 }

@@ -38,8 +38,8 @@ pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerEr
     Ok(Some(format!("started as root: new files belong to user {user}, like {}", path.display())))
 }
 
-/// The file that shows whose the data are, unless they are root's. Before the first start that is a data directory, or the nearest
-/// directory above it that exists.
+/// The file that shows who owns the data; `None` if root does. Before the first startup the file is a data
+/// directory, or the nearest directory above it that exists.
 fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
     let existing = |path: PathBuf| path.metadata().ok().map(|found| (path, found));
     let nearest = |dir: &PathBuf| path::absolute(dir).ok()?.ancestors().map(PathBuf::from).find_map(existing);
@@ -48,7 +48,7 @@ fn owner(dirs: &[PathBuf]) -> Option<(PathBuf, Metadata)> {
     candidates.into_iter().find(|(_, found)| found.uid() != 0)
 }
 
-/// Keys, reports and ports that only root may open stay usable. Where this fails, the process has the owner's permissions, like the node.
+/// Keeps root's access to keys, reports and ports. If this fails, the process has the owner's permissions, like the node.
 fn keep_permissions() {
     // SAFETY: a call without pointers.
     #[cfg(target_os = "linux")]

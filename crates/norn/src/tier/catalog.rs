@@ -22,7 +22,7 @@ pub(super) struct Found {
 /// The topics of one cluster, sorted by name.
 pub(super) struct Catalog {
     pub topics: Vec<Found>,
-    /// One for each topic with a corrupt manifest.
+    /// An error for each topic with a corrupt manifest.
     pub errors: Vec<String>,
 }
 
@@ -49,7 +49,8 @@ impl Catalog {
 
     /// The topics with these names or ids, or all if none is named. Of each, only the name and the partitions are complete.
     pub async fn select(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
-        let mut catalog = Catalog::read(client, cluster, true).await?;
+        let is_brief = true;
+        let mut catalog = Catalog::read(client, cluster, is_brief).await?;
         let is_called = |found: &Found, word: &String| {
             found.topic.name == *word || found.source.topic_id.to_string() == *word
         };
@@ -72,7 +73,7 @@ impl Catalog {
     }
 }
 
-/// The ids of all clusters, or of the topics of one.
+/// The ids of all clusters in the store, or with `cluster` the ids of its topics.
 async fn folders(client: &mut Client, cluster: Option<&str>) -> Result<Vec<String>, ClientError> {
     let mut all: Vec<String> = vec![];
     loop {
@@ -99,7 +100,8 @@ pub(super) async fn list(
         Columns::new(&["CLUSTER", "TOPIC", "TOPIC-ID", "OWN", "PARTITIONS", "OFFSETS", "BYTES", "WRITTEN"]);
     let mut errors = vec![];
     for cluster in clusters {
-        let catalog = Catalog::read(client, &cluster, false).await?;
+        let is_brief = false;
+        let catalog = Catalog::read(client, &cluster, is_brief).await?;
         for Found { source, topic, is_own } in catalog.topics {
             let StoredTopic { name, partitions, offsets, bytes, written_ms, .. } = topic;
             let id = source.topic_id.to_string();

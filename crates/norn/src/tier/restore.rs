@@ -121,7 +121,7 @@ fn command(asked: &RestoreArgs, found: &Found) -> Command {
     })
 }
 
-/// Fails if the cluster renews its claim on the store. Two owners would delete each other's objects.
+/// Fails if the cluster renews its lease on the store. Two owners would delete each other's objects.
 async fn await_silence(client: &mut Client, cluster: &str) -> Result<(), Failed> {
     let command = Command::Claims { cluster: cluster.to_owned() };
     let cluster = printable(cluster);

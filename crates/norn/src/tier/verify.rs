@@ -17,7 +17,7 @@ pub(super) async fn run(
     topics: &[String],
     format: Format,
 ) -> Result<String, Failed> {
-    // With their addresses, another broker can continue.
+    // The client learns the addresses of all brokers, so that another broker can continue after a failure.
     client.brokers().await?;
     let mut partitions = vec![];
     let mut errors = vec![];

@@ -50,11 +50,11 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
         .with_replication_factor(new.replication_factor.unwrap_or(-1))
         .with_configs(new.configs.iter().map(config).collect());
     let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
-    let response = unthrottled(client, &request, |response| {
+    let sending = unthrottled(client, &request, |response| {
         response.topics.iter().any(|topic| topic.error_code == THROTTLED).then_some(response.throttle_time_ms)
     });
     let mut out = String::new();
-    for topic in response.await?.topics {
+    for topic in sending.await?.topics {
         let name = topic.name.0.to_string();
         if if_not_exists && topic.error_code == ErrorCode::TopicAlreadyExists.code() {
             out.push_str(&format!("topic {name} already exists\n"));
@@ -138,14 +138,14 @@ pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Resu
         .with_assignments(None);
     let request =
         CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
-    let response = unthrottled(client, &request, |response| {
+    let sending = unthrottled(client, &request, |response| {
         response
             .results
             .iter()
             .any(|result| result.error_code == THROTTLED)
             .then_some(response.throttle_time_ms)
     });
-    for result in response.await?.results {
+    for result in sending.await?.results {
         let what = || format!("could not add partitions to topic {name}");
         Grant::topic(Operation::Alter, name).check(
             what,
@@ -156,7 +156,7 @@ pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Resu
     Ok(format!("topic {name} has {total} partitions now, instead of {before}\n"))
 }
 
-/// Repeats the request while `throttled` finds that the quota has rejected it, each time after the milliseconds that it returns.
+/// Repeats the request while the quota rejects it. For such a response, `throttled` returns the milliseconds to wait.
 async fn unthrottled<R: Request>(
     client: &mut Client,
     request: &R,

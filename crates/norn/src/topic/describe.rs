@@ -41,7 +41,7 @@ pub async fn list(client: &mut Client, internal: bool, format: Format) -> Result
 /// Describes the named topics. Without names, describes all except internal ones.
 pub async fn describe(client: &mut Client, names: &[String], format: Format) -> Result<String, ClientError> {
     let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(TopicName(str_bytes(name))));
-    let named = (!names.is_empty()).then(|| names.iter().map(topic).collect());
+    let named = if names.is_empty() { None } else { Some(names.iter().map(topic).collect()) };
     let request = MetadataRequest::default().with_topics(named).with_allow_auto_topic_creation(false);
     let mut topics = client.metadata(&request).await?.topics;
     topics.retain(|topic| !names.is_empty() || !topic.is_internal);

@@ -39,9 +39,11 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     let topic = asked.topic.as_str();
     let partitions =
         Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
-    let located =
-        through_failover(async || offsets::locate(&mut client, &partitions, asked.before, false).await)
-            .await?;
+    let read_committed = false;
+    let located = through_failover(async || {
+        offsets::locate(&mut client, &partitions, asked.before, read_committed).await
+    })
+    .await?;
     let mut left = Offsets::new();
     let mut total = 0;
     let mut columns = Columns::new(&["PARTITION", "START", "NEW-START", "END"]);

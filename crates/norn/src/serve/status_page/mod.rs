@@ -23,7 +23,7 @@ use super::http::{Monitor, Stage};
 
 /// All viewers share a snapshot for this long, so that many cost no more measurements than one.
 const SHARED_FOR: Duration = Duration::from_secs(1);
-/// A mean since an older snapshot would not be a current rate.
+/// The longest interval for a rate. A mean since an older snapshot would not be current.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Without a recent snapshot, a request takes two that are this far apart.
 const FIRST_INTERVAL: Duration = Duration::from_millis(500);

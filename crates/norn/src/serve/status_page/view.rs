@@ -13,7 +13,7 @@ use crate::output;
 
 /// The most topics, and the most lags, on the page. The filter and the order reach the others.
 const ROWS_MAX: usize = 100;
-/// No name in the metrics is longer.
+/// The longest filter. No name in the metrics is longer.
 const FILTER_CHARS_MAX: usize = 249;
 /// The template's name, whose extension turns on the escaping of all values.
 const TEMPLATE: &str = "status.html";
@@ -31,7 +31,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Ignores unknown parameters, which proxies and chat programs add to links.
+    /// Parses a query. Ignores unknown parameters, which proxies and chat programs add to links.
     pub fn parse(query: &str, host: &str) -> Result<Selection, String> {
         let parameter = |name: &str| {
             form_urlencoded::parse(query.as_bytes()).find(|(key, _)| *key == name).map(|(_, value)| value)
@@ -160,7 +160,7 @@ fn lags(snapshot: &Snapshot, selection: &Selection) -> Value {
     context!(rows => value(rows), matching => matching, other => other.first().map(|lag| lag.records))
 }
 
-/// With commas between thousands. A low rate keeps one decimal, so that it does not look like none.
+/// Formats a figure with commas between thousands. A low rate keeps one decimal, so that it does not look like zero.
 fn number(figure: f64) -> String {
     if figure < 10.0 && figure.fract() != 0.0 {
         return format!("{:.1}", figure.max(0.1));

@@ -76,7 +76,7 @@ impl Fetcher {
         let goes_on =
             if self.is_behind { self.retry.failed(error) } else { self.retry.pause_after(error).await };
         if matches!(goes_on, Err(ClientError::GaveUp { .. })) {
-            // The last commit must not take as long again.
+            // The final commit must not wait for another whole timeout.
             self.timeout = self.timeout.min(PARTING_TIMEOUT);
         }
         goes_on.map(|()| fetched)

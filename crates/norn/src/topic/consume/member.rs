@@ -38,7 +38,7 @@ pub struct Member {
     group: String,
     topics: BTreeSet<String>,
     timeout: Duration,
-    /// Empty until the coordinator has chosen one.
+    /// The member id. Empty until the coordinator has chosen it.
     id: StrBytes,
     generation: i32,
 }
@@ -89,7 +89,7 @@ impl Member {
         }
         self.check(joined.error_code)?;
 
-        // The join may have been held beyond the deadline of earlier trouble.
+        // The timeout restarts: the coordinator may have held the join beyond the deadline that earlier failures have set.
         let anew = Retry::new(self.timeout);
         self.generation = joined.generation_id;
         let request = SyncGroupRequest::default()
@@ -112,7 +112,7 @@ impl Member {
         self.coordinator().await?.call_within(request, JOIN_TIMEOUT).await
     }
 
-    /// The assignments of all members. Only the leader is told of any.
+    /// Computes the assignments of all members. Only the group's leader receives the list of members.
     async fn assign(
         &mut self,
         joined: &JoinGroupResponse,

@@ -10,7 +10,7 @@ use crate::failed::Failed;
 use crate::output::{size, Meter};
 use crate::{record_json, terminal};
 
-/// More than this is written before the next batch is decoded.
+/// A buffer above this size is flushed before the next batch is decoded.
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub enum Layout {
@@ -28,14 +28,14 @@ pub struct Printer {
     bytes: u64,
     /// Whether the reader of the output has ended.
     is_closed: bool,
-    /// On a terminal, the records themselves show the progress.
+    /// The progress meter. `None` on a terminal, where the records themselves show the progress.
     meter: Option<Meter>,
 }
 
 impl Printer {
     pub fn new(layout: Layout, records_max: Option<u64>) -> Printer {
         let records_max = records_max.unwrap_or(u64::MAX);
-        let meter = (!io::stdout().is_terminal()).then(Meter::start);
+        let meter = if io::stdout().is_terminal() { None } else { Some(Meter::start()) };
         Printer { layout, buffer: Vec::new(), records: 0, records_max, bytes: 0, is_closed: false, meter }
     }
 

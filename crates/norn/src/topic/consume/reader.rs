@@ -91,7 +91,9 @@ impl Reader {
         for (partition, at) in self.locate(partitions, self.range.from, self.fetcher.read_committed).await? {
             let limits =
                 [until.get(&partition).map(|until| until.offset), self.range.exit_at_end.then_some(at.end)];
-            self.limits.extend(limits.into_iter().flatten().min().map(|limit| (partition.clone(), limit)));
+            if let Some(limit) = limits.into_iter().flatten().min() {
+                self.limits.insert(partition.clone(), limit);
+            }
             // No fetch corrects an offset beyond the limit, and a group would commit it.
             let from = if self.range.exit_at_end { at.nearest(at.offset) } else { at.offset.max(at.start) };
             let first = committed.get(&partition).copied().unwrap_or(from);
@@ -163,10 +165,15 @@ impl Reader {
         }
 
         let Fetcher { client, timeout, .. } = &mut self.fetcher;
-        let Err(error) = retrying(*timeout, async || committer.commit(client, &changed).await).await else {
-            committed.extend(changed);
-            return Ok(true);
+        let outcome = retrying(*timeout, async || committer.commit(client, &changed).await).await;
+        let error = match outcome {
+            Ok(()) => {
+                committed.extend(changed);
+                return Ok(true);
+            }
+            Err(error) => error,
         };
+
         self.commits = None;
         if !matches!(
             error.code(),
@@ -224,7 +231,8 @@ impl Reader {
                 }
             }
         }
-        *next = batch.header.next_offset().0.min(limit).max(*next);
+        let end = batch.header.next_offset().0.min(limit);
+        *next = end.max(*next);
         Ok(())
     }
 
@@ -237,7 +245,9 @@ impl Reader {
 
     /// Moves to the nearest offset that a partition has: retention, a trim or an unclean election may have taken the next one.
     async fn return_into_range(&mut self, partition: Partition) -> Result<(), ClientError> {
-        let located = self.locate(&BTreeSet::from([partition.clone()]), Position::Start, false).await?;
+        let read_committed = false;
+        let located =
+            self.locate(&BTreeSet::from([partition.clone()]), Position::Start, read_committed).await?;
         let Some((at, next)) = located.get(&partition).zip(self.next.get_mut(&partition)) else {
             return Ok(());
         };

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES: usize = 64 << 10;
 /// The chunks that are read ahead, and so the most that is sent at once.
 const CHUNKS_AHEAD: usize = 16;
-/// Brokers accept no larger request by default.
+/// The longest line. Brokers accept no larger request by default.
 const LINE_BYTES_MAX: usize = 100 << 20;
 
 /// The lines of standard input, without their line feeds. Its task reads until the input ends or this is dropped.
@@ -74,7 +74,10 @@ impl Lines {
                 let last = self.rest.split().freeze();
                 // An empty file may still have a byte order mark.
                 let content = if self.is_raw { &last[..] } else { text::trim_line(&last) };
-                return Ok((!content.is_empty()).then(|| vec![last]));
+                if content.is_empty() {
+                    return Ok(None);
+                }
+                return Ok(Some(vec![last]));
             }
             for chunk in chunks {
                 self.rest.extend_from_slice(&chunk?);
@@ -91,7 +94,7 @@ impl Lines {
     }
 }
 
-/// Empty at the end of the input.
+/// Reads the next chunk, which is empty at the end of the input.
 fn read_chunk() -> io::Result<Vec<u8>> {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {

@@ -100,11 +100,17 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
         }
     };
     let acknowledged = count(producer.acknowledged as usize, "record");
-    let Err(error) = sent else {
-        producer.end_transaction(true).await?;
-        return Ok(format!("produced {acknowledged} to topic {topic}\n"));
+    let commits = sent.is_ok();
+    let ended = producer.end_transaction(commits).await;
+    let error = match sent {
+        Ok(()) => {
+            ended?;
+            return Ok(format!("produced {acknowledged} to topic {topic}\n"));
+        }
+        Err(error) => error,
     };
-    let output = match producer.end_transaction(false).await {
+
+    let output = match ended {
         Ok(true) => "aborted the transaction\n".to_owned(),
         Ok(false) if producer.acknowledged > 0 => {
             format!("produced {acknowledged} to topic {topic} before this error\n")
@@ -125,7 +131,7 @@ async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> 
     Ok(())
 }
 
-/// Sends all lines. Those before an invalid one are sent, and none after it.
+/// Sends all lines, up to the first invalid line.
 async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
     let mut input = Lines::of_standard_input(asked.raw);

@@ -9,7 +9,7 @@ pub struct Partitioner {
 }
 
 impl Partitioner {
-    /// `count` is at least 1.
+    /// Creates a partitioner for `count` partitions, which must be at least 1.
     pub fn new(count: i32) -> Partitioner {
         Partitioner { count, sticky: rand::below(count as u64) as i32 }
     }

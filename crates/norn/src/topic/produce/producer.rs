@@ -21,7 +21,7 @@ use crate::output::warn;
 const ACKS_ALL: i16 = -1;
 /// How long a leader waits for its followers. Below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;
-/// How long a broker may call a topic unknown that it is creating.
+/// How long a broker may report a topic as unknown while it creates the topic.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Producer {
@@ -92,7 +92,7 @@ impl Producer {
         Ok(())
     }
 
-    /// The abort after a timeout must not take as long again.
+    /// Shortens the timeout after it has expired once, so that the abort does not take as long again.
     fn stop_waiting(&mut self, error: &ClientError) {
         if matches!(error, ClientError::GaveUp { .. }) {
             self.timeout = self.timeout.min(PARTING_TIMEOUT);

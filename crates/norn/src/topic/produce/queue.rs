@@ -19,14 +19,14 @@ pub struct Queue {
     waiting: VecDeque<Record>,
     /// The batch of the first waiting records.
     sent: Option<Sent>,
-    /// Lowered if the topic takes only smaller batches.
+    /// The most records in a batch. Lowered if the topic takes only smaller batches.
     records_max: usize,
 }
 
 struct Sent {
     bytes: Bytes,
     records: usize,
-    /// An earlier sending may have been written.
+    /// Whether the batch was sent before, and so may have been written.
     is_repeated: bool,
 }
 

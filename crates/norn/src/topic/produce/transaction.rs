@@ -19,7 +19,7 @@ pub struct Transaction {
     timeout_ms: i32,
     /// The partitions that the coordinator knows of.
     added: BTreeSet<i32>,
-    /// Whether it may have been asked to add any.
+    /// Whether the coordinator may have received a request to add partitions.
     pub has_begun: bool,
 }
 
@@ -50,7 +50,7 @@ impl Transaction {
         Ok(response)
     }
 
-    /// Adds those of the partitions that are new.
+    /// Adds the partitions that the transaction does not have yet.
     pub async fn add(
         &mut self,
         client: &mut Client,
