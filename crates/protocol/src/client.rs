@@ -11,6 +11,9 @@ use crate::{layout, ApiKey};
 
 const SIZE_LEN: usize = 4;
 
+/// The bytes of a request header's key, version, correlation id, length of the client id, and empty tags.
+const FIXED_HEADER_LEN: usize = 11;
+
 /// Why a response frame cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ResponseError {
@@ -33,7 +36,8 @@ pub fn encode_request<R: Request>(
     let failed = |reason: String| EncodeError { key, version, reason };
     let body_len = request.compute_size(version).map_err(|error| failed(error.to_string()))?;
     let client_len = client_id.map_or(0, str::len);
-    let mut buf = BytesMut::with_capacity(SIZE_LEN + 11 + client_len + body_len);
+    let header_len = FIXED_HEADER_LEN + client_len;
+    let mut buf = BytesMut::with_capacity(SIZE_LEN + header_len + body_len);
     buf.put_i32(0);
     buf.put_i16(R::KEY);
     buf.put_i16(version);

@@ -48,7 +48,7 @@ impl<F> Part<F> {
         }
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the part has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -98,7 +98,8 @@ impl FrameReader {
         Some((total - SIZE_LEN, &self.buf[SIZE_LEN..]))
     }
 
-    /// The length of the incomplete frame with its prefix, as soon as that shows it to exceed the buffer of a small one.
+    /// The length of the incomplete frame with its prefix, once the prefix shows that the frame exceeds the
+    /// buffer for small frames.
     pub fn large_len(&self) -> Option<usize> {
         self.awaited().filter(|total| *total > CHUNK)
     }

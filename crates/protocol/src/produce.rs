@@ -18,10 +18,10 @@ const TOPIC_IDS_FROM: i16 = 13;
 /// A Produce request of any served version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProduceRequest {
-    /// The transactional producer, if it is one.
+    /// The transactional id, if the producer has one.
     pub transactional_id: Option<StrBytes>,
-    /// The client expects: 0, no response; 1, one after the leader's write; -1, one after all in-sync replicas'.
-    /// Other values are errors.
+    /// When the client expects a response: 0 never, 1 after the leader's write, -1 after all in-sync replicas
+    /// have written. Other values are errors.
     pub acks: i16,
     /// How long the broker may wait for the replicas, in ms.
     pub timeout_ms: i32,

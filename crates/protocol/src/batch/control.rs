@@ -55,7 +55,7 @@ impl EndMarker {
         EndMarker::of_record(header, &record)
     }
 
-    /// The marker that `record` of a batch with this header is; `None` if it is another kind of record.
+    /// Decodes `record`, of a batch with this header, as a marker; `None` if it is another kind of record.
     pub fn of_record(header: &BatchHeader, record: &Record) -> Option<EndMarker> {
         if !header.is_control() || !header.producer_id.is_some() {
             return None;

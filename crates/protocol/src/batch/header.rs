@@ -188,7 +188,8 @@ impl BatchHeader {
         self.record_count == 0
     }
 
-    /// The largest timestamp of the records (Unix ms); -1 if there is none. An empty batch may keep that of the removed ones.
+    /// The largest timestamp of the records (Unix ms); -1 if there is none. An empty batch's header may keep a
+    /// removed record's timestamp.
     pub fn records_max_timestamp(&self) -> i64 {
         if self.is_empty() {
             -1

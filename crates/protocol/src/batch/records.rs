@@ -227,8 +227,8 @@ impl Records {
         let len = self.plain.length().map_err(|error| error.at(index))?;
         let body = self.plain.take(len).map_err(|error| error.at(index))?;
         let mut reader = Reader::new(&body);
-        let source = |source| RecordError::Malformed { index, source };
-        let (offset_delta, timestamp_delta, record) = read_record(&mut reader).map_err(source)?;
+        let malformed = |source| RecordError::Malformed { index, source };
+        let (offset_delta, timestamp_delta, record) = read_record(&mut reader).map_err(malformed)?;
         if reader.remaining() > 0 {
             return Err(RecordError::Length(index));
         }

@@ -19,7 +19,7 @@ const GROWTH_MAX: usize = 32 << 20;
 ///
 /// # Panics
 ///
-/// Unless those are 1 to 2^31 offsets.
+/// If the range is empty, or has more than 2^31 offsets.
 pub fn empty_batch(first: Offset, next: Offset, epoch: LeaderEpoch) -> Batch {
     let last_offset_delta = i32::try_from(next.0 - first.0 - 1).ok().filter(|delta| *delta >= 0);
     let header = BatchHeader {
@@ -49,7 +49,7 @@ impl Batch {
     ) -> Result<Option<Batch>, RecordError> {
         let mut reader = KeyReader::new(self, seed)?;
         let mut copy = RecordCopy { batch: self, streams: None };
-        // Adjacent records are copied together, and none before it is known that some are removed.
+        // Adjacent records are copied together. Copying begins only once a record is removed.
         let mut run = 0..0;
         let mut count = 0;
         let mut latest = -1;
@@ -82,7 +82,8 @@ impl Batch {
         assemble(header, vec![0; HEADER_LEN])
     }
 
-    /// The batch outside any transaction. Unless it `keeps_producer`, it loses its producer id, epoch and sequence too.
+    /// The batch outside any transaction. Unless `keeps_producer` is set, the batch also loses its producer id,
+    /// epoch and sequence.
     pub fn detached(self, keeps_producer: bool) -> Batch {
         let mut header = self.header;
         header.clear_transactional();

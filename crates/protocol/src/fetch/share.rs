@@ -36,7 +36,7 @@ pub struct SharedPartition<F> {
     pub leader: (NodeId, LeaderEpoch),
     /// Whole record batches.
     pub records: Vec<Part<F>>,
-    /// The offsets in them that are locked for the member.
+    /// The offsets in `records` that are locked for the member.
     pub acquired: Vec<AcquiredRecords>,
 }
 

@@ -19,7 +19,7 @@ const NAME_BYTES_PER_BYTE: usize = 16;
 /// The counts of one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Size {
-    /// The length of its body.
+    /// The length of the request's body.
     pub bytes: usize,
     /// The elements of all its arrays, and its tagged fields.
     pub elements: usize,

@@ -9,7 +9,7 @@ use kafka_protocol::protocol::Encodable;
 use super::{encode, EncodeError, SIZE_LEN};
 use crate::{wire::put_uvarint, ApiKey};
 
-/// The buffers grow with the response from the first of these sizes to the second. A full one is never copied.
+/// The buffers grow with the response from the minimum size to the maximum. A full buffer is never copied.
 const PART_BYTES_MIN: usize = 512;
 const PART_BYTES_MAX: usize = 256 << 10;
 
@@ -73,7 +73,8 @@ impl<T: Encodable + Default> Entries<T> {
         if let Some(reason) = self.error {
             return Err(failed(reason));
         }
-        // The encodings with no entry and with one first differ in the last byte of the array's length.
+        // Encode the response without entries and with one entry. The first byte that differs is the last byte
+        // of the array's length.
         let envelope = with_entries(envelope, vec![]);
         let empty = encode(correlation, key, version, &envelope)?;
         let single = encode(correlation, key, version, &with_entries(envelope, vec![T::default()]))?;
@@ -89,7 +90,8 @@ impl<T: Encodable + Default> Entries<T> {
             head.put_u32(self.count);
         }
         let tail = empty.slice(end..);
-        let size = i32::try_from(head.len() - SIZE_LEN + self.bytes + tail.len());
+        let frame_len = head.len() + self.bytes + tail.len();
+        let size = i32::try_from(frame_len - SIZE_LEN);
         let size = size.map_err(|_| failed("larger than a frame".to_owned()))?;
         head[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
         let parts = [head.freeze()].into_iter().chain(self.full_parts).chain([self.last_part.freeze(), tail]);

@@ -263,7 +263,9 @@ impl BatchWriter {
         let before_key = self.fields.len();
         // The lengths of null and of an empty value take one byte each.
         put_varint(&mut self.fields, value_bytes);
-        let len = self.fields.len() + key_len.max(0) as usize + value_bytes as usize + 1;
+        let content_len = key_len.max(0) as usize + value_bytes as usize;
+        let header_count_len = 1;
+        let len = self.fields.len() + content_len + header_count_len;
         put_varint(&mut self.chunk, i32::try_from(len).map_err(|_| malformed)?);
         self.chunk.put_slice(&self.fields[..before_key]);
         Ok(())
