@@ -26,7 +26,7 @@ pub struct QuorumConfig {
     pub fetch_timeout: Duration,
     /// The shortest time between two campaigns of a voter that knows no leader.
     pub election_timeout: Duration,
-    /// The most time that is added to that after elections without a winner.
+    /// The most time that is added to `election_timeout` after elections without a winner.
     pub election_backoff_max: Duration,
     /// The interval of Raft's clock. A leader sends heartbeats every second tick.
     pub tick: Duration,

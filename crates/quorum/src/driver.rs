@@ -154,7 +154,7 @@ impl<S: StateMachine> Driver<S> {
                 }
                 other => {
                     if let Err(error) = self.wakeup(other).await {
-                        // Before the channels close, at which other tasks would end the process.
+                        // The note is written before the channels close, since other tasks then end the process.
                         crate::recovery::note_end(&self.disk, &error).await;
                         return Err(error);
                     }
@@ -299,7 +299,7 @@ impl<S: StateMachine> Driver<S> {
 
     fn propose(&mut self, proposal: Proposal, now: Instant) -> Result<(), QuorumError> {
         let Proposal { command, deadline, term, reply } = proposal;
-        // What was decided in a term is proposed even late, since what follows was decided on top of it.
+        // A command with a term is proposed even after its deadline, since later commands depend on it.
         if deadline <= now && term.is_none() {
             let _ = reply.send(Err(ProposeError::DeadlineExceeded));
             return Ok(());
@@ -389,7 +389,7 @@ impl<S: StateMachine> Driver<S> {
     fn publish(&self) {
         let members = &self.core.machine.members;
         self.channels.members.send_if_modified(|published| {
-            // At the start, the log says more than what is applied yet.
+            // At startup, the published members come from the log, and may be newer than the applied members.
             let has_changed = published != members && published.last_raft_id() <= members.last_raft_id();
             if has_changed {
                 if published.voters().count() > 0 && published.voters().ne(members.voters()) {

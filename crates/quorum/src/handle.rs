@@ -47,7 +47,7 @@ pub struct Status {
     pub applied: u64,
     /// Whether a write hangs, so that this node hears nothing of the other voters, who are enough to go on without it.
     pub is_stalled: bool,
-    /// Whether a write has taken a tenth of the time after which it makes this node stalled, or longer.
+    /// Whether a write has taken at least a tenth of the write stall timeout.
     pub is_slow: bool,
 }
 
@@ -76,8 +76,8 @@ impl Quorum {
     }
 
     /// As [`Quorum::propose`], for a command that was decided in `term`. In any other term it is rejected with
-    /// `NotLeader`. After one that was not proposed, all others are rejected until the next [`Quorum::propose`]: they may have been
-    /// decided on top of it.
+    /// `NotLeader`. Once a command is not proposed, later commands are rejected until the next
+    /// [`Quorum::propose`], since they may depend on it.
     pub fn propose_in(
         &self,
         term: u64,

@@ -21,7 +21,7 @@ pub type Founders = BTreeMap<u64, Uuid>;
 
 /// The layout of the encoding.
 const VERSION: u8 = 1;
-/// The ended memberships that are remembered. Each Hello carries them.
+/// The most ended memberships that are remembered. Each Hello carries them.
 const ENDED_MAX: usize = 1024;
 
 /// Where a member accepts the connections of other nodes.
@@ -45,7 +45,7 @@ pub struct Members {
     /// The highest Raft id that was ever given.
     last_raft_id: u64,
     by_raft_id: BTreeMap<u64, Member>,
-    /// Raft ids of those that vote. While a change of voters is under way, raft-rs's `ConfState` has the former ones too.
+    /// Raft ids of the voters. While a change of voters is under way, raft-rs's `ConfState` has the former voters too.
     voters: BTreeSet<u64>,
     /// The members' addresses, by Raft id. This field and those below are empty until
     /// [`StateMachine::allows_member_changes`](crate::StateMachine::allows_member_changes).
@@ -121,7 +121,7 @@ impl Members {
         self.voters.contains(&raft_id)
     }
 
-    /// Whose Raft id it is.
+    /// The member with this Raft id.
     pub fn get(&self, raft_id: u64) -> Option<&Member> {
         self.by_raft_id.get(&raft_id)
     }
@@ -167,7 +167,7 @@ impl Members {
         self.ended.iter().any(|ended| ended.node == node) && self.of_node(node).next().is_none()
     }
 
-    /// The members with these addresses; `None` if they have them.
+    /// The members with these addresses; `None` if no address changes.
     pub(crate) fn with_addresses(&self, stated: &BTreeMap<Member, Address>) -> Option<Members> {
         let mut changed: Option<Members> = None;
         for (raft_id, member) in &self.by_raft_id {
@@ -183,7 +183,7 @@ impl Members {
         changed
     }
 
-    /// The members with these voters and learners alone; `None` if they have them.
+    /// The members with these voters and learners alone; `None` if nothing changes.
     pub(crate) fn with_voters(&self, voters: &[u64], learners: &[u64]) -> Option<Members> {
         let mut members = self.successor();
         members.retain(|raft_id| voters.contains(&raft_id) || learners.contains(&raft_id));
@@ -212,8 +212,8 @@ impl Members {
         members
     }
 
-    /// A copy for a change that adds no member. Nobody gets the Raft id that it uses up: the newest members are those with the
-    /// highest one.
+    /// A copy for a change that adds no member. The copy still uses up a Raft id, since the highest id
+    /// identifies the newest members.
     fn successor(&self) -> Members {
         Members { last_raft_id: self.last_raft_id + 1, ..self.clone() }
     }
@@ -290,7 +290,7 @@ impl Members {
         }
 
         let all = MembersFields::decode(body).map_err(|_| unreadable())?;
-        // The next change of the members, or the next snapshot, would drop them.
+        // Unknown fields are an error: the next change of the members, or the next snapshot, would drop them.
         if all.encoded_len() != body.len() {
             return Err(Fatal(
                 "the members of the quorum have unknown fields: start a newer Norn".to_owned(),
@@ -316,7 +316,7 @@ impl Members {
             addresses,
             moved: all.moved.into_iter().collect(),
             ended: ended.collect::<Result<_, Fatal>>()?,
-            // Earlier builds did not change the voters, and stated none here.
+            // Development builds before 0.2 never changed the voters, and left this field empty.
             voters: if all.voters.is_empty() {
                 (1..=founders.len() as u64).collect()
             } else {

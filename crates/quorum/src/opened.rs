@@ -21,7 +21,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
-/// Work that may wait in the writer's queue, and what it made durable that may wait for the driver.
+/// The capacity of the writer's queue of jobs, and of the driver's queue of completions.
 const JOBS_MAX: usize = 64;
 
 /// A recovered metadata log, or the place for one. The node does not vote before [`MetadataLog::start`].
@@ -30,7 +30,7 @@ pub struct MetadataLog<S> {
     disk: Disk,
     wal: Wal,
     synced_end: SyncedEnd,
-    /// Index 0 if there is no log yet.
+    /// The replayed log. Its snapshot has index 0 if there is no log yet.
     replayed: Replayed,
     machine: Replicated<S>,
     /// The Raft id that this node takes part under, once that is decided.
@@ -59,11 +59,11 @@ impl<S: StateMachine> MetadataLog<S> {
         Ok(MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id: None })
     }
 
-    /// What [`Founding`] decides upon.
+    /// The state of the log, as input for [`Founding`].
     pub fn at_start(&self) -> LogAtStart {
         match self.replayed.snapshot.index {
             0 => LogAtStart::None,
-            // The state machine has those of the snapshot: it applies all later entries once the node takes part.
+            // The state machine has only the snapshot's members: it applies all later entries once the node takes part.
             _ => LogAtStart::Founded(self.replayed.members(&self.machine.members)),
         }
     }

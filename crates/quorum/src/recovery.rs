@@ -131,9 +131,10 @@ pub(crate) async fn check_current(disk: &Disk, members: &Members) -> Result<(), 
 /// while the recovered nodes are down.
 pub(crate) async fn note_end(disk: &Disk, error: &QuorumError) {
     let QuorumError::Outdated { recovery } = error else { return };
-    let written = disk.replace_file(HEARD_OF, vec![format!("{recovery}\n").into()]);
-    let written = clock::timeout_at(clock::now() + NOTE_TIMEOUT, written);
-    if !matches!(task::wait(|| "the note of an outdated log".to_owned(), written).await, Ok(Ok(()))) {
+    let writing = disk.replace_file(HEARD_OF, vec![format!("{recovery}\n").into()]);
+    let writing = clock::timeout_at(clock::now() + NOTE_TIMEOUT, writing);
+    let written = task::wait(|| "the note of an outdated log".to_owned(), writing).await;
+    if !matches!(written, Ok(Ok(()))) {
         tracing::warn!(
             "{HEARD_OF} was not written: do not start this node while the recovered ones are down"
         );

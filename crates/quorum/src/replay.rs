@@ -25,7 +25,7 @@ pub struct Replayed {
 }
 
 impl Replayed {
-    /// The members after the last entry that is known to be committed. `before`: those of the snapshot.
+    /// The members after the last entry that is known to be committed. `before` has the snapshot's members.
     pub(crate) fn members(&self, before: &Members) -> Members {
         let committed = self.snapshot.index + 1..=self.hard_state.commit;
         let mut applied = self.entries.iter().rev().filter(|entry| committed.contains(&entry.index));

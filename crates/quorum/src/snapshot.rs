@@ -153,7 +153,7 @@ impl Reader {
         metadata.map_err(|_| self.corrupt("its metadata does not decode"))
     }
 
-    /// Reads the next chunk; `None` after the last, whose number was checked.
+    /// Reads the next chunk. Returns `None` at the end, after checking the count of chunks.
     async fn next(&mut self) -> Result<Option<Bytes>, QuorumError> {
         let mut payload = self.frame().await?;
         match payload.try_get_u8() {
@@ -184,7 +184,7 @@ pub(crate) async fn store(
     let temporary = format!("{dir}/{TEMPORARY}");
     let stored = write(&disk, &dir, &temporary, snapshot).await;
     if stored.is_err() {
-        // Else the next start removes it.
+        // If this removal fails, the next startup removes the temporary file.
         let _ = disk.remove(&temporary).await;
     }
     stored
@@ -246,8 +246,8 @@ async fn write_frame(
     let header = frames::header(sequence, &pieces);
     let [first, second] = pieces;
     let length = (header.len() + first.len() + second.len()) as u64;
-    let written = file.write_at(at, vec![header, first, second]);
-    task::wait(|| format!("{path}: the next chunk"), written).await.map_err(disk_error("writing", path))?;
+    let writing = file.write_at(at, vec![header, first, second]);
+    task::wait(|| format!("{path}: the next chunk"), writing).await.map_err(disk_error("writing", path))?;
     Ok(at + length)
 }
 
@@ -264,8 +264,8 @@ pub(crate) async fn load_to(
         what: "the latest snapshot is not the installed one",
     })?;
     while let Some(chunk) = reader.next().await? {
-        let sent = chunks.send(chunk);
-        if task::wait(|| "metadata snapshot: space for a chunk".to_owned(), sent).await.is_err() {
+        let sending = chunks.send(chunk);
+        if task::wait(|| "metadata snapshot: space for a chunk".to_owned(), sending).await.is_err() {
             return Ok(());
         }
     }
@@ -315,8 +315,8 @@ pub(crate) async fn remove_unfinished(disk: &Disk, dir: &str) -> Result<(), Quor
 /// durable: snapshots that return after each power loss would pile up.
 pub(crate) async fn remove_older(disk: &Disk, dir: &str, index: u64) -> Result<(), QuorumError> {
     let is_old = |name: &str| {
-        let stored = numbered_name::parse(PREFIX, name, "").is_some_and(|stored| stored < index);
-        stored || received_index(name).is_some_and(|received| received <= index)
+        let is_old_snapshot = numbered_name::parse(PREFIX, name, "").is_some_and(|stored| stored < index);
+        is_old_snapshot || received_index(name).is_some_and(|received| received <= index)
     };
     let entries = disk.list(dir).await.map_err(disk_error("listing", dir))?;
     for entry in entries.iter().filter(|entry| is_old(&entry.name)) {

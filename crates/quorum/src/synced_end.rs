@@ -29,7 +29,7 @@ pub(crate) struct SyncedEnd {
 }
 
 impl SyncedEnd {
-    /// Reads the note. One that is unreadable, or of another log, says nothing.
+    /// Reads the note. A note that is unreadable, or belongs to another log, is ignored.
     pub async fn read(disk: &Disk, log_id: Uuid) -> SyncedEnd {
         let bytes = disk.read_file(FILE).await.ok().flatten().unwrap_or_default();
         let frame = frames::scan(&bytes, 0, None).frames.into_iter().next();
@@ -75,7 +75,7 @@ impl SyncedEnd {
         let id = Bytes::copy_from_slice(self.log_id.as_bytes());
         file.write_at(0, vec![frames::header(next_sequence, std::slice::from_ref(&id)), id]).await?;
         if next_sequence < self.noted {
-            // The higher one must not return after a loss of power.
+            // The former, higher sequence must not return after a loss of power.
             file.sync_data().await?;
         }
         Ok(())

@@ -58,12 +58,12 @@ impl PeerQueues {
         self.queues().insert(raft_id, queue);
     }
 
-    /// Drops what is for this member from now on.
+    /// Drops the messages for this member from now on.
     pub fn remove(&self, raft_id: u64) {
         self.queues().remove(&raft_id);
     }
 
-    /// Whether the queue had space.
+    /// Queues a message for the member. Returns whether the queue had space.
     pub(crate) fn send(&self, raft_id: u64, outgoing: Outgoing) -> bool {
         self.queues().get(&raft_id).is_some_and(|queue| queue.try_send(outgoing).is_ok())
     }

@@ -78,7 +78,7 @@ impl Writer {
                     self.done.send(done),
                 )
                 .await;
-                // After the report, so that no commit waits for it.
+                // The note is written after the report, so that no commit waits for the note.
                 self.synced_end.note(self.wal.next_sequence()).await;
                 if sent.is_err() {
                     return Ok(());
@@ -118,7 +118,8 @@ impl Writer {
         Ok((Done::Persisted { number }, after))
     }
 
-    /// The WAL first records that the snapshot replaces the log. From then on, a start completes the remaining steps.
+    /// Installs a leader's snapshot. The WAL first records that it replaces the log. After a crash from then
+    /// on, startup completes the remaining steps.
     async fn install(
         &mut self,
         metadata: &SnapshotMetadata,

@@ -23,7 +23,8 @@ impl<S: StateMachine> Core<S> {
         else {
             return;
         };
-        // Another process may have the same node id by mistake. The learner of one that was replaced is silent soon.
+        // Another process may have the same node id by mistake. A learner whose directory was really replaced
+        // falls silent soon.
         if !removed.iter().all(|raft_id| self.is_silent(*raft_id)) {
             return;
         }

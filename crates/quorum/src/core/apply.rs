@@ -79,7 +79,7 @@ impl<S: StateMachine> Core<S> {
 
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
-            // raft-rs would let it lead without a vote, and may panic if it is no member.
+            // raft-rs would let this node lead without a vote, and may panic if the node is no member.
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
         }

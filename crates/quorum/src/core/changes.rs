@@ -25,7 +25,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct PendingChange {
     token: Token,
     change: Change,
-    /// The tick at which it times out.
+    /// The tick at which the change times out.
     deadline: u64,
     /// The index of the probe for the next step, and the tick at which that times out.
     probe: Option<(u64, u64)>,

@@ -19,7 +19,7 @@ const STAGGER_TICKS: usize = 2;
 
 /// The ticks that a candidate waits for votes, for each tick of its own sync: a voter may have to finish an earlier sync first.
 const TICKS_PER_SYNC_TICK: usize = 2;
-/// A candidate waits for the voters' syncs for at most the time after which a write counts as stalled, divided by this.
+/// A candidate waits for the voters' syncs for at most the write stall timeout divided by this number.
 const STALL_TO_SYNC_WAIT: usize = 4;
 
 /// A small random number generator (SplitMix64), which is not for secrets.
@@ -84,7 +84,7 @@ pub(super) struct Elections {
 }
 
 impl Elections {
-    /// `term` is the one that the node starts in.
+    /// Creates the timers of a node that starts in `term`.
     pub fn new(seed: u64, config: &QuorumConfig, term: u64) -> Elections {
         let limits = Limits {
             fetch: config.timeout_ticks(config.fetch_timeout),
@@ -131,7 +131,8 @@ impl Elections {
         }
     }
 
-    /// Counts any other tick. Returns whether raft-rs gets it too: without a leader, only the one at which it has to campaign.
+    /// Counts a tick in which this node does not wait for its disk. Returns whether raft-rs gets the tick too.
+    /// Without a leader, raft-rs gets only the tick at which it has to campaign.
     pub fn tick(&mut self, raft: &mut Raft<Storage>) -> bool {
         if raft.leader_id != INVALID_ID {
             return true;
@@ -173,7 +174,8 @@ impl Elections {
         } else if raft.vote != INVALID_ID && raft.term > self.counted_term {
             self.counted_term = raft.term;
             self.wait = self.draw(self.limits.election) + self.backoff;
-            self.backoff = (2 * self.backoff).max(self.limits.election).min(self.limits.backoff);
+            let raised = (2 * self.backoff).max(self.limits.election);
+            self.backoff = raised.min(self.limits.backoff);
         }
     }
 

@@ -119,7 +119,7 @@ pub(crate) struct Core<S> {
     elections: election::Elections,
     /// The last hard state in a record for the writer.
     written: HardState,
-    /// Whether a command with a term was rejected since the last one without.
+    /// Whether a command with a term was rejected since the last command without a term.
     has_rejected: bool,
     /// Index and term of the last applied entry.
     applied: (u64, u64),
@@ -317,7 +317,7 @@ impl<S: StateMachine> Core<S> {
             return;
         }
 
-        // During a change, only those that keep their vote.
+        // During a change of voters, the successor must be a voter that keeps its vote.
         let voters = raft.prs().conf().to_conf_state().voters;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id && voters.contains(*id));
         // The id makes the choice independent of the order of raft-rs's hash map.

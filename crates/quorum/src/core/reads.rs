@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// Ticks after which an unanswered request is repeated.
 const REPEAT_TICKS: u64 = 2;
-/// Unanswered requests at most. Beyond, new reads gather for the next one.
+/// The most unanswered requests. Beyond this number, new reads gather for the next request.
 const REQUESTS_MAX: usize = 16;
 
 /// A ReadIndex request, with the reads that share it.
@@ -28,7 +28,7 @@ struct ReadIndexRequest {
     index: Option<u64>,
     /// The tick at which the request was last sent; `None` if it has to be sent now.
     sent_at: Option<u64>,
-    /// How often it was sent. The response to any transmission counts, since all follow the beginning of its reads.
+    /// How often the request was sent. The response to any transmission counts, since all were sent after its reads began.
     transmissions: u64,
 }
 

@@ -114,7 +114,7 @@ impl<S: StateMachine> Core<S> {
         self.in_flight.has_space() && !self.snapshots.installing() && self.node.has_ready()
     }
 
-    /// The proposals that are not applied, and one more if a Ready is not durable.
+    /// The number of proposals that are not applied, plus 1 if a Ready is not durable.
     pub fn unfinished(&self) -> usize {
         self.pending.len() + usize::from(!self.in_flight.is_empty())
     }
@@ -130,7 +130,8 @@ impl<S: StateMachine> Core<S> {
         if let Some(state) = ready.hs() {
             self.node.mut_store().set_hard_state(state.clone());
         }
-        let installed = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata().clone());
+        let snapshot = ready.snapshot();
+        let installed = if snapshot.is_empty() { None } else { Some(snapshot.get_metadata().clone()) };
         if let Some(metadata) = &installed {
             self.node.mut_store().install(metadata);
             self.snapshots.install(metadata.clone());
@@ -140,7 +141,8 @@ impl<S: StateMachine> Core<S> {
         let messages = ready.take_persisted_messages();
         let (messages, prompt) = messages.into_iter().partition(waits_for_sync);
         self.send(prompt, actions);
-        let bytes = (!records.is_empty()).then(|| records.iter().map(|record| record.payload.len()).sum());
+        let payload_bytes: usize = records.iter().map(|record| record.payload.len()).sum();
+        let bytes = if records.is_empty() { None } else { Some(payload_bytes) };
         self.in_flight.push(InFlightReady { number, bytes, messages });
         if !records.is_empty() {
             actions.push(Action::Persist { number, records, installed });

@@ -19,7 +19,7 @@ enum Local {
     Idle,
     /// The snapshot's file is being written. If that fails, the WAL has grown by `former_bytes` since the snapshot at `former_index`.
     Storing { index: u64, former_index: u64, former_bytes: u64 },
-    /// The writer records it in the WAL, and removes what it covers.
+    /// The writer records the snapshot in the WAL, and removes the entries that it covers.
     Recording,
 }
 
@@ -76,7 +76,7 @@ impl Snapshots {
     /// Abandons a local snapshot whose file could not be written. The WAL still has all entries, and a later attempt is enough.
     pub fn postpone(&mut self, now: u64) {
         if let Local::Storing { index, former_index, former_bytes } = self.local {
-            // Otherwise a snapshot was installed in the meantime.
+            // A different index means that a snapshot was installed in the meantime.
             if self.last_index == index {
                 self.last_index = former_index;
                 self.wal_bytes += former_bytes;

@@ -27,7 +27,7 @@ struct HelloFields {
     members: Option<Vec<u8>>,
     #[prost(uint64, repeated, tag = "9")]
     stated: Vec<u64>,
-    /// Empty as long as the node has not heard of all others: founders are never none.
+    /// The proposed founders. Empty until the node has heard of all other voters; a real proposal is never empty.
     #[prost(message, repeated, tag = "10")]
     proposed: Vec<FounderFields>,
 }
@@ -80,7 +80,8 @@ impl Hello {
             },
             cluster_id: fields.cluster_id,
         };
-        // Such a node is rejected, for a reason that says more than members which only a newer build reads.
+        // A newer node's members may be unreadable here. Skipping them lets the rejection name the real cause,
+        // the protocol version.
         let is_newer = from.protocol.min > ProtocolVersions::OF_THIS_BUILD.max;
         let log = match fields.members {
             Some(members) if !is_newer => HelloLog::Founded(Members::decode(&members).ok()?),
@@ -91,7 +92,7 @@ impl Hello {
                     fields.proposed.into_iter().map(founder).collect::<Option<Founders>>()?;
                 HelloLog::Unfounded {
                     stated: fields.stated.into_iter().collect(),
-                    proposed: (!proposed.is_empty()).then_some(proposed),
+                    proposed: if proposed.is_empty() { None } else { Some(proposed) },
                 }
             }
         };

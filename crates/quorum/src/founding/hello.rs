@@ -16,13 +16,13 @@ impl ProtocolVersions {
     pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 6 };
 }
 
-/// Whose process it is.
+/// The identity of a node's process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Identity {
     pub node: u64,
     /// The id of the data directory that holds the metadata log.
     pub directory: Uuid,
-    /// Another one for each process.
+    /// An id that is new for each process.
     pub incarnation: Uuid,
     pub protocol: ProtocolVersions,
     /// The cluster that the data directories of the node belong to, once one of them says so.
@@ -95,7 +95,7 @@ pub enum HelloError {
 }
 
 impl Hello {
-    /// Whether the node that says `self` accepts the one that says `other`.
+    /// Checks that the sender of this Hello accepts the sender of `other`.
     pub fn accept(&self, other: &Hello) -> Result<(), HelloError> {
         let ours = &self.from;
         let theirs = &other.from;
@@ -131,7 +131,7 @@ impl Hello {
         }
     }
 
-    /// The data directory that says this.
+    /// The sender's node and data directory.
     pub fn member(&self) -> Member {
         Member { node: self.from.node, directory: self.from.directory }
     }

@@ -39,11 +39,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The metadata log that a node finds on its disk at the start.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LogAtStart {
-    /// There was never one in this directory.
+    /// This directory never had a log.
     None,
     /// The node has a log, which lists these members.
     Founded(Members),
-    /// The directory had one, as `meta.properties` says, and it is gone or corrupt, with its votes.
+    /// The directory had a log, as `meta.properties` says. The log is gone or corrupt, and its votes are lost.
     Missing,
 }
 
@@ -55,7 +55,7 @@ pub enum Event {
     /// The node `asked` has answered a Hello. Answers of one voter come in the order in which it was asked: an
     /// earlier one is dropped once it is asked again.
     Answer { asked: u64, hello: Hello },
-    /// A node has connected and says this.
+    /// A node has connected and sent this Hello.
     Hello(Hello),
     /// The members as the replicated log now has them.
     Members(Members),
@@ -66,11 +66,11 @@ pub enum Event {
 /// What the owner is to do, in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Connect to the voter, say this, and hand over its answer.
+    /// Connect to the voter, send the Hello, and report its answer as an event.
     Ask { to: u64, hello: Hello },
     /// Answer the Hello on its connection.
     Answer(Hello),
-    /// Close the connection of the Hello. The other side finds the same in the answer.
+    /// Close the connection of the Hello. The other node finds the same error when it checks the answer.
     Refuse(HelloError),
     /// Have the leader add the node that said Hello as a learner, as [`Members::admit`] has it.
     Admit(Identity),

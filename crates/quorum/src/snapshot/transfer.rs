@@ -103,7 +103,9 @@ async fn verify(disk: &Disk, path: &str, metadata: &SnapshotMetadata) -> Result<
     if reader.metadata.term != metadata.term {
         return Err(reader.corrupt("it is of another term"));
     }
-    while reader.next().await?.is_some() {}
+    while reader.next().await?.is_some() {
+        // Reading a chunk verifies its checksum.
+    }
     Ok(reader)
 }
 
