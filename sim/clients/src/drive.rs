@@ -99,7 +99,12 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     history.record(Event::Healed { at: healed });
     phases.send_replace(Phase::Heal);
     let ending = history.begin(names::SETUP, "see all clients end");
-    within_limit(&history, async move { while clients.join_next().await.is_some() {} }).await;
+    let joining = async move {
+        while !clients.is_empty() {
+            clients.join_next().await;
+        }
+    };
+    within_limit(&history, joining).await;
     drop(ending);
     phases.send_replace(Phase::ReadBack);
     within_limit(&history, workload.read_back()).await;

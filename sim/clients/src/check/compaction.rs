@@ -10,7 +10,7 @@ use super::{CheckContext, Event, Log, Seen, Span, TopicPartition, FINAL_READER};
 
 /// The share of `delete.retention.ms` that passes at least: the clocks of brokers drift.
 const RETAINED_AT_LEAST: f64 = 0.9;
-/// Kafka's default of that setting.
+/// Kafka's default of `delete.retention.ms`.
 const DELETE_RETENTION: Duration = Duration::from_secs(86_400);
 
 /// A client's present pass over the partition.
@@ -83,7 +83,7 @@ impl Readers<'_> {
         }
     }
 
-    /// The client has got no record at these offsets.
+    /// Checks the offsets at which the client got no record.
     fn skip(&mut self, client: u32, pass: &Pass, offsets: Range<i64>, at: Duration) {
         let at_s = at.as_secs_f64();
         for (&offset, record) in self.committed.range(offsets.start..offsets.end.max(offsets.start)) {

@@ -14,7 +14,7 @@ use super::troubles::{Route, Troubles, OUTAGE};
 const METADATA_LAG: Duration = Duration::from_secs(5);
 /// The limit on how long a deposed leader answers.
 const ISOLATION_MAX: Duration = Duration::from_secs(40);
-/// A shorter lag is not among [`CheckContext::metadata_lags`].
+/// The shortest lag that [`CheckContext::metadata_lags`] records.
 pub const NOTED_LAG_MIN: Duration = Duration::from_millis(20);
 
 /// The faults and restarts of a run. Times are virtual, from the start of the history ([`super::History::now`]).
@@ -37,7 +37,7 @@ pub struct CheckContext {
     /// For how long each fault had effects. Only the simulator knows. Otherwise a fault excuses as much as the limits on recovery permit.
     #[serde(default)]
     pub causes: Option<Causes>,
-    /// What these causes have touched. Without it, each excuses all requests.
+    /// The brokers, links and partitions that the causes affected. With `None`, each cause excuses all requests.
     #[serde(default)]
     pub troubles: Option<Troubles>,
     /// The facts about the object store. `None` without tiered storage.
@@ -86,7 +86,7 @@ pub struct FaultSpan {
     pub span: RangeInclusive<Duration>,
 }
 
-/// All that may explain the trouble of a client.
+/// The faults and other events that may explain a client's errors and delays.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Causes {
     /// From the start of each fault, election or creation of a topic until the cluster was seen to have recovered from it.
@@ -148,12 +148,12 @@ impl CheckContext {
         self.latencies_max[usize::from(sent >= self.healed)]
     }
 
-    /// What the causes that were felt within the span may have added to a request of this client or, with `None`, of any.
+    /// The delay that causes within the span may have added to a request of this client or, with `None`, of any client.
     pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
         self.troubles.as_ref().map_or(OUTAGE, |troubles| troubles.delay(client, route, span))
     }
 
-    /// Whether such a request may have failed.
+    /// Whether a request on this route may have failed within the span.
     pub fn may_fail(&self, client: Option<u32>, route: &Route, span: Span) -> bool {
         self.causes.as_ref().is_none_or(|causes| causes.explain(client, span))
             && self.delay(client, route, span) == OUTAGE
@@ -223,7 +223,7 @@ impl CheckContext {
         (sent >= healed + METADATA_LAG).then(|| sent - METADATA_LAG)
     }
 
-    /// What all brokers had applied at this time, if the cluster was seen to have recovered from all faults then.
+    /// The time up to which all brokers had applied the metadata at `at`, if the cluster had recovered from all faults by then.
     fn known_when_recovered(&self, at: Duration) -> Option<Duration> {
         if self.causes.as_ref()?.explain(None, Span { sent: at, done: at }) {
             return None;

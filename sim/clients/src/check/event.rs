@@ -30,7 +30,7 @@ impl TopicPartition {
         Self { topic: topic.clone(), id: Uuid::nil(), partition }
     }
 
-    /// The first `count` partitions of such a topic.
+    /// The first `count` partitions of a topic that is never deleted.
     pub(crate) fn all(topic: &str, count: i32) -> Vec<Self> {
         let topic: Arc<str> = topic.into();
         (0..count).map(|partition| Self::new(&topic, partition)).collect()
@@ -142,7 +142,7 @@ pub enum Trim {
 pub enum MemberStep {
     /// The client begins to join or to leave.
     ChangeBegan,
-    /// The client has ended that, with any outcome.
+    /// The client's join or leave has ended, with any outcome.
     ChangeEnded,
     /// The client leads a generation with this number of members.
     Leads { members: usize },
@@ -313,7 +313,7 @@ pub enum Event {
         #[serde(default)]
         route: Route,
     },
-    /// A Fetch that was to wait for so long brought nothing before.
+    /// A Fetch returned empty before its `wait` had passed.
     Early { client: u32, wait: Duration, span: Span },
     /// A response to a client that sends only valid requests had this error.
     Errored {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Span, TopicPartition};
 
-/// A membership lasts from one join to the next, and has a number.
+/// One observation of a group member. A membership lasts from one join to the next, and has a number.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GroupEvent {

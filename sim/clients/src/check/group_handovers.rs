@@ -2,14 +2,14 @@
 //! released it or was fenced.
 //!
 //! A member is not fenced as long as its coordinator accepts its requests. So it certainly owns a partition from the response that
-//! assigns it, until it releases it or sends its last accepted request. Two such times must not overlap.
+//! assigns it, until it releases it or sends its last accepted request. Two such periods must not overlap.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CheckContext, Event, GroupEvent, Log, Span, TopicPartition};
 
-/// One time in which a member owns a partition. For the coordinator it begins by `gained.done`, and ends no earlier than `until`.
+/// One period in which a member owns a partition. For the coordinator it begins by `gained.done`, and ends no earlier than `until`.
 struct Ownership<'a> {
     client: u32,
     group: &'a str,
@@ -31,6 +31,7 @@ struct Membership<'a> {
     has_strays: bool,
 }
 
+/// Reports overlapping ownerships of a partition.
 /// `may_forget` says whether the coordinator may have lost its last records between two times.
 pub fn check(
     log: &Log<'_>,
@@ -95,7 +96,7 @@ fn ownerships<'a>(log: &Log<'a>, ctx: &CheckContext) -> Vec<Ownership<'a>> {
 }
 
 impl<'a> Membership<'a> {
-    /// The client was still a member at the time `informed`.
+    /// Notes that the client was still a member at the time `informed`.
     fn accepted(
         &mut self,
         all: &mut Vec<Ownership<'a>>,
@@ -108,7 +109,9 @@ impl<'a> Membership<'a> {
         self.open.retain(|index| {
             let owned = &mut all[*index];
             if !has_strays || (owned.released.is_none() && assigned.contains(owned.tp)) {
-                owned.until = owned.until.max(informed.min(owned.released.unwrap_or(Duration::MAX)));
+                let released = owned.released.unwrap_or(Duration::MAX);
+                let certain_until = informed.min(released);
+                owned.until = owned.until.max(certain_until);
                 owned.confirmed = span.done;
             }
             owned.released.is_none()

@@ -91,7 +91,6 @@ impl History {
         change
     }
 
-    /// A panic of a checker is reported, with what clients had observed.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
     }

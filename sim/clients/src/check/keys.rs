@@ -106,6 +106,8 @@ impl<'a> Keys<'a> {
     }
 }
 
+/// Finds for each record when the first record was sent that may have replaced it.
+///
 /// `shows_all`: the final read has found the last value of each key. A record that nobody has seen can then have replaced another only
 /// if a later one of its key was seen, or a tombstone may have followed.
 fn with_replacements(

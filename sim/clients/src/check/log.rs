@@ -115,7 +115,7 @@ impl<'a> Log<'a> {
         firsts.chain(may_lose_all.then_some(0)).min()
     }
 
-    /// Whether it may have lost any since this time.
+    /// Whether the partition may have lost records since this time.
     pub fn may_lose(&self, ctx: &CheckContext, tp: &TopicPartition, since: Duration) -> bool {
         self.lost_from(ctx, tp, since, Duration::MAX).is_some()
     }

@@ -104,7 +104,10 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
     let fits = whole && (least..=of.asked).contains(&count);
     let listed = &here.partitions;
     let most = of.asked;
-    (!fits).then(|| format!("{name}[{id}] has the partitions {listed:?}, but was given {least} to {most}"))
+    if fits {
+        return None;
+    }
+    Some(format!("{name}[{id}] has the partitions {listed:?}, but was given {least} to {most}"))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ const DELETED: i64 = -1;
 /// The commits of one group for one partition. Each writer commits rising offsets, and none after a deletion.
 #[derive(Default)]
 struct Slot {
-    /// Acknowledged, in this order.
+    /// The acknowledged commits, in the order of their acknowledgements.
     acked: Vec<Acked>,
     /// When each offset was first sent.
     sent: BTreeMap<i64, Duration>,
@@ -74,8 +74,8 @@ impl Slot {
         Some(format!("commit of {} was acked at {:.3} s", most.offset, most.at.as_secs_f64()))
     }
 
-    /// Why an earlier fetch rules out what this one has found: it found another offset after all commits of this one had ended. `is_lost`
-    /// says whether a commit that was sent at some time may have been lost since.
+    /// Reports an offset that comes back: after all commits of this fetch's offset had ended, an earlier fetch found another offset.
+    /// `is_lost` says whether a commit that was sent at some time may have been lost since.
     fn comeback(&self, fetch: &Fetched, is_lost: impl Fn(Duration) -> bool) -> Option<String> {
         let before =
             self.fetched[..self.fetched.partition_point(|other| other.done <= fetch.informed)].last()?;

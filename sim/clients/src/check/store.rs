@@ -38,7 +38,7 @@ pub struct LocalStart {
 }
 
 impl StoreFacts {
-    /// What the store may have added to the time of a request.
+    /// The delay that the store may have added to a request.
     pub(super) fn delay(&self, route: &Route, span: Span) -> Duration {
         let waits = self.waits_max(route, span).unwrap_or_default();
         if self.has_fault(route.broker, span) {

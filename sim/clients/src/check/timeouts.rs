@@ -28,7 +28,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     found
 }
 
-/// What faults and `buggify!` may have added to the time of a request.
+/// The delay that faults and `buggify!` may have added to a request.
 pub(super) fn excused_delay(ctx: &CheckContext, client: u32, route: &Route, span: Span) -> Duration {
     let of_cluster = match ctx.delay(Some(client), route, span) {
         // A planned election or a move may cost errors, but no time.
@@ -49,14 +49,10 @@ pub(super) fn is_excused(ctx: &CheckContext, client: u32, span: Span) -> bool {
 fn meets(ctx: &CheckContext, fault: &FaultSpan, client: u32, span: Span) -> bool {
     let start = *fault.span.start();
     let end = *fault.span.end();
-    let is_felt = || match &ctx.causes {
-        Some(causes) => causes.explain(Some(client), span),
-        None => true,
-    };
     fault.client.is_none_or(|affected| affected == client)
         && start <= span.done
         && span.sent <= end + RECOVERED_WITHIN
-        && is_felt()
+        && ctx.causes.as_ref().is_none_or(|causes| causes.explain(Some(client), span))
 }
 
 #[cfg(test)]

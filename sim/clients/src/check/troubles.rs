@@ -1,4 +1,4 @@
-//! What a fault has touched, and when. It excuses only the requests that depend on that.
+//! The brokers, links and partitions that faults affected, and when. A fault excuses only the requests that depend on them.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Route {
     }
 }
 
-/// The times in which one subject was slow or out. Only the simulator knows.
+/// The periods in which one subject was slow or unavailable. Only the simulator knows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Course {
     /// The slow periods, each with the time that it adds to a request.
@@ -61,7 +61,7 @@ pub struct Troubles {
 }
 
 impl Troubles {
-    /// What troubles may have added to the time of a request of this client or, with `None`, of any.
+    /// The delay that faults may have added to a request of this client or, with `None`, of any client.
     pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
         self.longest(client, route, span, true)
     }

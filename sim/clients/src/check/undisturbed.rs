@@ -110,18 +110,18 @@ fn is_error_unexplained(
     use ResponseError as E;
     let was_struck = || ctx.delay(Some(client), route, Span { sent: Duration::ZERO, ..span }) == OUTAGE;
     let may_be_late = match ResponseError::try_from_code(error) {
-        // A step of the protocol, or the subject of `order` or `latency`.
+        // These errors are steps of the protocol, or the checkers `order` and `latency` judge them.
         Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
             return false
         }
         // These follow the rejection of an earlier batch. `Event::SequenceRejected` has the others.
         Some(E::OutOfOrderSequenceNumber | E::InvalidProducerEpoch | E::UnknownProducerId) => return false,
-        // `Event::Member` has these.
+        // These errors are judged through `Event::Member`.
         Some(E::RebalanceInProgress | E::IllegalGeneration | E::UnknownMemberId | E::FencedInstanceId) => {
             return false
         }
         Some(E::FencedMemberEpoch | E::StaleMemberEpoch | E::GroupIdNotFound) => return false,
-        // A static member may end without a word.
+        // A static member may stop without leaving its group.
         Some(E::UnreleasedInstanceId) => return false,
         // A client learns of a new leader only when it next uses the former one.
         Some(E::NotLeaderOrFollower | E::NotCoordinator) => {

@@ -1,4 +1,4 @@
-//! How a client reaches a broker: what a real one has in its configuration file. Every connection of a client begins here.
+//! How a client reaches a broker: the settings that a real client has in its configuration file. Every connection begins here.
 
 use std::io;
 use std::net::SocketAddr;
@@ -45,9 +45,9 @@ impl Access {
     pub async fn enter(self, deadline: Instant) -> Result<BareConnection, CallError> {
         let mut connection = BareConnection::new(self.connect(deadline).await.map_err(|_| CallError::Lost)?);
         if let Some(login) = self.login {
-            clock::timeout_at(deadline, connection.log_in(login))
-                .await
-                .map_err(|_| CallError::TimedOut)??;
+            let in_time = clock::timeout_at(deadline, connection.log_in(login)).await;
+            let Ok(outcome) = in_time else { return Err(CallError::TimedOut) };
+            outcome?;
         }
         Ok(connection)
     }

@@ -13,7 +13,7 @@ const FINAL_EPOCH: i32 = -1;
 const MARKERS_WITHIN: Duration = Duration::from_secs(1);
 /// How long a request may wait for a share coordinator, which may have to load, and to end an earlier write.
 const SHARE_STATE_WITHIN: Duration = Duration::from_secs(2);
-/// A disk creates only a few logs at once, each with several syncs.
+/// The time allowed for each new log. A disk creates only a few logs at once, each with several syncs.
 const LOG_CREATED_WITHIN: Duration = Duration::from_millis(40);
 
 /// The time that the request itself allows the broker to wait. `None` if that depends on other members of a group.

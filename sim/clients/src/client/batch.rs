@@ -234,14 +234,17 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
 }
 
 fn get_record(plain: &mut Bytes, base: i64, first_timestamp: i64) -> Option<Record> {
-    let body = &mut get_bytes(plain)??;
+    let body = &mut get_bytes(plain).flatten()?;
     body.try_get_u8().ok()?;
     let timestamp = first_timestamp.checked_add(get_varint(body)?)?;
     let offset = base.checked_add(get_varint(body)?)?;
     let key = get_bytes(body)?;
     let value = get_bytes(body)?;
-    let headers = (0..get_varint(body)?).map(|_| Some((get_bytes(body)??, get_bytes(body)?)));
-    let headers = headers.collect::<Option<_>>()?;
+    let mut headers = Vec::new();
+    for _ in 0..get_varint(body)? {
+        let name = get_bytes(body).flatten()?;
+        headers.push((name, get_bytes(body)?));
+    }
     body.is_empty().then_some(Record { offset, timestamp, key, value, headers })
 }
 

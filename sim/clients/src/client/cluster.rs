@@ -18,6 +18,13 @@ use super::sasl::Login;
 use super::{CallError, Connection, ProduceAnswer, Release};
 use crate::check::{History, Span};
 
+/// The `floor` of a call that may use any version of its API.
+pub(crate) const ANY_VERSION: i16 = 0;
+/// Makes a refresh of the metadata create a missing topic.
+pub(crate) const AUTO_CREATE: bool = true;
+/// Keeps a refresh of the metadata from creating a missing topic.
+pub(crate) const NO_AUTO_CREATE: bool = false;
+
 /// The pause between attempts doubles from minimum to maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(1_000);
@@ -356,8 +363,8 @@ impl Cluster {
                     return (connection, id);
                 }
                 // Another broker may lead by now.
-                let _ = self.refresh(topic, true).await;
-            } else if let Ok(0) = self.refresh(topic, true).await {
+                let _ = self.refresh(topic, AUTO_CREATE).await;
+            } else if let Ok(0) = self.refresh(topic, AUTO_CREATE).await {
                 if self.known_leader(topic, partition).is_some() {
                     continue;
                 }

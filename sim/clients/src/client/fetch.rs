@@ -70,6 +70,16 @@ impl Fetcher {
         Self { version, sessions: sessions && version >= SESSIONS, ..Self::default() }
     }
 
+    /// Creates requests of this version that open no fetch session.
+    pub(crate) fn without_sessions(version: i16) -> Self {
+        Self { version, sessions: false, ..Self::default() }
+    }
+
+    /// Creates requests of this version that use a fetch session, if the version supports that.
+    pub(crate) fn with_sessions(version: i16) -> Self {
+        Self::new(version, true)
+    }
+
     /// The version of all its requests.
     pub fn version(&self) -> i16 {
         self.version

@@ -65,12 +65,12 @@ const PRODUCED: Step = Partitions(&[Keep(14), MINUS_ONE]);
 /// The body of a request of an old version, from that of the oldest version of `kafka-protocol`.
 pub fn request(key: i16, version: i16, body: Bytes) -> Result<Bytes, String> {
     let steps: &[Step] = match (ApiKey::try_from(key), version) {
-        // The transactional id.
+        // Removes the transactional id.
         (Ok(ApiKey::Produce), _) => &[Remove(2), KeepRest],
-        // The limit of the response, and the isolation level.
+        // Removes the isolation level, and below version 3 the limit of the response.
         (Ok(ApiKey::Fetch), 3) => &[Keep(16), Remove(1), KeepRest],
         (Ok(ApiKey::Fetch), _) => &[Keep(12), Remove(5), KeepRest],
-        // The number of offsets.
+        // Inserts the number of offsets.
         (Ok(ApiKey::ListOffsets), _) => &[Keep(4), Partitions(&[Keep(12), Insert(&[0, 0, 0, 1])])],
         // The retention of the request, and the time of each commit.
         (Ok(ApiKey::OffsetCommit), _) => {
@@ -88,7 +88,7 @@ pub fn response(key: i16, version: i16, body: Bytes) -> Result<Bytes, String> {
         (Ok(ApiKey::Produce), 1) => &[PRODUCED, Keep(4)],
         (Ok(ApiKey::Fetch), 0) => &[NO_THROTTLE, FETCHED],
         (Ok(ApiKey::Fetch), _) => &[Keep(4), FETCHED],
-        // Index and error; the timestamp.
+        // Keeps index and error, and inserts the timestamp.
         (Ok(ApiKey::ListOffsets), _) => &[Partitions(&[Keep(6), MINUS_ONE, SingleOffset])],
         _ => &[KeepRest],
     };
@@ -141,7 +141,7 @@ pub fn take(from: &mut Bytes, len: usize) -> Option<Bytes> {
     (len <= from.len()).then(|| from.split_to(len))
 }
 
-/// Old clients accept no null here.
+/// Copies a length and returns it. `None` for null, which old clients do not accept here.
 fn keep_length(from: &mut Bytes, to: &mut Vec<u8>) -> Option<usize> {
     let len = from.try_get_i32().ok()?;
     to.put_i32(len);

@@ -9,7 +9,7 @@ use super::legacy::take;
 const HEAD_LEN: usize = 12;
 /// The position of the checksum in the header of an LZ4 frame without the size of its content.
 const LZ4_CHECKSUM_AT: usize = 6;
-/// The bit of the attributes.
+/// The bit of the attributes that marks the broker's append time.
 const APPEND_TIME: u8 = 1 << 3;
 
 /// Encodes records without their headers: in format v1 if `has_timestamps`, else in v0.
@@ -25,7 +25,7 @@ pub fn encode(records: &[Record], compression: Compression, has_timestamps: bool
     let mut value = BytesMut::new();
     compress(compression, &mut value, |plain| plain.put_slice(&set));
     if compression == Compression::Lz4 && !has_timestamps {
-        // The clients of format v0 compute it wrongly (KAFKA-3160).
+        // The clients of format v0 compute the LZ4 header's checksum wrongly (KAFKA-3160).
         value[LZ4_CHECKSUM_AT] ^= 0x55;
     }
 

@@ -27,12 +27,14 @@ pub use access::{Access, AccessSource};
 pub use bare::BareConnection;
 pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
+pub(crate) use cluster::{ANY_VERSION, AUTO_CREATE, NO_AUTO_CREATE};
 pub use connection::{Connection, Pending, REQUESTS};
 pub use error::CallError;
 pub use fetch::{FetchFrom, FetchLimits, Fetched, Fetcher};
 pub(crate) use first_error::LatestResponses;
 pub use legacy::Release;
 pub use private::call_private;
+pub(crate) use produce::ACKS_ALL;
 pub use produce::{produce_request, ProduceAnswer};
 pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,

@@ -11,7 +11,7 @@ use crate::check::{printed_id, Route, Subject};
 /// The special timestamp of ListOffsets that needs a search, as the ordinary ones do.
 const MAX_TIMESTAMP: i64 = -3;
 
-/// Newer versions name a topic by its id.
+/// The topic's name, or its id in the versions that have no names.
 fn name_or_id(name: &TopicName, id: Uuid) -> String {
     if name.is_empty() {
         printed_id(id)

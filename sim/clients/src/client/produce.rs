@@ -7,6 +7,8 @@ use uuid::Uuid;
 
 use crate::client::topic_name;
 
+/// The `acks` of a producer that waits for all in-sync replicas.
+pub(crate) const ACKS_ALL: i16 = -1;
 /// The first version with topic ids.
 const BY_ID: i16 = 13;
 

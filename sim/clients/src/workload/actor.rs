@@ -138,7 +138,7 @@ impl Actor {
         self.record(Event::Malformed { client, detail, at });
     }
 
-    /// Whether the operator has done this so far.
+    /// Whether the history so far has an event that `act` accepts, such as an operator's change.
     pub fn has_met(&self, act: impl Fn(&Event) -> bool) -> bool {
         self.history().with(|events| events.iter().any(act))
     }

@@ -12,7 +12,7 @@ use super::reading::{list_offset, EARLIEST, LATEST};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::{inspection, limits, short_lived, Actor, Role, TrimPlan};
 use crate::check::{Event, ListedTopic, TopicPartition};
-use crate::client::{CallError, Connection};
+use crate::client::{CallError, Connection, ANY_VERSION};
 
 /// The source of a setting that was set for the topic itself.
 const SET_FOR_THE_TOPIC: i8 = 1;
@@ -59,7 +59,7 @@ async fn act(
     unanswered: &mut Option<Alteration>,
 ) -> Result<(), CallError> {
     match actor.cluster.rng().below(13) {
-        // As a real client, it repeats what it has no answer to, mostly through another broker.
+        // Like a real client, the administrator repeats an unanswered change, mostly through another broker.
         _ if unanswered.is_some() => alter(actor, connection, topics, unanswered).await.map(drop),
         0 => match pick(actor, topics) {
             Some(topic) => describe_configs(actor, connection, &topic).await,
@@ -67,7 +67,9 @@ async fn act(
         },
         1 => alter(actor, connection, topics, unanswered).await.map(drop),
         2 => groups(actor, connection).await,
-        3 => actor.cluster.call(connection, 0, |_| DescribeClusterRequest::default()).await.map(drop),
+        3 => {
+            actor.cluster.call(connection, ANY_VERSION, |_| DescribeClusterRequest::default()).await.map(drop)
+        }
         4 => list_topics(actor, connection, 0).await.map(drop),
         5 => elect_preferred(actor, connection).await,
         6 | 7 => inspection::inspect(actor, connection).await,
@@ -170,7 +172,7 @@ async fn alter(
     }
 
     let request = |_| request.with_validate_only(validate_only);
-    let (response, span) = actor.cluster.call(connection, 0, request).await?;
+    let (response, span) = actor.cluster.call(connection, ANY_VERSION, request).await?;
     if let Some(result) = response.responses.first() {
         // A change that timed out in the broker may still take effect.
         let is_final = matches!(result.error_code, 0 | UNKNOWN_TOPIC_OR_PARTITION);
@@ -194,7 +196,7 @@ async fn alter_brokers(actor: &mut Actor, connection: &Connection) -> Result<(),
     let broker = if rng.chance(0.5) { (connection.broker() + 1).to_string() } else { String::new() };
     let value = rng.chance(0.7).then(|| rng.range(values).to_string());
     let request = requests::set((BROKER, &broker), name, value.as_deref());
-    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     if let Some(result) =
         response.responses.iter().find(|result| result.error_code != 0 && !passes(result.error_code))
     {
@@ -206,7 +208,7 @@ async fn alter_brokers(actor: &mut Actor, connection: &Connection) -> Result<(),
 /// Moves all partitions back to their preferred leaders, as `kafka-leader-election.sh` does.
 async fn elect_preferred(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let all = |_| ElectLeadersRequest::default().with_topic_partitions(None).with_timeout_ms(TIMEOUT_MS);
-    let (response, _) = actor.cluster.call(connection, 0, all).await?;
+    let (response, _) = actor.cluster.call(connection, ANY_VERSION, all).await?;
     let of_partitions = response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
     let mut errors = of_partitions.map(|result| result.error_code).chain([response.error_code]);
     let is_expected = |error: i16| {
@@ -222,22 +224,22 @@ async fn elect_preferred(actor: &mut Actor, connection: &Connection) -> Result<(
 pub async fn set_config(actor: &mut Actor, topic: &str, name: &'static str, value: Option<i64>) -> bool {
     let connection = actor.cluster.any().await;
     let request = requests::set((TOPIC, topic), name, value.map(|value| value.to_string()).as_deref());
-    let altered = actor.cluster.call(&connection, 0, |_| request).await;
+    let altered = actor.cluster.call(&connection, ANY_VERSION, |_| request).await;
     altered.is_ok_and(|(response, _)| response.responses.iter().all(|result| result.error_code == 0))
 }
 
 /// Lists all groups, describes some, and tries to delete one that does not exist.
 async fn groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
-    let (listed, _) = actor.cluster.call(connection, 0, |_| ListGroupsRequest::default()).await?;
+    let (listed, _) = actor.cluster.call(connection, ANY_VERSION, |_| ListGroupsRequest::default()).await?;
     let groups: Vec<_> = listed.groups.iter().map(|group| group.group_id.clone()).collect();
     let request = |_| DescribeGroupsRequest::default().with_groups(groups.clone());
-    let (described, _) = actor.cluster.call(connection, 0, request).await?;
+    let (described, _) = actor.cluster.call(connection, ANY_VERSION, request).await?;
     if described.groups.len() != groups.len() {
         actor.unexpected(format!("{} groups were described of {}", described.groups.len(), groups.len()));
     }
     let nobody = StrBytes::from_static_str("nobody");
     let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![nobody.into()]);
-    actor.cluster.call(connection, 0, request).await.map(drop)
+    actor.cluster.call(connection, ANY_VERSION, request).await.map(drop)
 }
 
 /// Deletes records of a topic, if the plan allows it.
@@ -276,7 +278,7 @@ pub async fn delete_before(
 ) -> Result<(), CallError> {
     actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: before.unwrap_or(i64::MAX) });
     let request = |_| requests::delete_records(tp, before.unwrap_or(-1));
-    let (response, span) = actor.cluster.call(connection, 0, request).await?;
+    let (response, span) = actor.cluster.call(connection, ANY_VERSION, request).await?;
     for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
         if answer.error_code == 0 {
             actor.record(Event::Start { tp: tp.clone(), start: answer.low_watermark, deleted: true, span });

@@ -246,7 +246,7 @@ pub async fn fetch_committed(
 ) -> Result<Option<BTreeMap<TopicPartition, i64>>, CallError> {
     let topics = by_topic(partitions);
     let stable = actor.cluster.rng().chance(0.5);
-    // Only from version 2 on.
+    // A request can ask for all topics only from version 2 on.
     let all = actor.cluster.rng().chance(0.2);
     let version = actor.cluster.version::<OffsetFetchRequest>(connection, 1)?;
     let ids = if all { None } else { topic_ids(actor, version, &topics) };

@@ -33,7 +33,10 @@ pub async fn run(actor: &mut Actor) {
     }
 
     let _op = actor.begin(format!("commit to {}", by.group));
-    while !commit(actor, &by, &partitions, &mut next).await {}
+    let mut is_acknowledged = false;
+    while !is_acknowledged {
+        is_acknowledged = commit(actor, &by, &partitions, &mut next).await;
+    }
     for process in 0..=actor.process {
         check_committed(actor, &name(process), &partitions).await;
     }

@@ -10,7 +10,7 @@ use super::actor::Actor;
 use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION};
 use super::requests::{self, APPEND, SUBTRACT, TOPIC};
 use crate::check::{Event, Span, TopicAnswer, TopicOp};
-use crate::client::{topic_name, Cluster, Connection};
+use crate::client::{topic_name, Cluster, Connection, ANY_VERSION};
 
 /// How long all clients use one name.
 const NAME_LASTS_S: u64 = 10;
@@ -94,13 +94,13 @@ async fn send(
         }
         TopicOp::Grow(count) => {
             let request = |_| requests::grow(topic, count as i32);
-            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
             response.results.first()?.error_code
         }
         TopicOp::Append(entry) | TopicOp::Subtract(entry) => {
             let operation = if op == TopicOp::Append(entry) { APPEND } else { SUBTRACT };
             let request = |_| requests::alter((TOPIC, topic), &[(operation, LIST, Some(&value(entry)))]);
-            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
             response.responses.first()?.error_code
         }
         TopicOp::Replace(entry) => {
@@ -112,7 +112,7 @@ async fn send(
                 .with_resource_name(topic_name(topic).0)
                 .with_configs(entry.map(config).into_iter().collect::<Vec<_>>());
             let request = |_| AlterConfigsRequest::default().with_resources(vec![resource]);
-            let (response, _) = cluster.call(connection, 0, request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
             response.responses.first()?.error_code
         }
         TopicOp::DescribeList => {
@@ -127,7 +127,7 @@ async fn send(
         TopicOp::DescribePartitions => {
             let topics = vec![TopicRequest::default().with_name(topic_name(topic))];
             let request = |_| DescribeTopicPartitionsRequest::default().with_topics(topics);
-            let (response, span) = cluster.call(connection, 0, request).await.ok()?;
+            let (response, span) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
             let result = current(response, span)?.topics.pop()?;
             return answer(result.error_code, TopicAnswer::Partitions(result.partitions.len()));
         }

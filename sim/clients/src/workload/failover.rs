@@ -15,7 +15,8 @@ use super::requests;
 use super::scenarios::common;
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
+    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer,
+    VersionChoice, ACKS_ALL, NO_AUTO_CREATE,
 };
 
 pub const TOPIC: &str = "failover";
@@ -45,7 +46,7 @@ pub enum Stage {
     Prepare,
     /// All brokers live.
     Whole,
-    /// One is lost.
+    /// One broker is lost.
     Lost,
 }
 
@@ -115,7 +116,7 @@ pub async fn change_metadata(seed: u64, bootstrap: Vec<SocketAddr>) {
     create_topic(client(seed, PARTITIONS + 1, bootstrap, REQUEST_TIMEOUT_MS), "after-failover", 1, 1).await;
 }
 
-/// Produces to each partition until the lost broker `has_started` again, and a broker says that all replicas are in sync.
+/// Produces to each partition until the lost broker has restarted, and a broker says that all replicas are in sync.
 pub async fn load_until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>, has_started: impl Fn() -> bool) {
     let client = |number| client(seed, PARTITIONS + 2 + number, bootstrap.clone(), REQUEST_TIMEOUT_MS);
     let mut producers = task::Tasks::new();
@@ -202,7 +203,7 @@ async fn produce(
                 }
             }
             Err(Failure::NobodyThere) if is_overtaken => cluster.forget(TOPIC),
-            // The first time it asks at once.
+            // After the first failure, the producer asks for the leader at once.
             Err(Failure::NobodyThere) if asked_at >= last_ack && sent < asked_at + REFRESH_PAUSE => {}
             Err(Failure::TimedOut) => {}
             Err(_) => cluster.forget(TOPIC),
@@ -220,7 +221,7 @@ async fn produce_one(
 ) -> Result<(), Failure> {
     if cluster.leader_of(TOPIC, partition).is_none() {
         let connection = cluster.connect(asked).await?;
-        cluster.refresh_from(&connection, TOPIC, false).await?;
+        cluster.refresh_from(&connection, TOPIC, NO_AUTO_CREATE).await?;
         let leader = cluster.leader_of(TOPIC, partition);
         tracing::debug!(target: "norn_sim::failover", partition, %asked, ?leader, "learned the leader");
     }
@@ -231,7 +232,7 @@ async fn produce_one(
     let bytes = encode_batch(&BatchSpec::single(Content { client: cluster.client(), stream: 0, counter }));
     let version = cluster.version::<ProduceRequest>(&connection, 7)?;
     let request =
-        produce_request(version, -1, REQUEST_TIMEOUT_MS as i32, (TOPIC, id), vec![(partition, bytes)]);
+        produce_request(version, ACKS_ALL, REQUEST_TIMEOUT_MS as i32, (TOPIC, id), vec![(partition, bytes)]);
     let answer = connection.send_at(version, &request).await?.answer(cluster.deadline()).await;
     let (response, _) = answer.inspect_err(|_| connection.close())?;
     match ProduceAnswer::all(&response).first() {

@@ -16,7 +16,7 @@ use super::commits::Committer;
 use super::membership::{text, REBALANCE_MS};
 use super::subscription::{Subscription, TopicIds};
 use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
-use crate::client::{topic_name, CallError, Connection};
+use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
 /// The epochs of a member that joins, that leaves, and of a static one that will return.
 const JOINS: i32 = 0;
@@ -76,7 +76,7 @@ impl ConsumerMember {
         &self.subscription
     }
 
-    /// The next heartbeat tells the coordinator.
+    /// Changes the subscription. The next heartbeat tells the coordinator.
     pub fn subscribe(&mut self, subscription: Subscription) {
         self.had_pattern |= !subscription.pattern.is_empty();
         self.subscription = subscription;
@@ -281,13 +281,13 @@ impl ConsumerMember {
         }
     }
 
-    /// Leaves the group, with one attempt. A static member that `returns` keeps its partitions for a session.
+    /// Leaves the group, with one attempt. With `returns`, a static member keeps its partitions for a session.
     pub async fn leave(self, actor: &mut Actor, connection: &Connection, returns: bool) {
         if self.now.epoch != JOINS {
             let request =
                 self.identified(if returns && self.instance.is_some() { WILL_RETURN } else { LEAVES });
-            // Otherwise the session ends.
-            let _ = actor.cluster.call(connection, 0, |_| request).await;
+            // If the request fails, the member's session times out.
+            let _ = actor.cluster.call(connection, ANY_VERSION, |_| request).await;
         }
     }
 }

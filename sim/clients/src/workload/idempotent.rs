@@ -14,7 +14,7 @@ use super::{Actor, Role};
 use crate::check::{Content, Event, OpGuard, Span, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Compression, Connection, Pending,
-    ProduceAnswer, Sequenced,
+    ProduceAnswer, Sequenced, ANY_VERSION,
 };
 
 /// Kafka's limit on in-flight requests that preserves the order.
@@ -79,7 +79,7 @@ pub async fn run(actor: &mut Actor) {
             partitions.push(PartitionStream { tp, stream: actor.new_stream(), next: 0 });
         }
 
-        // One that has written for long: its sequences soon begin anew with 0.
+        // Some producers act as if they had written for long: their sequences soon wrap around to 0.
         let first_sequence = if actor.cluster.rng().chance(0.2) { i32::MAX - 30 } else { 0 };
         let pending = VecDeque::new();
         let batches_created = 0;
@@ -98,7 +98,7 @@ async fn init_producer_id(actor: &mut Actor) -> (i64, i16) {
         let request = |_| {
             InitProducerIdRequest::default().with_transactional_id(None).with_transaction_timeout_ms(60_000)
         };
-        if let Ok((response, _)) = actor.cluster.call(&connection, 0, request).await {
+        if let Ok((response, _)) = actor.cluster.call(&connection, ANY_VERSION, request).await {
             if !matches!(response.error_code, 0 | 14 | 15 | 16 | 41) && !passes(response.error_code) {
                 actor.unexpected(format!("InitProducerId was answered with error {}", response.error_code));
             }

@@ -4,7 +4,7 @@ use kafka_protocol::messages::*;
 
 use super::requests::{self, BROKER};
 use super::{Actor, TopicPlan};
-use crate::client::{topic_name, CallError, Connection};
+use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
 /// Asks a broker one of the questions.
 pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
@@ -28,7 +28,7 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
         .with_response_partition_limit(actor.cluster.rng().range(1..8) as i32);
     let mut listed = vec![];
     for _ in 0..=topic.partitions {
-        let (page, _) = actor.cluster.call(connection, 0, |_| request.clone()).await?;
+        let (page, _) = actor.cluster.call(connection, ANY_VERSION, |_| request.clone()).await?;
         if page.topics.iter().any(|topic| topic.partitions.len() as i32 > request.response_partition_limit) {
             actor.unexpected(format!("a page has more than {} partitions", request.response_partition_limit));
         }
@@ -57,10 +57,10 @@ async fn partitions(actor: &mut Actor, connection: &Connection, topic: &TopicPla
     Ok(())
 }
 
-/// Each open transaction is listed once.
+/// Checks that each open transaction is listed once.
 async fn transactions(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let request = |_| ListTransactionsRequest::default().with_state_filters(vec!["Ongoing".into()]);
-    let listed = actor.cluster.call(connection, 0, request).await?.0.transaction_states;
+    let listed = actor.cluster.call(connection, ANY_VERSION, request).await?.0.transaction_states;
     let is_repeated = has_duplicates(listed.iter().map(|txn| &txn.transactional_id));
     if is_repeated || listed.iter().any(|txn| &*txn.transaction_state != "Ongoing") {
         actor.unexpected(format!("the open transactions are listed as {listed:?}"));
@@ -68,11 +68,11 @@ async fn transactions(actor: &mut Actor, connection: &Connection) -> Result<(), 
     Ok(())
 }
 
-/// No member of a share group is ahead of it.
+/// Checks that no member of a share group has a later epoch than its group.
 async fn share_groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let ids = actor.plan.share_groups().iter().map(|group| GroupId(group.name.clone().into())).collect();
     let request = |_| ShareGroupDescribeRequest::default().with_group_ids(ids);
-    for group in actor.cluster.call(connection, 0, request).await?.0.groups {
+    for group in actor.cluster.call(connection, ANY_VERSION, request).await?.0.groups {
         if group.members.iter().any(|member| member.member_epoch > group.group_epoch) {
             actor.unexpected(format!("a share group is described as {group:?}"));
         }
@@ -80,13 +80,13 @@ async fn share_groups(actor: &mut Actor, connection: &Connection) -> Result<(), 
     Ok(())
 }
 
-/// Each producer of a partition is listed once.
+/// Checks that each producer of a partition is listed once.
 async fn producers(actor: &mut Actor, connection: &Connection, topic: &TopicPlan) -> Result<(), CallError> {
     let asked = describe_producers_request::TopicRequest::default()
         .with_name(topic_name(&topic.name))
         .with_partition_indexes((0..topic.partitions).collect());
     let request = DescribeProducersRequest::default().with_topics(vec![asked]);
-    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     for part in response.topics.iter().flat_map(|topic| &topic.partitions) {
         if has_duplicates(part.active_producers.iter().map(|producer| producer.producer_id)) {
             actor.unexpected(format!("a producer of {} is described twice: {part:?}", topic.name));
@@ -95,14 +95,14 @@ async fn producers(actor: &mut Actor, connection: &Connection, topic: &TopicPlan
     Ok(())
 }
 
-/// No node votes twice.
+/// Checks that no node is listed twice as a voter.
 async fn quorum(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     use describe_quorum_request::{PartitionData, TopicData};
     let log = TopicData::default()
         .with_topic_name(topic_name("__cluster_metadata"))
         .with_partitions(vec![PartitionData::default()]);
     let request = DescribeQuorumRequest::default().with_topics(vec![log]);
-    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     for part in response.topics.iter().flat_map(|topic| &topic.partitions).filter(|part| part.error_code == 0)
     {
         if part.current_voters.is_empty()
@@ -114,7 +114,7 @@ async fn quorum(actor: &mut Actor, connection: &Connection) -> Result<(), CallEr
     Ok(())
 }
 
-/// Each log is in one data directory.
+/// Checks that each log is in one data directory.
 async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let (response, _) =
         actor.cluster.call(connection, 1, |_| DescribeLogDirsRequest::default().with_topics(None)).await?;
@@ -127,7 +127,7 @@ async fn log_dirs(actor: &mut Actor, connection: &Connection) -> Result<(), Call
     Ok(())
 }
 
-/// A broker describes its own id.
+/// Checks that a broker describes its own id.
 async fn broker_settings(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let id = (connection.broker() + 1).to_string();
     let mut request = requests::describe((BROKER, &id), "node.id").with_include_synonyms(true);

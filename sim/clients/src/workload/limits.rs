@@ -11,6 +11,7 @@ use super::scenarios::common::{assigned, config};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, topic_name, BatchSpec, CallError, Connection, Defect, ProduceAnswer,
+    ACKS_ALL,
 };
 
 /// The value of `max.message.bytes` of the topics that get these batches. Kafka's default would take too long on slow networks.
@@ -18,13 +19,14 @@ pub const BATCH_BYTES_MAX: usize = 100_000;
 /// Further ahead than `message.timestamp.after.max.ms` and all jumps of clocks together.
 const NEXT_MONTH_MS: i64 = 30 * 24 * 3_600_000;
 
-/// Produces one such batch to a topic with [`BATCH_BYTES_MAX`].
+/// Produces a batch at or beyond the limits to a topic with [`BATCH_BYTES_MAX`].
 pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallError> {
     let first = Content { client: actor.cluster.client(), stream: actor.new_stream(), counter: 0 };
     let (what, bytes, expected) = draw_batch(actor, first);
     let (connection, _) = actor.cluster.leader(&tp.topic, tp.partition).await;
-    let request =
-        |version| produce_request(version, -1, TIMEOUT_MS, (&tp.topic, tp.id), vec![(tp.partition, bytes)]);
+    let request = |version| {
+        produce_request(version, ACKS_ALL, TIMEOUT_MS, (&tp.topic, tp.id), vec![(tp.partition, bytes)])
+    };
     let (response, span) = actor.cluster.call(&connection, 7, request).await?;
     let tp = tp.clone();
     let count = 1;
@@ -84,7 +86,7 @@ fn draw_batch(actor: &Actor, first: Content) -> (String, Bytes, &'static [i16]) 
     }
 }
 
-/// Asks for a topic that cannot be, or only validates one. A later answer would show if the topic was created all the same.
+/// Asks for an invalid topic, or only validates one. A later answer would show if the topic was created all the same.
 pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {
     let valid = requests::topic("never", 1).with_replication_factor(1);
     let (topic, expected) = match actor.cluster.rng().below(9) {

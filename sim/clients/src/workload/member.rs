@@ -15,7 +15,7 @@ use super::membership::{partitions_of, JoinError, Membership};
 use super::reading::{latest, Polled, Reading};
 use super::{Actor, Role};
 use crate::check::{Event, TopicPartition};
-use crate::client::{CallError, Connection, FetchLimits};
+use crate::client::{CallError, Connection, FetchLimits, ANY_VERSION, AUTO_CREATE, NO_AUTO_CREATE};
 
 /// A member in one generation, with its assignment and the committed offsets.
 struct Generation<'a> {
@@ -69,7 +69,7 @@ pub async fn run(actor: &mut Actor) {
         if actor.cluster.topic(&topic).is_none() {
             // A real consumer also requests the topic's metadata when it subscribes. This creates topics with
             // automatic creation, which no other client may do.
-            let _ = actor.cluster.refresh(&topic, true).await;
+            let _ = actor.cluster.refresh(&topic, AUTO_CREATE).await;
         }
         let connection = actor.cluster.coordinator(&membership.group).await;
         let end = match membership.join(actor, &connection, &topic, plan.partitions).await {
@@ -203,14 +203,14 @@ impl<'a> Generation<'a> {
         let group = &self.membership.group;
         let names = vec![StrBytes::from_string(group.to_string()).into()];
         let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
-        let (response, _) = actor.cluster.call(self.connection, 0, request).await?;
+        let (response, _) = actor.cluster.call(self.connection, ANY_VERSION, request).await?;
         if response.results.iter().any(|result| result.error_code == 0) {
             actor.unexpected(format!("{group} was deleted, and had a member"));
         }
         Ok(())
     }
 
-    /// Leaves the group for a while, or ends without a word and for good, so that the others take over what it had.
+    /// Leaves the group for a while, or stops for good without leaving, so that the other members take over the partitions.
     async fn stop_early(&mut self, actor: &mut Actor) -> Result<GenerationEnd, CallError> {
         if actor.cluster.rng().chance(0.3) {
             return Ok(GenerationEnd::Done);
@@ -256,7 +256,7 @@ impl<'a> Generation<'a> {
         };
         if actor.cluster.topic(&first.topic).is_none() {
             // The next call requests the metadata again.
-            actor.cluster.refresh(&first.topic, false).await?;
+            actor.cluster.refresh(&first.topic, NO_AUTO_CREATE).await?;
         }
 
         let (max_bytes, partition_max_bytes) =

@@ -64,7 +64,7 @@ impl Membership {
         Self { protocols, ..Self::with_one_protocol(group, instance, session_ms) }
     }
 
-    /// Such a member that knows only the common protocol.
+    /// A member that has not joined yet, and knows only the common protocol.
     pub fn with_one_protocol(group: Arc<str>, instance: Option<String>, session_ms: i32) -> Self {
         let member = String::new();
         let generation = -1;

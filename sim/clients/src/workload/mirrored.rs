@@ -24,7 +24,7 @@ use super::txn::Identity;
 use crate::check::{Acl, Content, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, in_transaction, topic_name, BatchSpec, Cluster, Compression, Connection,
-    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceAnswer, Sequenced,
+    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceAnswer, Sequenced, NO_AUTO_CREATE,
 };
 
 /// How the names of mirrored topics, their groups and their ACLs begin. No other client uses such a name.
@@ -153,7 +153,7 @@ impl TopicClient {
             FetchFrom { topic_id, offset, leader_epoch: self.cluster.leader_epoch(&self.topic, partition) };
         let max_bytes = *self.cluster.rng().pick(&[1_000, 1 << 20]);
         let limits = FetchLimits { max_wait_ms: 0, min_bytes: 0, max_bytes, partition_max_bytes: max_bytes };
-        let mut fetcher = Fetcher::new(BY_ID, false);
+        let mut fetcher = Fetcher::without_sessions(BY_ID);
         let request = fetcher.request(&[((self.topic.to_string(), partition), from)].into(), limits);
         let response = self.call(&connection, BY_ID, request.with_isolation_level(READ_COMMITTED)).await?;
         let fetched = fetcher.take(response).unwrap_or_default().pop().filter(|fetched| fetched.error == 0);
@@ -246,7 +246,7 @@ impl TopicClient {
 
     async fn leader(&mut self, partition: i32) -> Option<(Arc<Connection>, Uuid)> {
         if self.cluster.leader_of(&self.topic, partition).is_none() {
-            self.cluster.refresh(&self.topic, false).await.ok()?;
+            self.cluster.refresh(&self.topic, NO_AUTO_CREATE).await.ok()?;
         }
         let leader = self.or_forget(self.cluster.leader_of(&self.topic, partition))?;
         let connection = self.cluster.broker(leader).await.ok();

@@ -131,7 +131,7 @@ async fn work(actor: &mut Actor) {
         Role::Idempotent { .. } | Role::Consumer { .. } | Role::Member { .. } | Role::Committer { .. } => {
             true
         }
-        // It sends the batches of all partitions to the leader of one.
+        // This producer sends the batches of all partitions to the leader of one partition.
         Role::Plain { .. } => actor.plan.replication_factor == 1,
         _ => false,
     };

@@ -15,7 +15,7 @@ use super::racks::RACKS;
 use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common;
 use crate::check::Content;
-use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher, ANY_VERSION};
 
 const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
@@ -73,7 +73,7 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
     let limits = FetchLimits { max_wait_ms: 0, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
     for rack in RACKS {
         let request =
-            |version| Fetcher::new(version, false).request(&wanted, limits).with_rack_id(rack.into());
+            |version| Fetcher::without_sessions(version).request(&wanted, limits).with_rack_id(rack.into());
         let Ok((response, _)) = cluster.call(&connection, 11, request).await else { continue };
         let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
         if answers.any(|answer| answer.preferred_read_replica.0 == absent) {
@@ -131,7 +131,7 @@ async fn call<R: Request + Clone + 'static>(
 ) -> R::Response {
     loop {
         if let Ok(connection) = cluster.connect(broker).await {
-            if let Ok((response, _)) = cluster.call(&connection, 0, |_| request.clone()).await {
+            if let Ok((response, _)) = cluster.call(&connection, ANY_VERSION, |_| request.clone()).await {
                 return response;
             }
         }

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{DeleteGroupsRequest, GroupId, OffsetDeleteRequest
 use super::actor::Actor;
 use super::commits::{fetch_committed, send_commit, Committer};
 use crate::check::{Event, TopicPartition};
-use crate::client::{topic_name, CallError, Connection};
+use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 
 /// Commits an offset, may delete it again, and fetches it before and after. The history has a deletion as a commit of -1.
 pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallError> {
@@ -41,14 +41,14 @@ async fn delete(actor: &mut Actor, connection: &Connection, tp: &TopicPartition)
     let group = GroupId(tp.topic.to_string().into());
     if actor.cluster.rng().chance(0.5) {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![group]);
-        let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+        let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
         return Ok(response.results.iter().all(|result| result.error_code == 0));
     }
     let partition = OffsetDeleteRequestPartition::default().with_partition_index(tp.partition);
     let topic =
         OffsetDeleteRequestTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![partition]);
     let request = OffsetDeleteRequest::default().with_group_id(group).with_topics(vec![topic]);
-    let (response, _) = actor.cluster.call(connection, 0, |_| request).await?;
+    let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(response.error_code == 0 && partitions.all(|part| part.error_code == 0))
 }

@@ -26,7 +26,7 @@ pub struct Plan {
     pub offsets_sync: bool,
     /// Whether the records of topics with default configuration survive a power loss.
     pub default_sync: bool,
-    /// Whether such topics use the append time. The tape's broker configuration determines it.
+    /// Whether topics with default configuration use the append time. The tape's broker configuration determines it.
     #[serde(skip)]
     pub default_append_time: bool,
     /// Whether a broker may forward a request twice to the controller, which then carries it out twice. Apache Kafka does.
@@ -193,7 +193,7 @@ impl Plan {
         for topic in self.topics.iter_mut().filter(|topic| !topic.auto) {
             if rng.chance(0.6) {
                 // The default is 2, or 1 with two replicas.
-                let count = [1, 1, replication_factor][rng.below(3) as usize];
+                let count = *rng.pick(&[1, 1, replication_factor]);
                 topic.configs.insert("min.insync.replicas".to_owned(), count.to_string());
             }
         }
@@ -280,7 +280,11 @@ impl Plan {
     /// The topics with transactions that a power loss may harm.
     pub fn async_txn_topics(&self) -> Vec<String> {
         let topics = self.txn_topics().into_iter().filter(|topic| !topic.sync).map(|topic| topic.name);
-        topics.chain((!self.offsets_sync).then(|| super::OFFSETS_TOPIC.to_owned())).collect()
+        let mut names: Vec<String> = topics.collect();
+        if !self.offsets_sync {
+            names.push(super::OFFSETS_TOPIC.to_owned());
+        }
+        names
     }
 
     /// An upper bound of the clients' numbers.
@@ -380,7 +384,8 @@ fn roles(rng: &Stream, topics: &[TopicPlan]) -> Vec<Role> {
         roles.push(Role::SlowReader { topic: rng.below(topics.len() as u64) as usize });
     }
     if rng.chance(0.6) || topics.iter().any(|topic| topic.trim == TrimPlan::Records) {
-        for _ in 0..*rng.pick(&[1, 1, 2]) {
+        let admins = *rng.pick(&[1, 1, 2]);
+        for _ in 0..admins {
             roles.push(Role::Admin { topics: (0..topics.len()).collect() });
         }
     }
@@ -407,7 +412,7 @@ fn idempotent(rng: &Stream, topics: &[TopicPlan]) -> Role {
 }
 
 fn plain(rng: &Stream, topics: &[TopicPlan]) -> Role {
-    let acks = [-1, -1, 1, 0][rng.below(4) as usize];
+    let acks = *rng.pick(&[-1, -1, 1, 0]);
     let (records_max, padding_max) = sizes(rng);
     let topics = some(rng, topics);
     Role::Plain { topics, window: rng.range(1..20) as usize, acks, records_max, padding_max }
@@ -426,9 +431,9 @@ fn consumer(rng: &Stream, topics: &[TopicPlan]) -> Role {
     Role::Consumer {
         topics: some(rng, topics),
         sessions: rng.chance(0.6),
-        max_wait_ms: [0, 100, 500, 3_000][rng.below(4) as usize],
-        min_bytes: [0, 1, 1, 10_000][rng.below(4) as usize],
-        max_bytes: [1, 2_000, 60_000, 1 << 20, 50 << 20][rng.below(5) as usize],
+        max_wait_ms: *rng.pick(&[0, 100, 500, 3_000]),
+        min_bytes: *rng.pick(&[0, 1, 1, 10_000]),
+        max_bytes: *rng.pick(&[1, 2_000, 60_000, 1 << 20, 50 << 20]),
         seeks: rng.chance(0.4),
     }
 }
@@ -440,7 +445,7 @@ fn client(rng: &Stream, number: usize, role: Role) -> ClientPlan {
         _ => VersionChoice::Oldest,
     };
     let style = ClientOptions { versions, request_timeout_ms: rng.range(4_000..12_000) };
-    ClientPlan { number, style, think_ms: [20, 60, 150, 400][rng.below(4) as usize], idle_ms: vec![], role }
+    ClientPlan { number, style, think_ms: *rng.pick(&[20, 60, 150, 400]), idle_ms: vec![], role }
 }
 
 #[cfg(test)]

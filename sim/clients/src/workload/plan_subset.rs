@@ -22,7 +22,7 @@ impl Role {
         }
     }
 
-    /// Whether a client with this role follows its [`idle_ms`](super::ClientPlan::idle_ms). A member that does nothing is none any more.
+    /// Whether a client with this role follows its [`idle_ms`](super::ClientPlan::idle_ms). An idle member would lose its membership.
     pub fn can_idle(&self) -> bool {
         !matches!(
             self,

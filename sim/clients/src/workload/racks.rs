@@ -22,7 +22,7 @@ pub(super) struct ReadReplicas {
 }
 
 impl ReadReplicas {
-    /// Most consumers are in a rack, whether or not the brokers care.
+    /// Chooses a client's rack. Most consumers have one, whether or not the brokers use it.
     pub fn of_client(client: u32) -> Self {
         Self { rack: RACKS.get(client as usize % (RACKS.len() + 1)).copied(), preferred: BTreeMap::new() }
     }

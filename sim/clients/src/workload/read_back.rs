@@ -72,7 +72,7 @@ async fn settings(actor: &mut Actor) {
     }
 }
 
-/// Committed offsets must not expire with their records.
+/// Checks that the offsets topic is compacted, since committed offsets must not expire with their records.
 async fn expect_compacted_offsets(actor: &mut Actor) {
     loop {
         let connection = actor.cluster.any().await;

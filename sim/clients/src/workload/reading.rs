@@ -16,7 +16,7 @@ use super::{requests, Actor};
 use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
 use crate::client::{
     decode_batches, decode_messages, topic_name, CallError, Connection, Decoded, FetchFrom, FetchLimits,
-    Fetched, Fetcher,
+    Fetched, Fetcher, NO_AUTO_CREATE,
 };
 
 /// Special timestamps of ListOffsets for the ends of a partition.
@@ -317,7 +317,7 @@ fn note_size(actor: &Actor, fetched: &[Fetched], limits: FetchLimits) {
     }
 }
 
-/// Records that a fetch found nothing, and did not wait for as long as it was to.
+/// Records that a fetch returned empty before its waiting time had passed.
 fn note_early(actor: &Actor, response: &FetchResponse, span: Span, limits: FetchLimits) {
     let wait = Duration::from_millis(limits.max_wait_ms.max(0) as u64);
     let is_empty = response.error_code == 0 && response.responses.is_empty();
@@ -466,7 +466,7 @@ pub async fn read_to(
         for (topic, _) in reading.partitions.keys() {
             if actor.cluster.topic(topic).is_none() {
                 // Errors show at the next use of the topic.
-                let _ = actor.cluster.refresh(topic, false).await;
+                let _ = actor.cluster.refresh(topic, NO_AUTO_CREATE).await;
             }
         }
         while self::behind(reading, ends).is_some() {

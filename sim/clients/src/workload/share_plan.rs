@@ -16,7 +16,7 @@ const PARTITIONS_MAX: i32 = 3;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShareGroupPlan {
     pub name: String,
-    /// Names that the plan does not have are ignored.
+    /// The topics that the group consumes. Names that the plan does not have are ignored.
     pub topics: Vec<String>,
     pub read_committed: bool,
     /// Whether the group begins at the end of each log.

@@ -17,7 +17,8 @@ use super::scenarios::common;
 use super::{limits, own_group, Actor};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer,
+    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer, ACKS_ALL,
+    ANY_VERSION,
 };
 
 /// How long a reader trusts the latest offset of a topic without promises.
@@ -252,7 +253,7 @@ async fn send<'a>(
     let version = actor.cluster.version::<ProduceRequest>(connection, 3)?;
     let spec = BatchSpec { count, padding: 30, ..BatchSpec::single(first) };
     let parts = vec![(tp.partition, encode_batch(&spec))];
-    let request = produce_request(version, -1, TIMEOUT_MS, (&tp.topic, tp.id), parts);
+    let request = produce_request(version, ACKS_ALL, TIMEOUT_MS, (&tp.topic, tp.id), parts);
     connection.send_at(version, &request).await
 }
 
@@ -262,7 +263,9 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let connection = actor.cluster.any().await;
     let request = requests::grow(&tp.topic, total);
     actor.record(Event::PartitionsAsked { topic: tp.topic.clone(), id: tp.id, count: total });
-    let Ok((response, span)) = actor.cluster.call(&connection, 0, |_| request).await else { return false };
+    let Ok((response, span)) = actor.cluster.call(&connection, ANY_VERSION, |_| request).await else {
+        return false;
+    };
     match response.results.first().map(|result| result.error_code) {
         Some(0) => {
             let topic = tp.topic.clone();

@@ -12,7 +12,7 @@ use crate::client::BatchSpec;
 
 const REQUEST_TIMEOUT_MS: i32 = 15_000;
 
-/// Returns once a topic is created, and, if the client `produces`, once a record is acknowledged with `acks=all`.
+/// Returns once a topic is created. With `produces`, it also waits until a record is acknowledged with `acks=all`.
 pub async fn go_on(seed: u64, bootstrap: Vec<SocketAddr>, produces: bool) {
     let rng = Stream::detached(seed, "slow-disks/client");
     let mut client = common::client("slow-disks", &bootstrap, 2 * REQUEST_TIMEOUT_MS as u64, rng);

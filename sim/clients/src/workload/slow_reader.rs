@@ -30,7 +30,7 @@ pub async fn run(actor: &mut Actor) {
 async fn ask(actor: &mut Actor, connection: &Connection, partitions: &[TopicPartition]) {
     let floor = actor.fetch_floor();
     let Ok(version) = actor.cluster.version::<FetchRequest>(connection, floor) else { return };
-    let mut fetcher = Fetcher::new(version, false);
+    let mut fetcher = Fetcher::without_sessions(version);
     let mut want = BTreeMap::new();
     for tp in partitions {
         let Some(topic) = actor.cluster.topic(&tp.topic) else { return };

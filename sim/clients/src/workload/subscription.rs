@@ -53,7 +53,7 @@ impl Subscription {
 pub struct TopicIds(BTreeMap<Arc<str>, Uuid>);
 
 impl TopicIds {
-    /// Retries until a broker lists all these topics.
+    /// Looks up the ids of these topics. Retries until a broker lists them all.
     pub async fn of(actor: &mut Actor, names: &[&str]) -> Self {
         loop {
             let connection = actor.cluster.any().await;

@@ -25,7 +25,7 @@ use super::TopicPlan;
 use crate::check::{Content, TopicPartition};
 use crate::client::{
     call_private, encode_batch, produce_request, topic_name, BatchSpec, Cluster, FetchFrom, FetchLimits,
-    Fetcher,
+    Fetcher, ANY_VERSION,
 };
 
 /// The settings with which Kafka's rates apply to all replicas of a topic that are not in sync.
@@ -164,8 +164,10 @@ impl Tools {
         let batches = (0..partitions).map(|partition| (partition, batch.clone())).collect();
         let Some(broker) = self.choose() else { return };
         let Ok(connection) = self.cluster.connect(broker).await else { return };
-        let request = produce_request(7, 1, TIMEOUT_MS, (topic, Uuid::nil()), batches);
-        let Ok(pending) = connection.send_at(7, &request).await else { return };
+        let version = 7;
+        let acks = 1;
+        let request = produce_request(version, acks, TIMEOUT_MS, (topic, Uuid::nil()), batches);
+        let Ok(pending) = connection.send_at(version, &request).await else { return };
         let _ = pending.answer(self.cluster.deadline()).await;
     }
 
@@ -183,7 +185,7 @@ impl Tools {
         self.call(requests::set((TOPIC, topic), name, value)).await;
     }
 
-    /// Sets or removes several at once.
+    /// Sets or removes several settings of a topic at once.
     pub async fn configure_all(&mut self, topic: &str, settings: &[(&str, Option<&str>)]) {
         let operation = |value: Option<&str>| if value.is_some() { requests::SET } else { requests::DELETE };
         let edits: Vec<_> = settings.iter().map(|&(name, value)| (operation(value), name, value)).collect();
@@ -214,7 +216,7 @@ impl Tools {
         offset: i64,
     ) -> Option<(Range<i64>, Bytes)> {
         let connection = self.cluster.connect(leader).await.ok()?;
-        let mut fetcher = Fetcher::new(FETCH_BY_NAME, false);
+        let mut fetcher = Fetcher::without_sessions(FETCH_BY_NAME);
         let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
         let limits =
             FetchLimits { max_wait_ms: 100, min_bytes: 1, max_bytes: 1 << 16, partition_max_bytes: 1 << 16 };
@@ -243,16 +245,22 @@ impl Tools {
 
     async fn call_at<R: Request + 'static>(&mut self, broker: SocketAddr, request: R) -> Option<R::Response> {
         let connection = self.cluster.connect(broker).await.ok()?;
-        let answered = self.cluster.call(&connection, 0, |_| request).await;
+        let answered = self.cluster.call(&connection, ANY_VERSION, |_| request).await;
         self.cluster.hang_up();
         Some(answered.ok()?.0)
     }
 
     fn choose(&self) -> Option<SocketAddr> {
-        (!self.brokers.is_empty()).then(|| *self.cluster.rng().pick(&self.brokers))
+        if self.brokers.is_empty() {
+            return None;
+        }
+        Some(*self.cluster.rng().pick(&self.brokers))
     }
 }
 
 fn certain(error: i16) -> Option<i16> {
-    (!matches!(error, REQUEST_TIMED_OUT | NOT_CONTROLLER)).then_some(error)
+    match error {
+        REQUEST_TIMED_OUT | NOT_CONTROLLER => None,
+        _ => Some(error),
+    }
 }

@@ -76,7 +76,9 @@ impl TxnPlan {
         let plan = Self { partitions: rng.range(1..4) as i32, sync: true, configs, ..Self::default() };
         let mut roles = vec![TxnRole::Write(producer(rng, "alone", false))];
         if rng.chance(0.5) {
-            roles.extend([(); 2].map(|()| TxnRole::Write(producer(rng, "rivals", true))));
+            for _ in 0..2 {
+                roles.push(TxnRole::Write(producer(rng, "rivals", true)));
+            }
         } else {
             roles.push(TxnRole::Write(producer(rng, "other", false)));
         }

@@ -39,7 +39,7 @@ pub struct Acl {
     pub allows: bool,
 }
 
-/// What a request needs. Its user is no super user.
+/// The permission that a request needs. The request's user is not a super user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     pub user: String,
@@ -93,7 +93,7 @@ impl Acl {
     }
 }
 
-/// Whether these ACLs allow it. `by_default` applies to a resource that has none, of any user.
+/// Whether these ACLs allow the request. `by_default` applies to a resource without an ACL of any user.
 pub fn allows<'a>(acls: impl Iterator<Item = &'a Acl>, question: &Question, by_default: bool) -> bool {
     let of_resource: Vec<_> = acls.filter(|acl| acl.covers(question)).collect();
     let has = |allows: bool| of_resource.iter().any(|acl| acl.allows == allows && acl.concerns(question));

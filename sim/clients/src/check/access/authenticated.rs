@@ -18,7 +18,7 @@ struct Credentials<'a> {
     ctx: &'a CheckContext,
     held: Held<'a>,
     provider: ProviderPlan,
-    /// When the last login began for which a broker knew a key.
+    /// For each broker and key, the start of the last login at which the broker knew the key.
     known_keys: BTreeMap<(usize, usize), Duration>,
 }
 
@@ -36,7 +36,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             AccessEvent::Login { client, broker, claim, is_accepted, span } => {
                 let outcome = if *is_accepted { "accepted" } else { "refused" };
                 let is_right = credentials.permit(*broker, claim, *is_accepted, *span);
-                (client, broker, span, (!is_right).then(|| format!("{outcome} a login with {claim:?}")))
+                let wrong = if is_right { None } else { Some(format!("{outcome} a login with {claim:?}")) };
+                (client, broker, span, wrong)
             }
             AccessEvent::Served { client, broker, session_end, span } => {
                 let wrong = match session_end {
@@ -51,14 +52,16 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let sent = span.sent.saturating_sub(CLOSED_WITHIN);
                 let versions = credentials.held.during(*broker, Span { sent, ..*span });
                 let exists = versions.iter().any(|version| version.rules.get(&rule).is_some());
-                (client, broker, span, (!exists).then(|| format!("served the deleted user {user}")))
+                let wrong = if exists { None } else { Some(format!("served the deleted user {user}")) };
+                (client, broker, span, wrong)
             }
             _ => continue,
         };
         let broker = broker_name(*broker);
         let sent = span.sent.as_secs_f64();
-        found
-            .extend(wrong.map(|wrong| format!("client {client}: {broker} has {wrong}, sent at {sent:.3} s")));
+        if let Some(wrong) = wrong {
+            found.push(format!("client {client}: {broker} has {wrong}, sent at {sent:.3} s"));
+        }
     }
     found
 }

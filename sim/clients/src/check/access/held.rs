@@ -57,7 +57,7 @@ impl<'a> Held<'a> {
         held
     }
 
-    /// All that the broker held at some time of the span.
+    /// All versions of the rules that the broker held at some time of the span.
     pub fn during(&self, broker: usize, span: Span) -> &[Version<'a>] {
         let all = self.of_brokers.get(&broker).map_or(&[][..], Vec::as_slice);
         let first = all.partition_point(|version| version.at < span.sent).saturating_sub(1);

@@ -12,7 +12,7 @@ use crate::check::event::Span;
 pub struct ProviderPlan {
     /// The times of the key rotations, in order.
     pub rotations_ms: Vec<u64>,
-    /// When it gives no key set.
+    /// The periods in which the provider serves no key set.
     pub outages_ms: Vec<Range<u64>>,
     /// How often the brokers fetch the keys without a reason.
     pub refresh_ms: u64,

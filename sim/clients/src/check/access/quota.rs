@@ -4,7 +4,7 @@ use super::held::{events, is_calm, Held};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Log, Quota, Rule};
 
-/// Pauses are whole milliseconds.
+/// The factor by which a client may exceed its quota, since pauses are whole milliseconds.
 const TOLERANCE: f64 = 1.02;
 /// The controller's buckets fill in steps of this time.
 const CONTROLLER_TICK_S: f64 = 0.25;
@@ -16,10 +16,15 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         // A new controller begins with full buckets.
         AccessEvent::Used { quota: Quota::Mutations, span, .. } if !is_calm(ctx, *span) => None,
         AccessEvent::Used { client, broker, quota, amount, burst, span } => {
-            let mut rates = held.during(*broker, *span).iter().map(|version| version.rules.get(&Rule::Quota(*quota)));
-            let first = rates.next()??;
+            let rule = Rule::Quota(*quota);
+            let mut rates = held.during(*broker, *span).iter().map(|version| version.rules.get(&rule));
+            let first = rates.next().flatten()?;
             // A change of the rate ends all debts.
-            let rate = rates.all(|rate| rate == Some(first)).then_some(first as f64 / 1_000.0)?;
+            if rates.any(|rate| rate != Some(first)) {
+                return None;
+            }
+
+            let rate = first as f64 / 1_000.0;
             let took = span.done - span.sent;
             let since = span.sent.as_secs_f64();
             // As in Kafka, no pause follows a strict request, and one of an old version is carried out in spite of its debt.

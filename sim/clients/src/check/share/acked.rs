@@ -12,7 +12,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for (partition, ledger) in ledger::of(log) {
         let mut locks = ledger.locks.values().flatten();
         let problem = locks.find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
-        found.extend(problem.map(|problem| format!("{partition}: {problem}")));
+        if let Some(problem) = problem {
+            found.push(format!("{partition}: {problem}"));
+        }
     }
     found
 }
@@ -47,7 +49,7 @@ fn may_be_reset(
     let until = again.call.span.done;
     ledger.resets.values().filter(|reset| reset.to <= again.delivery.offset && reset.sent <= until).any(
         |reset| {
-            // A group that loses the end of a deletion makes it again.
+            // A group that loses the record of a completed deletion repeats the deletion.
             let is_repeated = log.topic_may_lose(ctx, OFFSETS_TOPIC, reset.sent, until);
             is_repeated || reset.acked.is_none_or(|acked| acked >= answer.span.sent)
         },

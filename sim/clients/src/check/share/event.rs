@@ -62,7 +62,7 @@ pub enum ShareEvent {
     Unreadable { client: u32, detail: String, at: Duration },
     /// The acknowledgements of one request were sent.
     AckSent { ack: u64, session: u64, types: Vec<(i64, AckType)>, at: Duration },
-    /// They were answered with this error code. Without this event, they may have taken effect or not.
+    /// The acknowledgements were answered with this error code. Without this event, they may have taken effect or not.
     AckDone { ack: u64, error: i16, call: ShareCall },
     /// A client asked to drop the state and begin at this offset. A deletion begins at 0.
     ResetSent { reset: u64, to: i64, at: Duration },

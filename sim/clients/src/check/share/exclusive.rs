@@ -22,7 +22,9 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
         if problem.is_none() && keeps_records {
             problem = refused_lock(&ledger);
         }
-        found.extend(problem.map(|problem| format!("{partition}: {problem}")));
+        if let Some(problem) = problem {
+            found.push(format!("{partition}: {problem}"));
+        }
     }
     found
 }

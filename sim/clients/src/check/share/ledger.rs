@@ -13,7 +13,7 @@ pub const NOT_LOCKED: i16 = 121;
 pub struct Lock {
     pub call: ShareCall,
     pub delivery: Delivery,
-    /// The earliest time at which it times out without a renewal.
+    /// The earliest time at which the lock times out without a renewal.
     pub expires: Duration,
     pub ack: Option<Ack>,
     pub renewal: Option<Ack>,
@@ -122,7 +122,8 @@ impl<'a> Ledger<'a> {
     /// the client does.
     pub fn live_until(&self, lock: &Lock) -> Duration {
         let session = self.sessions.get(&lock.call.session).copied().unwrap_or_default();
-        self.expires(lock).min(session).min(lock.ack.map_or(Duration::MAX, |ack| ack.sent))
+        let acknowledged = lock.ack.map_or(Duration::MAX, |ack| ack.sent);
+        self.expires(lock).min(session).min(acknowledged)
     }
 
     /// Whether the history has the facts of leaders.

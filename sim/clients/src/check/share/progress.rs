@@ -26,10 +26,11 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 Some(format!("client {client} got {detail} at {:.3} s", at.as_secs_f64()))
             }
             // No consumer gets past corrupt records.
-            ShareEvent::Drained { start, end, at, .. } if start < end => (!ctx.has_flip(tp, at)).then(|| {
+            ShareEvent::Drained { start, end, at, .. } if start < end && ctx.has_flip(tp, at) => None,
+            ShareEvent::Drained { start, end, at, .. } if start < end => {
                 let at = at.as_secs_f64();
-                format!("the start offset stays at {start} until {at:.3} s, and the log ends at {end}")
-            }),
+                Some(format!("the start offset stays at {start} until {at:.3} s, and the log ends at {end}"))
+            }
             ShareEvent::Drained { end, from_latest, .. } => {
                 let (first, since) = beginning(log, ctx, &ledger, from_latest)?;
                 let mut records = retained(log, ctx, &keys, tp);
@@ -38,12 +39,14 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             }
             _ => None,
         };
-        found.extend(ledger.events.iter().find_map(problem).map(|problem| format!("{partition}: {problem}")));
+        if let Some(problem) = ledger.events.iter().find_map(problem) {
+            found.push(format!("{partition}: {problem}"));
+        }
     }
     found
 }
 
-/// The offset from which on the group must have consumed all records, and the time since which. `None` if that is unknown.
+/// The offset and the time from which the group must have consumed all records. `None` if they are unknown.
 fn beginning(
     log: &Log<'_>,
     ctx: &CheckContext,

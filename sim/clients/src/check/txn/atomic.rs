@@ -57,11 +57,12 @@ fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord, may_lose: boo
         return Some(format!("{tp}: offset {offset} is committed, and its {txn} {why} (aborted read)"));
     }
     let is_acknowledged = may_lose || txn.records.contains(&(tp, *record));
-    (!is_acknowledged).then(|| {
-        format!(
-            "{tp}: offset {offset} has record {index} of {txn}, which was acknowledged elsewhere (duplicate)"
-        )
-    })
+    if is_acknowledged {
+        return None;
+    }
+    Some(format!(
+        "{tp}: offset {offset} has record {index} of {txn}, which was acknowledged elsewhere (duplicate)"
+    ))
 }
 
 fn missing(log: &Log<'_>, txn: &Txn<'_>, partitions: &BTreeMap<&TopicPartition, Found>) -> Option<String> {

@@ -38,7 +38,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext, txns: &BTreeMap<u64, Txn<'_>>) -
             wrong = outdated(ctx, *found, written, *lookup);
         }
         let at = lookup.span.done.as_secs_f64();
-        problems.extend(wrong.map(|wrong| format!("group {group}, {tp}: OffsetFetch at {at:.3} s {wrong}")));
+        if let Some(wrong) = wrong {
+            problems.push(format!("group {group}, {tp}: OffsetFetch at {at:.3} s {wrong}"));
+        }
     }
     for ((group, tp), written) in &all {
         for wrong in breaks(ctx, written) {
@@ -53,7 +55,10 @@ fn uncommitted(offset: i64, txn: &Txn<'_>, written: &[Written<'_>], lookup: Look
         return Some(format!("found offset {offset} of {txn}, which {why}"));
     }
     let is_own = written.iter().any(|write| write.number == txn.number && write.consumed.end == offset);
-    (!is_own).then(|| format!("found offset {offset}, which {txn} has not written"))
+    if is_own {
+        return None;
+    }
+    Some(format!("found offset {offset}, which {txn} has not written"))
 }
 
 fn outdated(

@@ -34,7 +34,7 @@ pub struct Txn<'a> {
 }
 
 impl Txn<'_> {
-    /// When it was first known to be committed; `None` unless it may be.
+    /// When the transaction was first known to be committed. `None` also if its commit was never sent, or was rejected.
     pub fn committed_at(&self) -> Option<Duration> {
         if self.commit_sent.is_none() || self.is_refused {
             return None;
@@ -42,7 +42,7 @@ impl Txn<'_> {
         self.committed_at
     }
 
-    /// Why nothing of it may be visible at this time.
+    /// The reason why no record or offset of the transaction may be visible at this time.
     pub fn why_invisible(&self, at: Duration) -> Option<String> {
         match self.commit_sent {
             None => Some("was aborted".to_owned()),

@@ -11,10 +11,13 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         TxnEvent::Stuck { detail, at, .. } => Some(format!("{detail} at {:.3} s", at.as_secs_f64())),
         TxnEvent::Failed { txn, client, error, span } => {
             let is_explained = ctx.may_fail(Some(*client), &Route::new(None, Subject::Cluster), *span);
+            if is_explained {
+                return None;
+            }
             let at = span.done.as_secs_f64();
-            (!is_explained).then(|| {
-                format!("client {client}: transaction {txn} got error {error} at {at:.3} s, and no fault explains it")
-            })
+            Some(format!(
+                "client {client}: transaction {txn} got error {error} at {at:.3} s, and no fault explains it"
+            ))
         }
         _ => None,
     };

@@ -97,6 +97,8 @@ fn unstable(last_base: Option<i64>, last_stable: i64, hw: i64) -> Option<String>
     Some(format!("got the batch at offset {base} with the last stable offset {last_stable}"))
 }
 
+/// Reports a last stable offset that lies beyond an open transaction.
+///
 /// Only committed transactions are certain to have been open: the coordinator may abort one at any time. DeleteRecords may move the
 /// last stable offset to the start of `stable`.
 fn passes_open(partition: &Partition<'_>, stable: Range<i64>, at: Duration) -> Option<String> {

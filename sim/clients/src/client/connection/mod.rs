@@ -52,7 +52,7 @@ struct Reply {
     key: i16,
     version: i16,
     sent: Duration,
-    /// How long the broker may keep it on purpose, if that is known.
+    /// How long the broker may delay the response on purpose, if that is known.
     allowed: Option<Duration>,
     route: Arc<Route>,
     to: oneshot::Sender<Bytes>,
@@ -135,7 +135,7 @@ impl Connection {
         self.broker
     }
 
-    /// When it was opened.
+    /// When the connection was opened.
     pub fn opened(&self) -> Duration {
         self.opened
     }
@@ -201,8 +201,8 @@ impl Connection {
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
     async fn push(&self, outgoing: Outgoing) -> Result<(), CallError> {
         let deadline = clock::now() + self.who.request_timeout;
-        let queued = clock::timeout_at(deadline, self.outgoing.send(outgoing));
-        match task::wait(|| "space in the queue of its connection".into(), queued).await {
+        let queuing = clock::timeout_at(deadline, self.outgoing.send(outgoing));
+        match task::wait(|| "space in the queue of its connection".into(), queuing).await {
             Ok(sent) => sent.map_err(|_| CallError::Lost),
             Err(_) => {
                 self.close();
@@ -320,7 +320,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
             Err(_) => {
                 let client = who.client;
                 let opened = self.connection.opened;
-                // It may have waited behind the other requests of its connection.
+                // The request may have waited behind the other requests of its connection.
                 let mut route = Route::clone(&self.route);
                 route.needs.extend(self.connection.waiting().queued.iter().cloned());
                 who.history.record(Event::TimedOut { client, what: what(), opened, span, route });

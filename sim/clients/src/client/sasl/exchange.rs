@@ -14,7 +14,7 @@ use crate::client::error::CallError;
 use crate::client::wire::{decode_response, encode_request};
 
 const CLIENT_ID: &str = "login";
-/// Leaves enough of a session for the requests that are in flight.
+/// The share of a session after which the client logs in again. The rest is left for the requests in flight.
 const RENEWED_AFTER: f64 = 0.4;
 /// Separates the fields of OAUTHBEARER, and alone it confirms an error.
 const SEPARATOR: &str = "\x01";

@@ -8,7 +8,7 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use norn_env::crypto::Hash;
 use norn_env::sync::Mutex;
 
-/// The fewest that Kafka permits.
+/// The fewest iterations that Kafka permits.
 pub const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
 /// No channel binding and no other identity.
 const HEADER: &str = "n,,";

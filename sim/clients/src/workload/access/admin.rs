@@ -11,7 +11,7 @@ use crate::workload::{Actor, Role};
 /// The number of ACLs that come and go, and of those that exist at first.
 const ACLS: usize = 24;
 const FIRST_ACLS: usize = 8;
-/// Some cover each other, and some sort between a name and its prefix.
+/// The prefixes of ACLs. Some cover each other, and some sort between a name and its prefix.
 const PREFIXES: [&str; 7] = ["acl", "acl-", "acl-", "acl-a", "acl-aa", "acl-ab", "acl-aba"];
 
 /// Works until the end of the faults.
@@ -20,7 +20,7 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
         actor.plan.clients.iter().filter(|client| client.role == Role::Access { acts_as: AccessRole::Guest });
     let hosts: Vec<_> =
         guests.chain([&actor.me]).map(|client| (realm.host_of)(client.number).to_string()).collect();
-    // Each process of the client has the same ones, and so removes those of the last.
+    // Each process of the client draws the same ACLs, and so removes the ACLs of its predecessor.
     let rng = Stream::detached(actor.plan.seed, "acls");
     let acls: Vec<_> = (0..ACLS).map(|_| Rule::Acl(draw_acl(&rng, &hosts))).collect();
     let mut due: Vec<_> = acls[..FIRST_ACLS].iter().map(|acl| (acl.clone(), Some(1))).collect();
@@ -54,7 +54,7 @@ fn draw_change(rng: &Stream, acls: &[Rule]) -> (Rule, Option<u64>) {
     }
 }
 
-/// None of them denies anything to the user of the workload.
+/// Draws an ACL that denies nothing to the user of the workload.
 fn draw_acl(rng: &Stream, hosts: &[String]) -> Acl {
     let resource = if rng.chance(0.6) { Resource::Topic } else { *rng.pick(&Resource::ALL) };
     let (name, is_prefix) = match rng.below(12) {

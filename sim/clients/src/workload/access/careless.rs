@@ -16,7 +16,7 @@ use crate::client::sasl::{Exchange, Framing, Login, Mechanism, Nonce};
 use crate::client::{Access, BareConnection, CallError};
 use crate::workload::actor::Actor;
 
-/// The attempts at the same time. Some last as long as a session.
+/// The most concurrent attempts. Some last as long as a session.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_LASTS_MAX: Duration = Duration::from_secs(35);
 /// A broker gives a connection 10 s for its login.
@@ -36,7 +36,7 @@ struct Attempt {
     client: u32,
     broker: usize,
     connection: BareConnection,
-    /// When it began to connect.
+    /// When the client began to connect.
     began: Duration,
 }
 
@@ -53,7 +53,12 @@ pub async fn run(actor: &mut Actor, realm: Arc<Realm>) {
         }
         actor.think().await;
         // Reaps the attempts that have ended, without waiting for the others.
-        while let Ok(Some(_)) = clock::timeout_at(clock::now(), attempts.join_next()).await {}
+        loop {
+            let joined = clock::timeout_at(clock::now(), attempts.join_next()).await;
+            if !matches!(joined, Ok(Some(_))) {
+                break;
+            }
+        }
     }
 }
 

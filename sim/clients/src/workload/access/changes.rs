@@ -12,7 +12,7 @@ use norn_env::crypto::Hash;
 use super::realm::{Realm, THROTTLED_USER};
 use crate::check::{AccessEvent, Acl, Event, Quota, Rule};
 use crate::client::sasl::{Mechanism, ITERATIONS};
-use crate::client::{Cluster, Connection};
+use crate::client::{Cluster, Connection, ANY_VERSION};
 use crate::workload::errors::{passes, RESOURCE_NOT_FOUND, UNSUPPORTED_VERSION};
 use crate::workload::requests::{self, BROKER};
 
@@ -64,17 +64,17 @@ async fn send(
         Rule::Audit => {
             let mode = value.map(|value| if value == 1 { "audit" } else { "enforce" });
             let request = requests::set((BROKER, ""), "authorizer.mode", mode);
-            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
             response.responses.first()?.error_code
         }
         Rule::Password(user) => {
             let request = credential(realm, user, value);
-            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
             response.results.first()?.error_code
         }
         Rule::Quota(quota) => {
             let request = rate(realm, *quota, value);
-            let (response, _) = cluster.call(connection, 0, |_| request).await.ok()?;
+            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
             response.entries.first()?.error_code
         }
     })
@@ -128,7 +128,7 @@ fn credential(realm: &Realm, user: &str, password: Option<u64>) -> AlterUserScra
     request.with_upsertions(vec![upsertion])
 }
 
-/// The throttled client's id is the name of its user.
+/// A request that sets or removes a quota of the throttled client, whose id is the name of its user.
 fn rate(realm: &Realm, quota: Quota, thousandths: Option<u64>) -> AlterClientQuotasRequest {
     let part = |kind: &String| {
         EntityData::default()

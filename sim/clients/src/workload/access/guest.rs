@@ -10,7 +10,7 @@ use super::questions::{Ask, LIMITS};
 use super::realm::{Realm, Token, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, GUEST_TOPICS, STORED_GUESTS};
 use crate::check::{AccessEvent, Claim, Question, Resource, Span};
 use crate::client::sasl::{Framing, Login, Mechanism};
-use crate::client::{CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, NO_AUTO_CREATE};
 use crate::workload::actor::Actor;
 
 /// The first version of Fetch with sessions.
@@ -30,14 +30,15 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
     while actor.goes_on().await {
         let topic = *actor.cluster.rng().pick(&GUEST_TOPICS);
         // A guest may not be told who leads.
-        let _ = actor.cluster.refresh(topic, false).await;
+        let _ = actor.cluster.refresh(topic, NO_AUTO_CREATE).await;
         let rng = actor.cluster.rng().clone();
         let leader = actor.cluster.leader_of(topic, 0).filter(|_| rng.chance(0.5));
         let any = || rng.below(actor.cluster.bootstrap().len() as u64) as usize;
         let broker = leader.map_or_else(any, |node| node as usize - 1);
         if let Some(mut visit) = Visit::begin(&actor.cluster, realm, broker).await {
             // A few visits outlast a session, or their user.
-            for _ in 0..*rng.pick(&[3, 6, 6, 10, 20, 70]) {
+            let steps = *rng.pick(&[3, 6, 6, 10, 20, 70]);
+            for _ in 0..steps {
                 if visit.step(actor).await.is_none() {
                     break;
                 }
@@ -115,7 +116,7 @@ impl<'a> Visit<'a> {
         let from = |topic: &str| FetchFrom { topic_id: topic_id(actor, topic), offset: 0, leader_epoch: -1 };
         let known = GUEST_TOPICS.into_iter().filter(|topic| !from(topic).topic_id.is_nil());
         let mut want: BTreeMap<_, _> = known.map(|topic| ((topic.to_owned(), 0), from(topic))).collect();
-        let mut fetcher = Fetcher::new(version, true);
+        let mut fetcher = Fetcher::with_sessions(version);
         let skips_to_end = rng.chance(0.5);
         for _ in 0..rng.range(4..20) {
             let request = fetcher.request(&want, FetchLimits { max_wait_ms: 400, ..LIMITS });
@@ -160,7 +161,7 @@ impl<'a> Visit<'a> {
     }
 }
 
-/// Nil if the topic is unknown.
+/// The topic's id; nil if the topic is unknown.
 fn topic_id(actor: &Actor, name: &str) -> Uuid {
     actor.cluster.topic(name).map(|topic| topic.id).unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    ProduceAnswer,
+    ProduceAnswer, ACKS_ALL, ANY_VERSION,
 };
 use crate::workload::errors::*;
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
@@ -125,45 +125,47 @@ impl Ask {
             Self::Heartbeat => {
                 let request =
                     HeartbeatRequest::default().with_group_id(GroupId(text)).with_member_id("nobody".into());
-                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
                 response.error_code
             }
             Self::DescribeGroups => {
                 let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text)]);
-                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
                 response.groups.first()?.error_code
             }
             Self::ConsumerHeartbeat => {
                 let request = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text));
                 let request = request.with_member_id("nobody".into()).with_member_epoch(1);
-                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
                 response.error_code
             }
             Self::DescribeConsumers => {
                 let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text)]);
-                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
                 response.groups.first()?.error_code
             }
             Self::DescribeTransactions => {
                 let request = DescribeTransactionsRequest::default()
                     .with_transactional_ids(vec![TransactionalId(text)]);
-                let (response, _) = cluster.call(to, 0, |_| request).await.ok()?;
+                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
                 response.transaction_states.first()?.error_code
             }
             Self::ListReassignments => {
-                let (response, _) =
-                    cluster.call(to, 0, |_| ListPartitionReassignmentsRequest::default()).await.ok()?;
+                let (response, _) = cluster
+                    .call(to, ANY_VERSION, |_| ListPartitionReassignmentsRequest::default())
+                    .await
+                    .ok()?;
                 response.error_code
             }
         })
     }
 }
 
-/// A record that was denied must never be read.
+/// Produces one record. If the request is denied, the record must never be read.
 async fn produce(cluster: &mut Cluster, to: &Connection, topic: &str, id: Uuid) -> Option<i16> {
     let first = unique_content(cluster.client(), cluster.history());
     let batch = encode_batch(&BatchSpec::single(first));
-    let request = |version| produce_request(version, -1, TIMEOUT_MS, (topic, id), vec![(0, batch)]);
+    let request = |version| produce_request(version, ACKS_ALL, TIMEOUT_MS, (topic, id), vec![(0, batch)]);
     let (response, span) = cluster.call(to, 3, request).await.ok()?;
     let error = ProduceAnswer::all(&response).first()?.error;
     if error == TOPIC_AUTHORIZATION_FAILED {
@@ -180,7 +182,7 @@ pub fn unique_content(client: u32, history: &History) -> Content {
 
 fn fetch(version: i16, topic: &str, topic_id: Uuid, replica: i32) -> FetchRequest {
     let want = BTreeMap::from([((topic.to_owned(), 0), FetchFrom { topic_id, offset: 0, leader_epoch: -1 })]);
-    let request = Fetcher::new(version, false).request(&want, LIMITS);
+    let request = Fetcher::without_sessions(version).request(&want, LIMITS);
     match version {
         REPLICA_STATE.. => {
             request.with_replica_state(ReplicaState::default().with_replica_id(BrokerId(replica)))

@@ -88,7 +88,7 @@ impl Realm {
         norn_env::testing::provided()
     }
 
-    /// A user's password with this number. Only those of stored guests are ever another than the first.
+    /// A user's password with this number. Only stored guests ever change their passwords.
     pub fn password(user: &str, number: u64) -> String {
         format!("{SECRET}-{number}-{user}")
     }

@@ -15,7 +15,7 @@ use crate::check::{AccessEvent, History, Quota, Rule, Span};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
     decode_batches, encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceAnswer,
+    Fetcher, ProduceAnswer, ACKS_ALL,
 };
 use crate::workload::actor::Actor;
 use crate::workload::errors::{NOT_LEADER, TOPIC_ALREADY_EXISTS};
@@ -24,9 +24,9 @@ use crate::workload::requests::{self, TIMEOUT_MS};
 pub const TOPIC: &str = "throttled";
 /// The topic that is created and deleted.
 const SHORT_LIVED: &str = "throttled-briefly";
-/// How long it produces, or changes topics.
+/// How long the client produces, or changes topics.
 const SENDS_FOR: Duration = Duration::from_secs(7);
-/// Far more than any quota saves up.
+/// Fetch limits far above the burst of any quota.
 const APPETITE: FetchLimits =
     FetchLimits { max_wait_ms: 300, min_bytes: 1, max_bytes: 1 << 20, partition_max_bytes: 1 << 20 };
 /// The first version of Fetch that tells a storage error from another leader.
@@ -113,14 +113,15 @@ impl<'a> Meter<'a> {
         actor.is_active() && self.realm.history.now() < self.began + SENDS_FOR
     }
 
-    /// Returns the offsets that it has written, if any.
+    /// Produces batches. Returns the written offsets, if any.
     async fn produce(mut self, actor: &Actor, id: Uuid, padding: usize) -> Option<Range<i64>> {
         let mut written: Option<Range<i64>> = None;
         while self.goes_on(actor) {
             let record = BatchSpec::single(unique_content(self.cluster.client(), &self.realm.history));
             let batch = encode_batch(&BatchSpec { padding, ..record });
-            let request =
-                |version| produce_request(version, -1, TIMEOUT_MS, (TOPIC, id), vec![(0, batch.clone())]);
+            let request = |version| {
+                produce_request(version, ACKS_ALL, TIMEOUT_MS, (TOPIC, id), vec![(0, batch.clone())])
+            };
             let Ok((response, _)) = self.cluster.call(&self.connection, 3, request).await else { break };
             let [ProduceAnswer { error: 0, base_offset, .. }] = ProduceAnswer::all(&response)[..] else {
                 break;

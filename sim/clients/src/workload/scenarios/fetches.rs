@@ -42,7 +42,7 @@ async fn fetch(
     Ok(has_session)
 }
 
-/// A fetch with room brings the records of all its partitions. Without room, the partitions of a session take turns (KIP-227).
+/// A fetch with a large limit brings the records of all its partitions. With a small one, a session rotates its partitions (KIP-227).
 pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     let written = 4;
     if session.cluster.leader(&session.name, 1).await.0.broker() != session.broker {
@@ -53,13 +53,13 @@ pub async fn shares(session: &mut Session) -> Result<(), Stop> {
     }
 
     let mut positions = [0, 0];
-    fetch(session, &mut Fetcher::new(VERSION, false), &mut positions, 1 << 20).await?;
+    fetch(session, &mut Fetcher::without_sessions(VERSION), &mut positions, 1 << 20).await?;
     ensure(
         positions == [written; 2],
         format!("a fetch with room brings {positions:?} of {written} records each"),
     )?;
 
-    let mut fetcher = Fetcher::new(VERSION, true);
+    let mut fetcher = Fetcher::with_sessions(VERSION);
     let mut positions = [0, 0];
     for _ in 0..written {
         if !fetch(session, &mut fetcher, &mut positions, 1).await? {
@@ -77,6 +77,6 @@ pub async fn largest_batch(session: &mut Session) -> Result<(), Stop> {
     produce(session, Some(MessageTooLarge), padded_to(plain(), BATCH_BYTES_MAX + 1)).await?;
     produce(session, None, padded_to(plain(), BATCH_BYTES_MAX)).await?;
     let mut positions = [0];
-    fetch(session, &mut Fetcher::new(VERSION, false), &mut positions, 1).await?;
+    fetch(session, &mut Fetcher::without_sessions(VERSION), &mut positions, 1).await?;
     ensure(positions == [1], "a fetch does not bring the largest batch")
 }

@@ -22,7 +22,7 @@ const WAIT: Duration = Duration::from_secs(8);
 /// The leader and the ISR may change between two requests, but not each time.
 const ATTEMPTS: usize = 3;
 
-/// The leader names the follower at once. That one has the records, and leaves an offset beyond its log to the leader (KIP-392).
+/// The leader names the follower at once. The follower has the records, and leaves an offset beyond its log to the leader (KIP-392).
 pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
     let versions = ApiVersionsRequest::default()
         .with_client_software_name("scenario".into())
@@ -83,7 +83,7 @@ async fn fetch(
     let max_bytes = 1 << 20;
     let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
     let wanted = BTreeMap::from([((session.name.clone(), 0), from)]);
-    let request = Fetcher::new(VERSION, false).request(&wanted, limits).with_rack_id(rack.clone());
+    let request = Fetcher::without_sessions(VERSION).request(&wanted, limits).with_rack_id(rack.clone());
     let connection = session.cluster.broker(node.0).await?;
     let (response, span) =
         connection.send_at(VERSION, &request).await?.answer(session.cluster.deadline()).await?;

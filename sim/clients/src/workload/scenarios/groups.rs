@@ -40,7 +40,7 @@ fn join(name: &str) -> JoinGroupRequest {
         .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("default".into())])
 }
 
-/// Each such request gets Kafka's error, before the group exists and while it has a member.
+/// Each invalid request gets Kafka's error, before the group exists and while it has a member.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     session.use_coordinator().await;
     let name = session.name.clone();

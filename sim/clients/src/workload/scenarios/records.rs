@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use super::session::{ensure, Session, Stop};
 use crate::check::Content;
-use crate::client::{encode_batch, produce_request, BatchSpec, Compression, Sequenced};
+use crate::client::{encode_batch, produce_request, BatchSpec, Compression, Sequenced, ACKS_ALL};
 use crate::workload::requests::{TIMEOUT_MS, TOPIC};
 
 /// Longer ago than all jumps of clocks together.
@@ -31,7 +31,7 @@ pub async fn produce(
     produce_to(session, 0, expected, batch).await
 }
 
-/// Returns the batch's offset.
+/// Produces to the given partition. Returns the batch's offset.
 pub async fn produce_to(
     session: &mut Session,
     partition: i32,
@@ -39,7 +39,7 @@ pub async fn produce_to(
     batch: BatchSpec,
 ) -> Result<i64, Stop> {
     let batches = vec![(partition, encode_batch(&batch))];
-    let request = produce_request(9, -1, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
+    let request = produce_request(9, ACKS_ALL, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
     let response =
         session.expect(expected, (9, request), |r| r.responses[0].partition_responses[0].error_code).await?;
     Ok(response.responses[0].partition_responses[0].base_offset)

@@ -16,7 +16,7 @@ use crate::workload::requests::{self, topic};
 
 const UNCLEAN_ELECTION: i8 = 1;
 
-/// Each such request gets Kafka's error, and the scenario's topic stays as it is.
+/// Each invalid request gets Kafka's error, and the scenario's topic stays as it is.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
     let name = session.name.clone();
     creations(session, &name).await?;

@@ -11,7 +11,7 @@ use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
 use crate::check::{Event, ShareEvent, SharePartition, TopicPartition};
-use crate::client::{topic_name, CallError, Connection};
+use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
 use crate::workload::actor::Actor;
 use crate::workload::admin::list_topics;
 use crate::workload::errors::{passes, REQUEST_TIMED_OUT, UNSUPPORTED_VERSION};
@@ -114,7 +114,7 @@ impl Group {
             Some(known) => known,
             None => actor.cluster.coordinator(&self.plan.name).await,
         };
-        let code = match actor.cluster.call(&connection, 0, |_| request).await {
+        let code = match actor.cluster.call(&connection, ANY_VERSION, |_| request).await {
             Ok((response, _)) if error(&response) == 0 => {
                 self.coordinator = Some(connection);
                 return Ok(response);
@@ -133,7 +133,8 @@ impl Group {
             return Ok(());
         }
 
-        let topics = (!self.is_in_step).then(|| self.ids.keys().map(|name| topic_name(name)).collect());
+        let topics =
+            if self.is_in_step { None } else { Some(self.ids.keys().map(|name| topic_name(name)).collect()) };
         let request = self.heartbeat(self.epoch).with_subscribed_topic_names(topics);
         self.is_in_step = false;
         let answer = self.ask(actor, request, &EVICTED, |response| response.error_code).await;

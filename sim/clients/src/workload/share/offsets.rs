@@ -40,8 +40,9 @@ pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<T
     let mut starts = BTreeMap::new();
     for topic in response.groups.iter().flat_map(|described| &described.topics) {
         for part in topic.partitions.iter().filter(|part| part.error_code == 0) {
-            let tp = group.partition(topic.topic_id, part.partition_index);
-            starts.extend(tp.map(|tp| (tp, part.start_offset)));
+            if let Some(tp) = group.partition(topic.topic_id, part.partition_index) {
+                starts.insert(tp, part.start_offset);
+            }
         }
     }
     Ok(starts)

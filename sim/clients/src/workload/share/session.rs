@@ -95,8 +95,9 @@ impl Session {
                     note_error(actor, group, ShareFetchRequest::KEY, error, &tp);
                     group.record(actor, &tp, ShareEvent::AckDone { ack, error, call });
                 }
-                let offsets = self.take(actor, group, plan, &tp, part, call);
-                acquired.extend(offsets.map(|offsets| (tp, offsets)));
+                if let Some(offsets) = self.take(actor, group, plan, &tp, part, call) {
+                    acquired.push((tp, offsets));
+                }
             }
         }
 

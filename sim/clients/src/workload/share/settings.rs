@@ -4,7 +4,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRe
 use kafka_protocol::protocol::Request;
 
 use super::group::Group;
-use crate::client::Connection;
+use crate::client::{Connection, ANY_VERSION};
 use crate::workload::actor::Actor;
 use crate::workload::requests::{self, GROUP, SET};
 
@@ -41,7 +41,7 @@ pub async fn are_known(actor: &mut Actor, group: &Group, connection: &Connection
     ];
     let edits: Vec<_> = settings.iter().map(|(name, value)| (SET, *name, Some(value.as_str()))).collect();
     let request = requests::alter((GROUP, &plan.name), &edits);
-    if let Ok((altered, _)) = actor.cluster.call(connection, 0, |_| request).await {
+    if let Ok((altered, _)) = actor.cluster.call(connection, ANY_VERSION, |_| request).await {
         for result in altered.responses {
             group.judge(actor, IncrementalAlterConfigsRequest::KEY, result.error_code, &[]);
         }

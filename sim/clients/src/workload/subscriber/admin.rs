@@ -5,7 +5,7 @@ use norn_env::clock::Duration;
 use uuid::Uuid;
 
 use crate::check::Event;
-use crate::client::CallError;
+use crate::client::{CallError, ANY_VERSION};
 use crate::workload::actor::Actor;
 use crate::workload::group_plan::{GroupPlan, LASTING, SHORT_LIVED};
 use crate::workload::requests::{self, GROUP};
@@ -27,7 +27,7 @@ pub async fn run(actor: &mut Actor, plan: &GroupPlan, group: &str) {
     }
 }
 
-/// `exists` says whether the short-lived topic probably does.
+/// Makes one random change. `exists` says whether the short-lived topic probably exists.
 async fn change(
     actor: &mut Actor,
     plan: &GroupPlan,
@@ -42,16 +42,16 @@ async fn change(
             let topic = LASTING[index];
             let count = plan.partitions[index] + 1 + rng.below(GROWTH_MAX as u64) as i32;
             actor.record(Event::PartitionsAsked { topic: topic.into(), id: Uuid::nil(), count });
-            actor.cluster.call(&connection, 0, |_| requests::grow(topic, count)).await.map(drop)
+            actor.cluster.call(&connection, ANY_VERSION, |_| requests::grow(topic, count)).await.map(drop)
         }
         2 => {
             let interval_ms = rng.chance(0.7).then(|| rng.range(400..1_000).to_string());
             let request =
                 requests::set((GROUP, group), "consumer.heartbeat.interval.ms", interval_ms.as_deref());
-            actor.cluster.call(&connection, 0, |_| request).await.map(drop)
+            actor.cluster.call(&connection, ANY_VERSION, |_| request).await.map(drop)
         }
         3 if *exists => {
-            actor.cluster.call(&connection, 0, |_| requests::grow(SHORT_LIVED, 3)).await.map(drop)
+            actor.cluster.call(&connection, ANY_VERSION, |_| requests::grow(SHORT_LIVED, 3)).await.map(drop)
         }
         _ if std::mem::take(exists) => actor
             .cluster
@@ -61,7 +61,7 @@ async fn change(
         _ => {
             *exists = true;
             let request = requests::create(requests::topic(SHORT_LIVED, rng.range(1..3) as i32));
-            // Earlier versions have no default for the number of replicas.
+            // Versions below 4 have no default for the number of replicas.
             actor.cluster.call(&connection, 4, |_| request).await.map(drop)
         }
     }

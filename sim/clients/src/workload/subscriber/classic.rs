@@ -65,7 +65,7 @@ pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
                 return End::Left
             }
             Ok(Some(end)) => {
-                // Otherwise the session ends.
+                // If the request fails, the member's session times out.
                 let _ = classic.membership.leave(actor, &connection).await;
                 return end;
             }
@@ -206,7 +206,7 @@ impl Classic {
     }
 }
 
-/// The partitions of the lasting topics. The name of the other topic does not tell which one it is.
+/// The partitions of the lasting topics. The short-lived topic is left out, since its name does not identify one incarnation.
 fn lasting<'a>(topics: impl Iterator<Item = (&'a str, &'a Vec<i32>)>) -> Partitions {
     let mut all = Partitions::new();
     for (topic, partitions) in topics.filter(|(topic, _)| LASTING.contains(topic)) {
@@ -222,7 +222,7 @@ fn encode(version: i16, message: &impl Encodable) -> Bytes {
     bytes.freeze()
 }
 
-/// No bytes stand for an empty message.
+/// Decodes a subscription or an assignment. Empty bytes give an empty message.
 fn decode<T: Decodable + Default>(actor: &Actor, mut bytes: Bytes) -> T {
     if bytes.len() < size_of::<i16>() {
         return T::default();

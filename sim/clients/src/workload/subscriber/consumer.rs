@@ -18,7 +18,7 @@ const WITH_MEMBER_EPOCH: i16 = 9;
 /// The probability that a member changes its subscription within a second. During a revocation that may bring a partition back.
 const RESUBSCRIBES: f64 = 0.05;
 const RESUBSCRIBES_WHILE_REVOKING: f64 = 0.3;
-/// The probability that it ends without a word.
+/// The probability that a member stops without leaving its group.
 const VANISHES: f64 = 0.15;
 
 struct Consumer {
@@ -133,7 +133,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// The next heartbeat finds out what an error means for the member.
+    /// Commits these partitions as `by`. The next heartbeat finds out what an error means for the member.
     async fn commit_for(
         &self,
         actor: &Actor,
@@ -154,7 +154,7 @@ impl Consumer {
     }
 }
 
-/// Mostly none, sometimes a good part of the rebalance timeout, and rarely more than that.
+/// Draws the time that a revocation takes: mostly none, sometimes much of the rebalance timeout, and rarely more.
 fn revocation_time(actor: &Actor) -> Duration {
     let rng = actor.cluster.rng();
     let timeout_ms = REBALANCE_MS as u64;

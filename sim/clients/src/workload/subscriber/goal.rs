@@ -10,7 +10,7 @@ use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::Duration;
 
 use crate::check::{Event, GroupEvent, ListedTopic, TopicPartition};
-use crate::client::{CallError, Connection};
+use crate::client::{CallError, Connection, ANY_VERSION};
 use crate::workload::actor::Actor;
 use crate::workload::admin::list_topics;
 use crate::workload::commits::fetch_committed;
@@ -50,7 +50,7 @@ impl Goal {
     async fn is_stable(&self, actor: &mut Actor, connection: &Connection) -> Result<bool, CallError> {
         let request = ConsumerGroupDescribeRequest::default()
             .with_group_ids(vec![GroupId(self.group.to_string().into())]);
-        let (response, span) = match actor.cluster.call(connection, 0, |_| request).await {
+        let (response, span) = match actor.cluster.call(connection, ANY_VERSION, |_| request).await {
             Err(CallError::Unsupported) => return Ok(true),
             other => other?,
         };

@@ -114,7 +114,8 @@ impl Copier {
         if consumed.is_empty() {
             self.committed = Some((committed, lookup));
         } else {
-            let mut txn = self.producer.begin(actor, false);
+            let may_be_exposed = false;
+            let mut txn = self.producer.begin(actor, may_be_exposed);
             match self.copy(actor, &mut txn, &consumed, lookup).await {
                 Ok(true) => {
                     let ends = consumed.into_iter().map(|(tp, offsets)| (tp, offsets.end));

@@ -42,7 +42,7 @@ pub struct Txn {
     records: u32,
     /// The partitions that the producer has added.
     added: BTreeSet<TopicPartition>,
-    /// What arrives after its first batch.
+    /// The delayed request that arrives after the transaction's first batch.
     delayed: Option<Delayed>,
     is_exposed: bool,
 }
@@ -59,9 +59,9 @@ pub struct Producer {
     sequences: BTreeMap<TopicPartition, i32>,
     /// The requests of the last transaction.
     sent: Vec<Delayed>,
-    /// When it last asked for an epoch or an end, with success.
+    /// When the producer last asked successfully for an epoch, or for the end of a transaction.
     succeeded: Duration,
-    /// When it got its epoch, with which its sequences began.
+    /// When the producer got its epoch, with which its sequences began.
     renewed: Duration,
 }
 

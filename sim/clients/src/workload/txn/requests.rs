@@ -14,13 +14,13 @@ use uuid::Uuid;
 
 use super::calls::Api;
 use crate::check::TopicPartition;
-use crate::client::{produce_request, topic_name, ProduceAnswer};
+use crate::client::{produce_request, topic_name, ProduceAnswer, ACKS_ALL};
 use crate::workload::commits::{errors_in, Committer};
 use crate::workload::membership::text;
 use crate::workload::txn_plan::Protocol;
 
 const PRODUCE_TIMEOUT_MS: i32 = 3_000;
-/// Later versions are for brokers.
+/// The versions of AddPartitionsToTxn for clients. Later versions are for brokers.
 pub const ADD_PARTITIONS_VERSIONS: RangeInclusive<i16> = 0..=3;
 /// The first version of TxnOffsetCommit that names the member.
 const WITH_MEMBER: i16 = 3;
@@ -99,7 +99,7 @@ impl Identity {
         batch: &Bytes,
     ) -> ProduceRequest {
         let parts = vec![(tp.partition, batch.clone())];
-        produce_request(version, -1, PRODUCE_TIMEOUT_MS, (&tp.topic, topic_id), parts)
+        produce_request(version, ACKS_ALL, PRODUCE_TIMEOUT_MS, (&tp.topic, topic_id), parts)
             .with_transactional_id(Some(self.transactional_id()))
     }
 
@@ -124,11 +124,12 @@ impl Identity {
                 .with_committed_offset(*offset)
                 .with_committed_metadata(Some(text(&txn.to_string())))
         });
-        let topic = offsets.first().map(|(tp, _)| {
-            TxnOffsetCommitRequestTopic::default()
-                .with_name(topic_name(&tp.topic))
-                .with_partitions(parts.collect())
-        });
+        let mut topics = Vec::new();
+        if let Some((tp, _)) = offsets.first() {
+            let topic = TxnOffsetCommitRequestTopic::default().with_name(topic_name(&tp.topic));
+            topics.push(topic.with_partitions(parts.collect()));
+        }
+
         TxnOffsetCommitRequest::default()
             .with_transactional_id(self.transactional_id())
             .with_producer_id(self.producer_id.into())
@@ -136,7 +137,7 @@ impl Identity {
             .with_group_id(text(&by.group).into())
             .with_generation_id_or_member_epoch(by.generation)
             .with_member_id(text(&by.member))
-            .with_topics(topic.into_iter().collect::<Vec<_>>())
+            .with_topics(topics)
     }
 
     pub fn end(&self, commits: bool) -> EndTxnRequest {
@@ -148,9 +149,10 @@ impl Identity {
     }
 }
 
-/// The first error that is a partition's own.
+/// The first error, or 0. OPERATION_NOT_ATTEMPTED is skipped, since it only says that another partition has failed.
 fn first_error(mut errors: impl Iterator<Item = i16>) -> i16 {
-    errors.find(|error| ![0, ResponseError::OperationNotAttempted.code()].contains(error)).unwrap_or(0)
+    let not_attempted = ResponseError::OperationNotAttempted.code();
+    errors.find(|error| *error != 0 && *error != not_attempted).unwrap_or(0)
 }
 
 /// Implements [`Api`] for each request, with the error in its response.

@@ -33,11 +33,11 @@ impl Ending {
         if !actor.works() {
             return Self::Commit;
         }
-        // Each way to a new epoch has its own code for the last one.
+        // Each way to get a new epoch has its own code path for the last epoch.
         if producer.is_at_last_epoch() {
             return *rng.pick(&[Self::Commit, Self::Abort, Self::Stall, Self::Renew, Self::Restart]);
         }
-        // Only in version 1 does no epoch fence a batch that its transaction's marker overtakes.
+        // In version 1, no epoch fences a batch that its transaction's marker overtakes.
         if producer.protocol() == Protocol::V1 && rng.chance(0.25) {
             return Self::AbortDuringWrite;
         }
@@ -80,7 +80,8 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         }
 
         let ending = Ending::draw(actor, &producer);
-        let mut txn = producer.begin(actor, true);
+        let may_be_exposed = true;
+        let mut txn = producer.begin(actor, may_be_exposed);
         match transact(actor, &mut producer, &plan, &mut txn, &partitions, ending).await {
             Ok(()) if is_last => break,
             Ok(()) if ending == Ending::Restart => {
@@ -96,7 +97,8 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     }
     if let Some(tp) = partitions.first().filter(|_| !producer.is_exposed() && actor.cluster.rng().chance(0.3))
     {
-        let mut txn = producer.begin(actor, false);
+        let may_be_exposed = false;
+        let mut txn = producer.begin(actor, may_be_exposed);
         let _ = producer.write(actor, &mut txn, tp).await;
     }
 }
