@@ -1,4 +1,4 @@
-//! Runs a broker inside another program, on its tokio runtime. It uses only items that earlier releases have too, so it fails to
+//! Runs a broker inside another program, on its tokio runtime. It uses only items that version 0.4 has too, so it fails to
 //! compile if one of them changes.
 
 use std::{error::Error, net::SocketAddr};

@@ -78,7 +78,7 @@ pub(super) async fn handle(
     let is_denied = |name: &str| denied.contains(name) || is_internal(name);
     let partitions = match existing(&transactions.controller.image(), &topics, is_denied) {
         Ok(partitions) => partitions,
-        Err(results) => return call.ready(&response.with_results_by_topic_v3_and_below(results)),
+        Err(rejected) => return call.ready(&response.with_results_by_topic_v3_and_below(rejected)),
     };
     let producer = producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
     let add = Request::Add { producer, partitions, is_version_2: false };
@@ -96,7 +96,7 @@ async fn add_or_verify(
 ) -> Vec<TopicResult> {
     let partitions = match existing(&transactions.controller.image(), &asked.topics, |_| false) {
         Ok(partitions) => partitions,
-        Err(results) => return results,
+        Err(rejected) => return rejected,
     };
     let id = shared_str(&asked.transactional_id);
     let producer = producer(asked.producer_id, asked.producer_epoch);
@@ -117,8 +117,9 @@ async fn add_or_verify(
 }
 
 async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, deadline: Instant) -> i16 {
+    let knows_fenced = true;
     match transactions.submit(id, request, deadline).await {
-        Ok(submitted) => code_of(&submitted.owner().await, true),
+        Ok(submitted) => code_of(&submitted.owner().await, knows_fenced),
         Err(error) => error.code(),
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn handle(
         }
     };
 
-    // The places of the results that the controller decides on, and its moves.
+    // The moves that the controller decides on, and the positions of their results in the response.
     let mut places = vec![];
     let mut moves = vec![];
     let mut topics = Vec::with_capacity(request.topics.len());

@@ -127,7 +127,7 @@ fn describe_member(member: &DescribedConsumer, image: &Image) -> Member {
         .with_target_assignment(named(&member.target, image))
 }
 
-/// Deleted topics are left out.
+/// An assignment with the names of its topics. Deleted topics are left out.
 fn named(assignment: &Assignment, image: &Image) -> Assigned {
     let topics = assignment.iter().filter_map(|(id, indexes)| {
         let name = TopicName(str_bytes(&image.topic(*id)?.name));

@@ -194,7 +194,7 @@ fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> ser
         });
         Assigned::default().with_topic_partitions(topics.collect())
     };
-    responder.respond(&match answer {
+    let response = match answer {
         Ok(answer) => response
             .with_member_id(Some(str_bytes(&answer.member_id)))
             .with_member_epoch(answer.member_epoch)
@@ -203,5 +203,6 @@ fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> ser
         Err(Refusal { code, message }) => {
             response.with_error_code(code.code()).with_error_message(message.map(StrBytes::from_string))
         }
-    })
+    };
+    responder.respond(&response)
 }

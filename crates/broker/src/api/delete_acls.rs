@@ -76,7 +76,7 @@ async fn delete(
     Ok(selected.into_iter().map(|selected| result(selected.map(only_deleted))).collect())
 }
 
-/// The ACLs of each filter. As in Kafka, one that several filters select counts for each towards the bound.
+/// The ACLs of each filter. As in Kafka, an ACL counts towards the limit once for each filter that selects it.
 async fn select(
     acls: &Acls,
     filters: &[DeleteAclsFilter],

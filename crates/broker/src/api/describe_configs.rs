@@ -68,7 +68,7 @@ pub(super) async fn handle(
                     let keys: BTreeSet<&str> = keys.collect();
                     let is_requested = |setting: &Described| {
                         if keys.is_empty() {
-                            // As in Kafka, so that tools take no default for a throttle that was left behind.
+                            // As in Kafka, so that tools do not mistake a default for a leftover throttle.
                             setting.source != ConfigSource::Default
                                 || ![LEADER_RATE, FOLLOWER_RATE].contains(&setting.name)
                         } else {

@@ -65,8 +65,11 @@ async fn requested_logs(table: &PartitionTable, request: &DescribeLogDirsRequest
     for topic in topics {
         for index in &topic.partitions {
             yielder.tick().await;
-            let partition = table.resolve(Some(topic.topic.as_str()), TopicId::NONE, *index).ok();
-            if let Some(partition) = partition.filter(|found| seen.insert((found.topic_id(), *index))) {
+            let Ok(partition) = table.resolve(Some(topic.topic.as_str()), TopicId::NONE, *index) else {
+                continue;
+            };
+            let is_new = seen.insert((partition.topic_id(), *index));
+            if is_new {
                 add(&mut logs, &partition);
             }
         }

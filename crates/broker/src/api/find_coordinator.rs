@@ -63,7 +63,7 @@ pub(super) async fn handle(
     }
 
     let response = FindCoordinatorResponse::default();
-    call.ready(&match coordinators.into_iter().next() {
+    let response = match coordinators.into_iter().next() {
         Some(coordinator) => response
             .with_error_code(coordinator.error_code)
             .with_error_message(coordinator.error_message)
@@ -71,7 +71,8 @@ pub(super) async fn handle(
             .with_host(coordinator.host)
             .with_port(coordinator.port),
         None => response.with_error_code(ErrorCode::InvalidRequest.code()),
-    })
+    };
+    call.ready(&response)
 }
 
 /// The keys that the client may not describe, and their error.

@@ -30,7 +30,7 @@ pub(super) async fn handle(call: Call, request: HeartbeatRequest, coordinators: 
             let result = match response {
                 Ok(Response::Heartbeat(result)) => result,
                 Ok(_) => Err(ErrorCode::UnknownServerError),
-                // The coordinator has not begun to load: as while it does, the member must not lose its partitions.
+                // The coordinator has not begun to load yet. The member must keep its partitions, as it does during the load.
                 Err(ErrorCode::CoordinatorLoadInProgress) => Ok(()),
                 Err(error) => Err(error),
             };

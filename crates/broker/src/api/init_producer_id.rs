@@ -45,7 +45,9 @@ pub(super) async fn handle(
     if let Err(error) = call.access.require(need).await {
         return Reply::Ready(encode(Err(error)));
     }
-    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+    let has_id = request.producer_id.0 != -1;
+    let has_epoch = request.producer_epoch != -1;
+    if has_id != has_epoch {
         return Reply::Ready(encode(Err(ErrorCode::InvalidRequest)));
     }
 

@@ -60,7 +60,7 @@ pub(super) async fn handle(
             }
         }
 
-        // Groups without a coordinator must not seem deleted. Those of other partitions are listed by their leaders.
+        // Groups without a coordinator must not seem deleted. Partitions that other brokers lead are listed by those brokers.
         if coordinators.is_any_missing() {
             failed.get_or_insert(ErrorCode::CoordinatorLoadInProgress);
         }
@@ -81,10 +81,11 @@ pub(super) async fn handle(
         }
 
         let response = ListGroupsResponse::default();
-        responder.respond(&match failed {
+        let response = match failed {
             Some(error) => response.with_error_code(error.code()),
             None => response.with_groups(listed),
-        })
+        };
+        responder.respond(&response)
     }))
 }
 

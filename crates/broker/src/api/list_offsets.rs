@@ -48,8 +48,8 @@ const LATEST_TIERED: i64 = -5;
 /// The first offset that waits for its upload to tiered storage (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-/// How long one request waits until records with the largest timestamps are committed. In a busy partition that is the
-/// last record, which is committed within milliseconds, and then is no longer the last.
+/// How long one request waits until records with the largest timestamps are committed. In a busy partition the newest record
+/// has the largest timestamp. It is committed within milliseconds, but by then a newer record has arrived.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long one request waits for the object store. The later responses of its connection wait with it, and the client asks again.

@@ -29,7 +29,9 @@ pub(super) async fn handle(
         for index in &requested.partition_indexes {
             yielder.tick().await;
             let index = PartitionIndex(*index);
-            wanted.extend(topic.partition(index).map(|_| (topic.id, index)));
+            if topic.partition(index).is_some() {
+                wanted.insert((topic.id, index));
+            }
         }
     }
 

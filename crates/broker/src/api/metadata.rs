@@ -111,8 +111,8 @@ pub(super) async fn handle(
     Reply::Ready(topics.respond(response, MetadataResponse::with_topics))
 }
 
-/// The requested names that are denied, and the topics to create. A missing topic is denied if it would be created, but not by this
-/// client.
+/// The requested names that are denied, and the topics to create. A missing topic is denied if automatic creation applies
+/// to it, but this client may not create it.
 async fn check_names(
     call: &Call,
     controller: &Controller,
@@ -147,7 +147,7 @@ async fn check_names(
     (denied, missing)
 }
 
-/// An id is checked by the image that the response describes.
+/// Whether a requested topic is denied. A topic id is resolved in the image that the response describes.
 async fn is_denied(call: &Call, image: &Image, denied: &BTreeSet<String>, key: &TopicKey) -> bool {
     match key {
         TopicKey::Name(name) => denied.contains(name),
@@ -181,7 +181,8 @@ fn requests_all(request: &MetadataRequest, version: i16) -> bool {
     request.topics.as_ref().is_none_or(|topics| version == 0 && topics.is_empty())
 }
 
-/// An error without a name makes Java's consumer throw, and request no metadata again. Its admin client reports an omitted id as unknown.
+/// Whether the topic has no name and the client is Java's. An error without a name makes Java's consumer throw, and never
+/// request metadata again. Java's admin client reports an omitted id as unknown.
 fn is_nameless_for_java(call: &Call, topic: &MetadataResponseTopic) -> bool {
     topic.name.is_none() && call.client.is_java()
 }
@@ -196,7 +197,15 @@ fn requested_topics(request: &MetadataRequest) -> Vec<TopicKey> {
         }
         _ => TopicKey::Id(TopicId(topic.topic_id)),
     });
-    keys.filter(|key| seen.insert(key.clone())).collect()
+
+    let mut unique = vec![];
+    for key in keys {
+        let is_new = seen.insert(key.clone());
+        if is_new {
+            unique.push(key);
+        }
+    }
+    unique
 }
 
 fn topic_response(

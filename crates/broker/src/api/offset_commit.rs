@@ -106,7 +106,7 @@ async fn resolve_names(
     names
 }
 
-/// The topic must still have the requested id, since it may have been replaced while the ACLs were checked.
+/// Finds a requested topic. It must still have the requested id, since it may have been replaced while the ACLs were checked.
 fn find<'a>(requested: &OffsetCommitRequestTopic, image: &'a Image) -> Option<&'a Topic> {
     let topic: &Topic = image.topic_by_name(requested.name.as_str())?;
     let id_matches = requested.topic_id.is_nil() || requested.topic_id == topic.id.0;

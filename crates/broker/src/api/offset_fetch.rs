@@ -280,7 +280,9 @@ impl GroupQuery {
         let is_named = matches!(self.remaining, Remaining::Named(_));
         let mut topics: Vec<FetchedTopic> = vec![];
         while let Some(response) = self.send_next(require_stable).await {
-            let (chunk, image) = await_response(response?, self.deadline).await.flatten()??;
+            let receiver = response?;
+            let fetched: ChunkResult = await_response(receiver, self.deadline).await.flatten()?;
+            let (chunk, image) = fetched?;
             self.image = Some(image);
             if let Remaining::All { after, ended } = &mut self.remaining {
                 *ended = chunk.last.is_none();

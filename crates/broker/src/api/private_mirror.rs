@@ -15,12 +15,12 @@ use super::{
 };
 use crate::mirror::control::Mirrors;
 
-/// Longer than the brokers take to give up on a source.
+/// How long a command may take. This is longer than the brokers take to give up on a source.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Holds two patterns of the longest kind, or the names of a thousand topics.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
-/// `None` if the body is no command for mirrors, or too long for one.
+/// Parses a command. Returns `None` if the body is no command for mirrors, or is too long.
 pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
     #[derive(serde::Deserialize)]
     struct Tagged {
@@ -31,7 +31,7 @@ pub(super) fn parse(body: &[u8]) -> Option<Result<Command, String>> {
     tagged.command.starts_with(Command::PREFIX).then(parsed)
 }
 
-/// A dry run counts as a change, since it makes brokers connect to a source.
+/// The operation on the cluster that the command needs. A dry run counts as a change, since it makes brokers connect to a source.
 pub(super) fn operation(command: &Command) -> Operation {
     match command {
         Command::Status { .. } => Operation::Describe,

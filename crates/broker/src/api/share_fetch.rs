@@ -91,13 +91,15 @@ pub(super) async fn handle(
     let forgotten = forgotten.flat_map(|topic| {
         topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
     });
-    let bytes_max = (body.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
+    let requested_min = body.min_bytes.max(0) as u64;
+    let requested_max = body.max_bytes.max(0) as u64;
+    let bytes_max = requested_max.min(config.network.fetch_max_bytes as u64);
     let want = Want {
         records_max: body.max_records.max(0) as usize,
         is_record_limit: body.share_acquire_mode == RECORD_LIMIT,
         batch_size: if body.batch_size > 0 { body.batch_size as usize } else { usize::MAX },
         bytes_max,
-        bytes_min: (body.min_bytes.max(0) as u64).min(bytes_max),
+        bytes_min: requested_min.min(bytes_max),
         at_least_one_batch: true,
         may_load: true,
         settings: request.settings,
@@ -119,7 +121,7 @@ pub(super) async fn handle(
     }))
 }
 
-/// All other records of share groups are ranges of files.
+/// Whether the response has tiered records. Only those are in memory; all other records of share groups are file ranges.
 fn has_tiered_records(body: &ShareFetchResponse<File>) -> bool {
     let partitions = body.topics.iter().flat_map(|(_, partitions)| partitions);
     partitions.flat_map(|partition| &partition.records).any(|part| matches!(part, Part::Bytes(_)))
@@ -159,7 +161,10 @@ fn acks_of(id: PartitionId, partition: &FetchPartition, is_renew_ack: bool) -> O
     let fields = batches
         .iter()
         .map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types.as_slice()));
-    (!batches.is_empty()).then(|| (id, parse(fields, is_renew_ack)))
+    if batches.is_empty() {
+        return None;
+    }
+    Some((id, parse(fields, is_renew_ack)))
 }
 
 impl Fetch {

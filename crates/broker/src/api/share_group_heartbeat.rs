@@ -95,12 +95,13 @@ fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> ser
         });
         Assigned::default().with_topic_partitions(topics.collect())
     };
-    responder.respond(&match answer.map_err(error_fields) {
+    let response = match answer.map_err(error_fields) {
         Ok(answer) => response
             .with_member_id(Some(str_bytes(&answer.member_id)))
             .with_member_epoch(answer.member_epoch)
             .with_heartbeat_interval_ms(i32::try_from(answer.interval.as_millis()).unwrap_or(i32::MAX))
             .with_assignment(answer.assignment.as_deref().map(assigned)),
         Err((code, message)) => response.with_error_code(code).with_error_message(message),
-    })
+    };
+    responder.respond(&response)
 }

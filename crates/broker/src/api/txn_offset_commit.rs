@@ -181,7 +181,7 @@ async fn encode(
 /// The error with this meaning that clients of this version handle.
 fn known_in(version: i16, error: ErrorCode) -> ErrorCode {
     match error {
-        // The first is the partition's, after a marker has overtaken the verification. The client's retry verifies again.
+        // The partition answers CONCURRENT_TRANSACTIONS after a marker has overtaken the verification. The retry verifies again.
         ErrorCode::ConcurrentTransactions | ErrorCode::CoordinatorLoadInProgress => match version {
             LOAD_IN_PROGRESS_SINCE.. => ErrorCode::CoordinatorLoadInProgress,
             _ => ErrorCode::CoordinatorNotAvailable,

@@ -40,10 +40,13 @@ pub(super) async fn handle(
     let highest = config.feature_level_max;
     Reply::Pending(Box::pin(async move {
         let response = UpdateFeaturesResponse::default().with_error_message(None);
-        responder.respond(&match update(&client, &request, &controller, highest, deadline).await {
+        let outcome = update(&client, &request, &controller, highest, deadline).await;
+        let response = match outcome {
             Ok(()) if responder.version < WITHOUT_RESULTS_SINCE => {
                 let result = |update: &FeatureUpdateKey| {
-                    UpdatableFeatureResult::default().with_feature(update.feature.clone()).with_error_message(None)
+                    UpdatableFeatureResult::default()
+                        .with_feature(update.feature.clone())
+                        .with_error_message(None)
                 };
                 response.with_results(request.feature_updates.iter().map(result).collect())
             }
@@ -57,7 +60,8 @@ pub(super) async fn handle(
                 };
                 response.with_error_code(code.code()).with_error_message(Some(str_bytes(&message)))
             }
-        })
+        };
+        responder.respond(&response)
     }))
 }
 

@@ -77,7 +77,9 @@ impl<S: Borrow<Connector>> Client<S> {
         }
         if let Some(next) = self.connections.remove(&id) {
             let first = std::mem::replace(&mut self.first, next);
-            self.connections.extend(former.map(|former| (former, first)));
+            if let Some(former) = former {
+                self.connections.insert(former, first);
+            }
         }
     }
 
@@ -93,7 +95,7 @@ impl<S: Borrow<Connector>> Client<S> {
         Ok(Listing { id, address, known, settings: self.connector.clone() })
     }
 
-    /// Sends a request that does no harm twice to any broker, and also to another one if the first is slow.
+    /// Sends an idempotent request to any broker, and also to another broker if the first is slow.
     async fn look_up<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
         let known = self.known();
         self.any().await?.call_any(request, &known).await
@@ -166,7 +168,7 @@ impl<S: Borrow<Connector>> Client<S> {
                     responses.push((id, response));
                 }
                 Err(error) => {
-                    // Else the request for the new leader would wait for the same broker.
+                    // Otherwise the request for the new leader would wait for the same broker.
                     if error.silent_broker() == Some(self.first.address()) {
                         self.first.abandon();
                     }

@@ -30,7 +30,7 @@ const RESPONSE_GRACE: Duration = Duration::from_millis(250);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The size limit of responses within a node, except to a Fetch. It holds the metadata of some hundred thousand partitions.
 const CHECKED_RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// Other tasks do not wait while a longer response is decoded.
+/// The length above which a response is decoded without blocking other tasks.
 const LONG_BYTES: usize = 256 << 10;
 /// The first versions of Fetch that are fenced by a leader epoch, and that name topics by id.
 const FETCH_WITH_EPOCHS: i16 = 9;

@@ -66,7 +66,7 @@ impl<S: Borrow<Connector>> Connection<S> {
         self.session.address()
     }
 
-    /// Whether a request has failed or was cancelled. Such a connection serves no other.
+    /// Whether a request has failed or was cancelled. Such a connection serves no further request.
     pub fn is_broken(&self) -> bool {
         self.session.is_broken()
     }
@@ -121,7 +121,7 @@ impl<S: Borrow<Connector>> Connection<S> {
         Ok(response)
     }
 
-    /// Fetches by topic ids where possible. The response is read once `budget` has space for it, and cannot be longer than all of that.
+    /// Fetches by topic ids where possible. The response is read once `budget` has space for it, and cannot exceed the whole budget.
     pub(crate) async fn fetch(
         &mut self,
         request: &FetchRequest,

@@ -38,7 +38,7 @@ pub(super) async fn open_any(addresses: &[String], settings: &Connector) -> Resu
             None => return Err(failure),
             Some(Ok(session)) => return Ok(session),
             Some(Err(error @ ClientError::Login { .. })) => return Err(error),
-            // What a broker has answered says more than that another one is down.
+            // An error that a broker has sent is more useful than a failure to connect to another broker.
             Some(Err(ClientError::Connect { .. }))
                 if matches!(failure, ClientError::Tls { .. } | ClientError::NotAdmitted { .. }) => {}
             Some(Err(error)) => failure = error,
@@ -54,13 +54,13 @@ pub(super) struct Detour {
 }
 
 impl Detour {
-    /// To any of the `known` brokers except the `late` one.
+    /// A detour to any of the `known` brokers except the `late` one.
     pub fn around(late: &str, known: &[String], settings: &Connector) -> Detour {
         let addresses = known.iter().filter(|address| *address != late).cloned().collect();
         Detour { addresses, settings: settings.clone(), session: None }
     }
 
-    /// To the late broker itself.
+    /// A second connection to the late broker itself.
     pub fn to(late: &str, settings: &Connector) -> Detour {
         Detour { addresses: vec![late.to_owned()], settings: settings.clone(), session: None }
     }

@@ -126,7 +126,7 @@ impl ClientError {
         }
     }
 
-    /// Keeps this error in `worst`, unless that has one that is at least as final.
+    /// Stores this error in `worst`, unless the error there is at least as final.
     pub fn keep_in(self, worst: &mut Option<ClientError>) {
         if worst.as_ref().is_none_or(|kept| kept.is_transient() && !self.is_transient()) {
             *worst = Some(self);
@@ -153,7 +153,7 @@ impl ClientError {
     }
 }
 
-/// Clients choose names and ids, so their control characters must not reach a terminal.
+/// Makes a text safe to print. Clients choose names and ids, so their control characters must not reach a terminal.
 pub fn printable(text: &str) -> String {
     let mut printable = String::with_capacity(text.len());
     for c in text.chars() {

@@ -45,9 +45,9 @@ pub enum Login {
 
 /// What an exchange waits for.
 pub enum Exchange<'a> {
-    /// The end, whose message is empty.
+    /// The broker's last message, which is empty.
     Done,
-    /// The same. A message says why the token is rejected.
+    /// The broker's answer to a token. It is empty, or says why the token is rejected.
     TokenSent,
     Challenge(Scram, &'a Secret),
     Signature(Proven),

@@ -130,7 +130,7 @@ impl Properties {
     }
 }
 
-/// Refuses the mistakes by which a line about security would be lost without a word.
+/// Rejects the mistakes by which a line about security would be silently ignored.
 fn check_line(layer: &Layer) -> Result<(), ClientSettingsError> {
     let Layer { source, key, value } = layer;
     let refuse = |reason: String| {

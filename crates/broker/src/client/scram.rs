@@ -10,7 +10,7 @@ use norn_env::crypto;
 
 use crate::security::sasl::scram::hash as hash_of;
 
-/// Fewer would make the password cheap to guess for a false broker, and more would keep the client busy for minutes.
+/// The accepted iteration counts. Fewer would let a false broker guess the password cheaply, and more would take the client minutes.
 const ITERATIONS: RangeInclusive<u32> = 4096..=1 << 20;
 /// `n,,` in Base64: no channel binding, and no other identity.
 const HEADER: &str = "biws";

@@ -16,7 +16,7 @@ use super::deadline::response_timeout;
 use super::error::ClientError;
 use super::login::{Login, LoginError};
 
-/// The longest session that is taken at its word. An instant cannot be as far away as a broker may say.
+/// The cap on a session's lifetime. A broker may name a lifetime that would overflow an `Instant`.
 const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
 const MAY_NEED_LOGIN: &str =
     "its listener probably expects a login: pass --command-config with security.protocol=SASL_SSL or \
@@ -28,7 +28,7 @@ pub(super) struct Session {
     settings: Connector,
     /// When half of the session's lifetime has passed.
     renew_at: Option<Instant>,
-    /// The broker handles no request before.
+    /// The end of the throttle time, before which the broker handles no request.
     throttled_until: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Session {
         &self.settings
     }
 
-    /// Whether a request has failed or was cancelled. Such a connection serves no other.
+    /// Whether a request has failed or was cancelled. Such a connection serves no further request.
     pub fn is_broken(&self) -> bool {
         self.channel.is_broken
     }

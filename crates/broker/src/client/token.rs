@@ -41,7 +41,7 @@ fn advice(error: &FetchError) -> &'static str {
 /// Where tokens come from.
 pub struct TokenSource {
     pub endpoint: Endpoint,
-    /// A file needs none.
+    /// The credentials for the provider. A token from a file needs none.
     pub credentials: Option<ClientCredentials>,
     pub trust_store: Option<TrustStore>,
     /// The file of revocation lists for the provider's certificate.
@@ -115,7 +115,7 @@ impl ClientCredentials {
         STANDARD.encode(format!("{}:{}", part(&self.id), part(self.secret.expose())))
     }
 
-    /// A provider's reason for an error may repeat the secret, in any form in which it was sent.
+    /// Removes the secret from a provider's error text, which may repeat it in any form in which it was sent.
     fn hide_in(&self, reason: &mut String) {
         let secret = self.secret.expose();
         for form in

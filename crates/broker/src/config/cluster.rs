@@ -13,7 +13,7 @@ const AT_LEAST_ONE: &str = "a list with at least one listener that is not for co
 
 /// The listeners to open, with their advertised endpoints.
 ///
-/// Without those for controllers, which only a node with a quorum opens. A dedicated controller has no others.
+/// Listeners for controllers are left out, since only a node with a quorum opens them. A dedicated controller has no others.
 pub(super) fn listeners(
     values: &Values,
     has_quorum: bool,
@@ -119,7 +119,10 @@ fn not_reachable(values: &Values, listener: &NamedEndpoint) -> ConfigError {
 fn check_inter_broker(values: &Values, listeners: &[NamedEndpoint]) -> Option<ConfigError> {
     let name = values.value("inter.broker.listener.name")?.to_ascii_uppercase();
     let known = listeners.iter().any(|listener| listener.name == name);
-    (!known).then(|| invalid(values, "inter.broker.listener.name", "the name of one of the listeners"))
+    if known {
+        return None;
+    }
+    Some(invalid(values, "inter.broker.listener.name", "the name of one of the listeners"))
 }
 
 /// Checks that roles, ids and voters agree.

@@ -140,7 +140,10 @@ pub(super) fn parse_list(value: &str) -> Option<Vec<NamedEndpoint>> {
         }
         all.push(new);
     }
-    (!all.is_empty()).then_some(all)
+    if all.is_empty() {
+        return None;
+    }
+    Some(all)
 }
 
 fn parse_one(item: &str) -> Option<NamedEndpoint> {
@@ -178,5 +181,8 @@ pub(super) fn advertised_endpoint(
 ) -> Option<Endpoint> {
     let stated = advertised.iter().find(|other| other.name == listener.name);
     let endpoint = stated.unwrap_or(listener).endpoint.clone();
-    (!endpoint.is_wildcard()).then_some(endpoint)
+    if endpoint.is_wildcard() {
+        return None;
+    }
+    Some(endpoint)
 }

@@ -62,7 +62,7 @@ pub(crate) fn peer_tls(
 ) -> Result<Option<(TlsSettings, PeerRules)>, Box<ConfigError>> {
     let Listener { name, advertised, .. } = &quorum.listener;
     if quorum.unsupported_protocol.is_some() && !asks_for_security(values, listeners) {
-        // Releases without TLS ran with these settings. The start decides by the node's data.
+        // Version 0.2, which had no TLS, ran with these settings. Startup decides by the node's data.
         return Ok(None);
     }
 

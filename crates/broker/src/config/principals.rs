@@ -3,7 +3,7 @@
 /// The settings whose values are compared with the names of clients.
 pub(super) const SETTINGS: [&str; 3] = ["peer.principals", "sasl.bootstrap.user", "super.users"];
 
-/// Removes the blanks of ASCII, as Java does. Another blank of Unicode belongs to the name, which is then that of another user.
+/// Trims ASCII whitespace only, as Java does. Other Unicode whitespace is part of the name, which then names another user.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c <= ' ')
 }

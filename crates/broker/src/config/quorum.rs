@@ -21,7 +21,7 @@ const REPLICAS_MAX: usize = 3;
 /// The other nodes of a cluster, and where they find this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorum {
-    /// `controller.quorum.voters`: where other nodes connect to each voter, by node id. They found a new cluster together. An existing
+    /// `controller.quorum.voters`: where other nodes connect to each voter, by node id. They bootstrap a new cluster together. An existing
     /// one has its voters in its metadata log.
     pub voters: BTreeMap<i32, Endpoint>,
     /// `controller.quorum.bootstrap.servers`: where any nodes of an existing cluster accept other nodes.
@@ -50,12 +50,14 @@ impl Quorum {
             is_at(advertised) || is_at(bind) || is_bound
         };
         if self.voters.is_empty() && self.bootstrap_servers.iter().all(is_own) {
-            self.voters.extend(self.bootstrap_servers.drain(..).take(1).map(|own| (node, own)));
+            if let Some(own) = self.bootstrap_servers.drain(..).next() {
+                self.voters.insert(node, own);
+            }
         }
     }
 }
 
-/// The quorum of a cluster; `None` for a node that is alone. A single voter is not: brokers without a vote may join it.
+/// The quorum of a cluster; `None` for a node that is alone. A single voter has a quorum, since brokers without a vote may join it.
 pub(super) fn quorum(values: &Values) -> Result<Option<Quorum>, Box<ConfigError>> {
     let mut voters = BTreeMap::new();
     for voter in list(values.value(VOTERS).unwrap_or_default()) {

@@ -230,7 +230,10 @@ fn enabled(values: &Values, listener: &str) -> Result<Vec<Mechanism>, Box<Config
             enabled.push(mechanism);
         }
     }
-    (!enabled.is_empty()).then_some(enabled).ok_or_else(error)
+    if enabled.is_empty() {
+        return Err(error());
+    }
+    Ok(enabled)
 }
 
 fn check_handler(values: &Values, mechanism: Mechanism) -> Result<(), Box<ConfigError>> {
@@ -294,7 +297,7 @@ fn users_of(modules: &[LoginModule]) -> Result<PlainUsers, String> {
                 users.extend(options.iter().filter_map(user));
             }
             Some(other) if OTHER_MODULES.contains(&other) => {}
-            // It only logs in Kafka's brokers themselves, unless GSSAPI is enabled.
+            // This module only logs in Kafka's brokers themselves, unless GSSAPI is enabled.
             _ if class == "com.sun.security.auth.module.Krb5LoginModule" => {}
             _ => {
                 return Err(format!(

@@ -55,7 +55,7 @@ pub fn is_secret(name: &str) -> bool {
     kind(name) == Some(ConfigType::Password)
 }
 
-/// Whether a value may appear in a message or a description. That of an unknown name may not, since the name may be a misspelt secret's.
+/// Whether a value may appear in a message or a description. An unknown setting's value may not: it may be a secret with a misspelt name.
 pub(super) fn may_show(name: &str, value: &str) -> bool {
     // A key may be in place of its path, and a URL may have credentials.
     let has_secret = mentions_secret(value)

@@ -48,7 +48,7 @@ impl fmt::Display for Source {
             Source::Default => f.write_str("built-in"),
             Source::File { path, line } => write!(f, "{path}:{line}"),
             Source::Env { var } => f.write_str(var),
-            // Without the argument, which may contain a secret. The message contains name and value if not.
+            // The argument may contain a secret. If it does not, the rest of the message shows its name and value.
             Source::Flag { .. } => f.write_str("--set"),
             Source::Dynamic => f.write_str("a dynamic setting"),
         }
@@ -88,7 +88,10 @@ const ENV_PREFIX: &str = "NORN_";
 /// `NORN_`. The names are unambiguous, since no setting contains an underscore.
 pub fn property_of_env(var: &str) -> Option<String> {
     let rest = var.strip_prefix(ENV_PREFIX)?;
-    (!rest.is_empty()).then(|| rest.to_ascii_lowercase().replace('_', "."))
+    if rest.is_empty() {
+        return None;
+    }
+    Some(rest.to_ascii_lowercase().replace('_', "."))
 }
 
 /// The environment variable that sets `property`.

@@ -17,7 +17,7 @@ const BACKGROUND: &str = "background.threads";
 const KAFKA_DEFAULTS: [(&str, &str); 5] =
     [(NETWORK, "3"), (IO, "8"), (FETCHERS, "1"), (RECOVERY, "2"), (BACKGROUND, "10")];
 
-/// The number of workers for which the memory for records in flight grows by its default, up to [`SCALE_MAX`] times.
+/// The memory for records in flight is its default once per this number of workers, and at most [`SCALE_MAX`] times the default.
 const WORKERS_PER_SCALE: usize = 4;
 const SCALE_MAX: usize = 8;
 

@@ -65,7 +65,7 @@ pub struct QuorumTimeouts {
     pub request: Duration,
 }
 
-/// Four pings. With an election of the controller and a client's search for new leaders, an outage stays below 4 s.
+/// The default silence timeout: four pings. With a controller election and a client's search for new leaders, an outage stays below 4 s.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sessions of brokers with the controller.
@@ -73,7 +73,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Sessions {
     /// `broker.session.timeout.ms`.
     pub timeout: Duration,
-    /// `broker.silence.timeout.ms`, but at most that timeout.
+    /// `broker.silence.timeout.ms`, but at most the session timeout.
     pub silence_timeout: Duration,
     /// `broker.heartbeat.interval.ms`, but at most a third of the timeout, so that a lost heartbeat does not fence the
     /// broker.
@@ -135,7 +135,7 @@ pub struct Storage {
     pub reserve_bytes: u64,
     /// How long a write or a sync may take before the disk counts as stalled.
     pub stall_timeout: Duration,
-    /// How many times slower than those of the other replicas a disk may be; 0 for no limit.
+    /// How many times slower a disk may be than the disks of the other replicas; 0 for no limit.
     pub slow_factor: u32,
     /// How long a write of the metadata log may take before this node gives up its part in the quorum.
     pub metadata_stall_timeout: Duration,
@@ -401,7 +401,7 @@ impl ValidValues<'_> {
     fn sessions(&self) -> Sessions {
         let timeout = self.millis("broker.session.timeout.ms");
         let heartbeat_interval = self.millis("broker.heartbeat.interval.ms").min(timeout / 3);
-        // Whoever has chosen a session timeout has chosen how long a pause may be.
+        // An operator who sets the session timeout has also chosen how long a broker may be silent.
         let default = if self.0.is_stated("broker.session.timeout.ms") { timeout } else { SILENCE_TIMEOUT };
         let stated = self.0.number("broker.silence.timeout.ms").map(|ms| Duration::from_millis(ms as u64));
         Sessions { timeout, silence_timeout: stated.unwrap_or(default).min(timeout), heartbeat_interval }

@@ -25,9 +25,10 @@ pub(crate) const TARGET: &str = "norn_broker::audit";
 const WINDOW: Duration = Duration::from_secs(10);
 /// Lines in one window: of logins, of failed logins, and of denials.
 const LINES_MAX: usize = 2000;
-/// One request may change 10,000 ACLs.
+/// The limit on logged changes in one window. One request may change 10,000 ACLs.
 const CHANGES_MAX: usize = 20_000;
-/// Other changes than those of security, by all principals. One may have [`CHANGES_MAX`], so that it cannot hide those of others.
+/// The limit on logged changes outside security, by all principals together. Each principal gets at most [`CHANGES_MAX`], so that
+/// it cannot hide the changes of others.
 const ADMIN_CHANGES_MAX: usize = 3 * CHANGES_MAX;
 /// Denials of one principal in one window, so that it cannot hide those of others.
 const DENIALS_OF_ONE_MAX: usize = 200;
@@ -70,7 +71,7 @@ pub(crate) struct Denial<'a> {
 }
 
 impl Audit {
-    /// `mechanism` is that of SASL, or "SSL" for a certificate.
+    /// Logs a login. `mechanism` is the SASL mechanism, or "SSL" for a certificate.
     pub fn login(&self, peer: SocketAddr, listener: &str, mechanism: &str, principal: &Principal) {
         if self.admits(&self.logins, "logins", |window| window.add(LINES_MAX)) {
             let principal = clipped(principal.as_str());
@@ -79,7 +80,7 @@ impl Audit {
         }
     }
 
-    /// `user` is the name that the client has claimed.
+    /// Logs a failed login. `user` is the name that the client has claimed.
     pub fn login_failed(
         &self,
         peer: SocketAddr,
@@ -132,7 +133,7 @@ impl Audit {
         }
     }
 
-    /// Equal denials for one address share a line in each window.
+    /// Logs a denial. Equal denials for one address share a line in each window.
     pub fn denial(&self, denial: &Denial<'_>) {
         let Denial { principal, peer, client_id, api, operation, resource, is_enforced, .. } = *denial;
         let (count, message) = if is_enforced {
@@ -168,7 +169,8 @@ impl Audit {
         let line = add(&mut window);
         if line == Line::Dropped {
             self.counts.dropped_lines.inc();
-            if !std::mem::replace(&mut window.has_dropped, true) {
+            if !window.has_dropped {
+                window.has_dropped = true;
                 warn!(target: TARGET, "too many {kind}: some are not logged for up to {WINDOW:?}");
             }
         }

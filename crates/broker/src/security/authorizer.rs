@@ -67,7 +67,7 @@ impl Authorizer {
         Authorizer { switch, policy: Policy { super_users, allow_if_no_acl }, controller, audit }
     }
 
-    /// What becomes of denials by this image; `None` if there are none.
+    /// Whether denials are enforced or only logged under this image; `None` if nothing is denied.
     pub fn mode(&self, image: &Image) -> Option<Mode> {
         self.switch.mode(image)
     }

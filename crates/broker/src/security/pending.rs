@@ -97,7 +97,8 @@ impl Table {
         stalled.inspect(|(_, id)| self.displace(*id)).is_some()
     }
 
-    /// The connection that gives way for the memory of the `asking` one: another that has been stalled longest, or else the one with most.
+    /// The connection to displace so that `asking` gets memory: the other connection that has stalled longest, or else the
+    /// connection with the largest request.
     fn to_free_memory(&self, asking: u64, now: Instant) -> Option<u64> {
         let mut stalled =
             self.waiting.iter().take_while(|(grace_ends, _)| now >= *grace_ends).map(|(_, id)| *id);
@@ -136,7 +137,7 @@ impl Table {
 }
 
 impl PendingLogins {
-    /// With the bounds that a node has for each of its ports.
+    /// Creates the table with the limits that a node has for each of its ports.
     pub fn of(config: &Config) -> Self {
         let node = sasl::node(config.values());
         PendingLogins::new(node.pending_logins_max, node.login_timeout, Gauge::default())
@@ -189,8 +190,8 @@ impl PendingLogins {
                     };
                 }
                 Err(grace_ends) => {
-                    let changed = clock::timeout_at(grace_ends, self.0.changed.notified());
-                    let _ = task::wait(|| "a slot for a login".into(), changed).await;
+                    let waiting = clock::timeout_at(grace_ends, self.0.changed.notified());
+                    let _ = task::wait(|| "a slot for a login".into(), waiting).await;
                 }
             }
         }
@@ -204,7 +205,12 @@ impl PendingLogins {
     /// Closes all connections that make no progress, since another limit keeps new ones out.
     pub fn displace_stalled(&self) {
         let now = clock::now();
-        self.change(|table| while table.displace_stalled(now) {});
+        self.change(|table| loop {
+            let was_displaced = table.displace_stalled(now);
+            if !was_displaced {
+                break;
+            }
+        });
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {

@@ -64,7 +64,9 @@ pub(crate) async fn run_all(acceptors: Vec<Acceptor>, ctx: Arc<Context>) {
     }
     select! {
         _ = task::idle(|| "the shutdown signal".into(), shutdown.signaled()) => {
-            while task::wait(|| "the end of a listener".into(), tasks.join_next()).await.is_some() {}
+            while task::wait(|| "the end of a listener".into(), tasks.join_next()).await.is_some() {
+                // Each acceptor ends by itself after the shutdown signal.
+            }
         }
         _ = tasks.join_next(), if !tasks.is_empty() => {}
     }
@@ -148,9 +150,13 @@ impl Acceptor {
         drop(self.listener);
 
         let deadline = clock::now() + DRAIN_TIMEOUT;
-        let drained = async { while connections.join_next().await.is_some() {} };
+        let draining = async {
+            while connections.join_next().await.is_some() {
+                // Each connection sends its pending responses, and ends.
+            }
+        };
         let _ =
-            task::wait(|| "the end of its connections".into(), clock::timeout_at(deadline, drained)).await;
+            task::wait(|| "the end of its connections".into(), clock::timeout_at(deadline, draining)).await;
         connections.abort_all();
     }
 

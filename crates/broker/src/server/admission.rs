@@ -99,8 +99,9 @@ impl LargeRequest {
     /// When the peer is too slow, given that it has sent `received` bytes. This only matters while others wait for the
     /// memory.
     pub fn deadline(&self, received: usize) -> Instant {
-        let expected_ms =
-            REQUEST_TIMEOUT.as_millis() * received.min(self.len) as u128 / self.len.max(1) as u128;
+        let received = received.min(self.len) as u128;
+        let len = self.len.max(1) as u128;
+        let expected_ms = REQUEST_TIMEOUT.as_millis() * received / len;
         self.admitted_at + LAG_MAX + Duration::from_millis(expected_ms as u64)
     }
 }

@@ -48,8 +48,8 @@ impl Awaits {
         }
     }
 
-    /// A client cannot renew its session during a rebalance, so that may outlast `connections.max.reauth.ms`, as in Kafka,
-    /// and so may the requests behind it.
+    /// When the credential ends for this kind of wait. A client cannot renew its session during a rebalance. So, as in Kafka,
+    /// a rebalance and the requests behind it may outlast `connections.max.reauth.ms`.
     fn ends(self, sasl: &Authenticator) -> Option<Instant> {
         match self {
             Awaits::Records => sasl.session_ends(),

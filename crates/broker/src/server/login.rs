@@ -187,7 +187,7 @@ impl Exchange<'_> {
     }
 }
 
-/// Answers ApiVersions. Its client is not that of the connection, which must never act as an anonymous one.
+/// Answers ApiVersions with a temporary client, since the connection's own client must never act anonymously.
 async fn api_versions(frame: Bytes, peer: SocketAddr, listener: &Arc<str>, ctx: &Context) -> Reply {
     let client = Arc::new(Client::new(peer, listener.clone(), ctx.audit.clone()));
     Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await

@@ -48,8 +48,8 @@ pub(super) struct QueuedReply {
 struct ResponseMemory {
     /// The permits of a response that was ready when it was queued.
     _queued: Option<ResponsePermits>,
-    /// Of a response that was made later. It may exceed the budget, since each connection makes one such response at a time
-    /// while the budget is exhausted.
+    /// The permit of a response that was made after it was queued. It may exceed the budget, since each connection makes one such
+    /// response at a time while the budget is exhausted.
     _made: Option<Permit>,
 }
 
@@ -112,7 +112,7 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// A range up to this length that is in the page cache is copied into the write buffer. That makes one system call and one
 /// packet instead of three.
 const COPIED_RANGE_MAX: u64 = 16 << 10;
-/// Such copies are written once the buffer has this many bytes. A slow peer keeps them in memory.
+/// Copied ranges are written once the buffer has this many bytes. A slow peer keeps them in memory.
 const COPIED_BYTES_MAX: usize = 128 << 10;
 
 /// Sends the replies of one connection in order, until the queue is closed, the peer closes the connection, or it reads
@@ -185,7 +185,7 @@ pub(super) async fn send_replies(
     }
 }
 
-/// Sends the responses before one that is missing.
+/// Sends the responses that precede a missing response.
 async fn close(
     wr: &mut WriteHalf,
     buffer: &mut WriteBuffer,
@@ -352,8 +352,12 @@ fn read_if_cached(file: &File, pos: u64, len: u64, budget: &Budget) -> Option<By
     }
 
     let len = usize::try_from(len).ok()?;
-    let bytes = file.read_cached(pos, len)?.ok().filter(|bytes| bytes.len() == len)?;
-    Some(charged(bytes, budget.try_acquire(len)?))
+    let bytes = file.read_cached(pos, len).and_then(Result::ok)?;
+    if bytes.len() != len {
+        return None;
+    }
+    let permit = budget.try_acquire(len)?;
+    Some(charged(bytes, permit))
 }
 
 enum Resolved {
@@ -404,9 +408,9 @@ async fn flush(wr: &mut WriteHalf, buffer: &mut WriteBuffer, idle_timeout: Durat
     }
     buffer.bytes = 0;
     let deadline = clock::now() + idle_timeout;
-    let written = clock::timeout_at(deadline, wr.write_all(&mut buffer.parts));
-    let sent = task::wait(|| "the peer to read a response".into(), written);
-    match sent.await {
+    let writing = clock::timeout_at(deadline, wr.write_all(&mut buffer.parts));
+    let sending = task::wait(|| "the peer to read a response".into(), writing);
+    match sending.await {
         Ok(done) => Ok(done?),
         Err(_) => Err(SendEnd::Stalled(idle_timeout)),
     }

@@ -40,7 +40,7 @@ pub(super) struct Requests<'a> {
     pub frames: FrameReader,
     /// The login slot of an anonymous client, until its first request has arrived.
     pub slot: Option<LoginSlot>,
-    /// The connection has been idle since then.
+    /// When the connection became idle.
     pub used_at: Instant,
     /// When the last response left.
     pub last_sent: watch::Receiver<Instant>,
@@ -75,13 +75,19 @@ impl Requests<'_> {
             if large_request.is_none() {
                 large_request = match &slot {
                     None => self.admit_large().await?,
-                    Some(slot) => slot.unless_displaced(self.admit_large()).await??,
+                    Some(slot) => {
+                        let admitted = slot.unless_displaced(self.admit_large()).await?;
+                        admitted?
+                    }
                 };
             }
             let receive = self.receive(large_request.as_ref());
             match &slot {
                 None => receive.await?,
-                Some(slot) => guard(slot, large_request.is_some(), receive).await??,
+                Some(slot) => {
+                    let received = guard(slot, large_request.is_some(), receive).await?;
+                    received?;
+                }
             }
         }
     }
@@ -131,7 +137,7 @@ impl Requests<'_> {
     /// Waits for the turn of a request of `len` bytes within its quotas. Returns whether it [is overdue](Self::is_overdue) then.
     async fn pace(&self, frame_start: &[u8], len: usize) -> Result<bool, ReadEnd> {
         let client = self.client;
-        // Before the request is charged.
+        // This check comes first, so that an abandoned request is not charged.
         self.check_abandoned(frame_start)?;
         let mut paced =
             pin!(self.ctx.quotas.pace(&client.throttle, client.principal().name(), frame_start, len));
@@ -146,8 +152,8 @@ impl Requests<'_> {
         }
     }
 
-    /// librdkafka ignores throttle times, so its requests queue up in the socket until they time out. It then sends them again on a new
-    /// connection, and they would be appended twice.
+    /// Fails if the client has abandoned a delayed Produce. librdkafka ignores throttle times, so its requests queue up in the socket
+    /// until they time out. It then sends them again on a new connection, and they would be appended twice.
     pub fn check_abandoned(&self, frame_start: &[u8]) -> Result<(), ReadEnd> {
         let was_paused = self.client.throttle.paused_until().is_some();
         if was_paused && self.rd.has_ended() && is_acknowledged_produce(frame_start) {

@@ -36,12 +36,12 @@ impl Response {
         Response::new(Ok(parts))
     }
 
-    /// Keeps the memory in which it was built until it is sent.
+    /// Keeps the reservation in which the response was built until the response is sent.
     pub fn holding(self, reservation: Reservation) -> Self {
         Response { reservation: reservation.complete().map(Box::new), ..self }
     }
 
-    /// For a response with tiered records. During this shortage, its peer must read it or is disconnected.
+    /// Marks a response with tiered records. During this shortage, the peer must read the response or is disconnected.
     pub fn yielding_to(self, shortage: Option<Shortage>) -> Self {
         Response { shortage, ..self }
     }
@@ -60,7 +60,7 @@ impl Response {
         self.parts.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
     }
 
-    /// Changes the bytes with which it begins: all, unless it has records.
+    /// Changes the first part of the response, which is the whole response unless it has records.
     pub fn with_first_part(mut self, change: impl FnOnce(Bytes) -> Bytes) -> Self {
         if let Ok([Part::Bytes(first), ..]) = self.parts.as_deref_mut() {
             *first = change(std::mem::take(first));

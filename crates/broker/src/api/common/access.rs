@@ -37,7 +37,7 @@ struct Restricted {
     key: i16,
     client_id: Option<StrBytes>,
     has_caught_up: AtomicBool,
-    /// What the request has been let do so far. `None` unless it [may wait for its turn](waits_for_turn).
+    /// The permissions granted to the request so far. `None` unless it [may wait for its turn](waits_for_turn).
     grants: Option<Mutex<Vec<Grant>>>,
 }
 
@@ -177,11 +177,14 @@ impl Access {
         }))
     }
 
-    /// Takes what the request has been let do since its arrival, at which the ACLs were `rules`. `None` if that is nothing.
+    /// Takes the permissions granted to the request so far, if there are any. `rules` are the ACLs at the request's arrival.
     pub(in crate::api) fn take_grants(&self, rules: Option<Rules>) -> Option<Grants> {
         let grants = self.0.as_ref()?.grants.as_ref()?;
         let all = std::mem::take(&mut *grants.lock());
-        (!all.is_empty()).then(|| Grants { access: self.lasting(), rules, all })
+        if all.is_empty() {
+            return None;
+        }
+        Some(Grants { access: self.lasting(), rules, all })
     }
 
     /// Whether anything can be denied.
@@ -209,7 +212,7 @@ impl Access {
         Ok(())
     }
 
-    /// Whether the ACLs grant this, without a line in the log. If they do not, the image has caught up as for a denial.
+    /// Whether the ACLs grant the need. Logs nothing, but waits for the current image before it refuses, as a denial does.
     pub(in crate::api) async fn is_granted_now(&self, need: Need<'_>) -> bool {
         match &self.0 {
             Some(restricted) if !restricted.is_granted(need) => {
@@ -254,7 +257,7 @@ impl Access {
         }
     }
 
-    /// `None` if nothing can be denied.
+    /// The current ACLs and mode, or `None` if nothing can be denied.
     pub(in crate::api) fn rules(&self) -> Option<Rules> {
         let authorizer = &self.0.as_ref()?.authorizer;
         let image = authorizer.controller.image();

@@ -157,7 +157,7 @@ fn failure_for_resource(kind: i8, failure: Failure) -> Failure {
 }
 
 impl Resource {
-    /// The mode decides whether ACLs apply at all, so its change needs the permission that a change of them needs.
+    /// Authorizes the changes. The authorizer's mode decides whether ACLs apply, so changing it needs the permission to change ACLs.
     async fn authorize(&self, call: &Call, authorizer: &Authorizer) -> Result<(), Failure> {
         let need = Need::new(Operation::AlterConfigs, acl_resource(self.kind, &self.name));
         if self.mode_change().is_none() {

@@ -91,7 +91,8 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    /// A body beyond the limit closes the connection. A [`Listing`](super::listing::Listing) has errors for its last entries instead.
+    /// Encodes the response. A body beyond the limit closes the connection.
+    /// A [`Listing`](super::listing::Listing) has errors for its last entries instead.
     pub fn respond<T: Encodable + HeaderVersion>(&self, body: &T) -> Response {
         match response::encode_within(self.correlation, self.key, self.version, body, self.bytes_max) {
             Ok(bytes) => Response::bytes(bytes),

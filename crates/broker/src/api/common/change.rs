@@ -1,7 +1,7 @@
 //! An administrative change on its way, which becomes a line of the audit log.
 //!
-//! A handler makes a [`Change`] when it passes the work on, and ends it with the result. A client that disconnects takes its handler
-//! with it, but not the work. So a change that is dropped is logged too, with an unknown outcome.
+//! A handler makes a [`Change`] when it passes the work on, and ends it with the result. If the client disconnects, the handler is
+//! dropped while the work continues. So a change that is dropped is logged too, with an unknown outcome.
 
 use std::{
     fmt::{self, Display, Write},
@@ -69,7 +69,7 @@ impl Change {
         self.text.add(format_args!(", {part}"));
     }
 
-    /// Names the new value of a setting. Only that of a known setting without a secret is shown.
+    /// Adds a setting to the description. Its new value is shown only if the setting is known and holds no secret.
     pub fn add_setting(&mut self, verb: &str, name: &str, value: Option<&str>) {
         if self.text.0.len() > TEXT_BYTES_MAX {
             return;

@@ -1,4 +1,4 @@
-//! Handles the request of a client with quotas: charges its time and its response, and writes the throttle time into that.
+//! Handles the request of a client with quotas: charges its time and its response, and puts the throttle time into the response.
 
 use std::future::Future;
 
@@ -18,7 +18,7 @@ pub(in crate::api) async fn handle(
     handler: impl Future<Output = Reply>,
 ) -> Reply {
     let reply = account.measure_polls(handler).await;
-    // Before the connection reads on, also if the response comes later or never.
+    // The time is charged before the connection reads its next request, even if the response comes later or never.
     account.charge_time();
     match reply {
         Reply::Ready(response) => Reply::Ready(finish(&account, responder, response)),

@@ -25,9 +25,9 @@ pub(crate) struct Client {
     pub listener: Arc<str>,
     principal: OnceLock<Principal>,
     anonymous: Principal,
-    /// Whether its first ApiVersions with a name of software has named Kafka's Java client.
+    /// Whether this is Kafka's Java client, according to the first ApiVersions request that named its software.
     is_java: OnceLock<bool>,
-    /// The ids of the fetch sessions that it has opened last, oldest first.
+    /// The ids of the fetch sessions that the client opened most recently, oldest first.
     pub fetch_sessions: Mutex<VecDeque<i32>>,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
@@ -55,12 +55,12 @@ impl Client {
         }
     }
 
-    /// The connection reads no more requests.
+    /// Signals that the connection reads no more requests.
     pub fn begin_closing(&self) {
         self.closing.signal();
     }
 
-    /// Signaled from then on, and when the connection has ended.
+    /// The signal that the connection reads no more requests, or has ended.
     pub fn closing(&self) -> Shutdown {
         self.closing.subscribe()
     }
@@ -84,7 +84,7 @@ impl Client {
         last.as_ref().is_some_and(|(of, at)| **of == *group && clock::now() < *at + COMMIT_PAUSE_MAX)
     }
 
-    /// Such a commit has taken effect.
+    /// Records that a commit without a membership has taken effect.
     pub fn note_commit(&self, group: Arc<str>) {
         *self.last_commit.lock() = Some((group, clock::now()));
     }

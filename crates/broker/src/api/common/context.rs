@@ -24,7 +24,7 @@ use crate::{
     transactions::{ProducerIds, TxnCoordinators},
 };
 
-/// All connections share one. A handler clones the `Arc` of a component that its pending response needs.
+/// The components that all connections share. A handler clones the `Arc` of a component that its pending response needs.
 pub(crate) struct Context {
     pub cluster_id: String,
     /// The settings that this broker was started with.
@@ -50,7 +50,7 @@ pub(crate) struct Context {
     pub producer_ids: Arc<ProducerIds>,
     pub authorizer: Arc<Authorizer>,
     pub audit: Arc<Audit>,
-    /// `None` if the program keeps its log to itself.
+    /// The log levels, or `None` if the program does not let clients change them.
     pub loggers: Option<Loggers>,
     /// The memory for requests and responses.
     pub budgets: Budgets,

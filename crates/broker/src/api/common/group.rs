@@ -72,7 +72,7 @@ pub(in crate::api) fn recheck(
     }
 }
 
-/// Requires the level of consumer groups and share groups. Clients give up after its error, so the image must be current for one.
+/// Requires the feature level of consumer groups and share groups. Clients give up after the error, so only a current image may cause it.
 pub(in crate::api) async fn require_level(
     call: &Call,
     controller: &Controller,
@@ -249,7 +249,7 @@ pub(in crate::api) async fn query_group<T: Send + 'static>(
     await_response(response, deadline).await?
 }
 
-/// A copy of a part of a request. The group keeps it for long, and would keep the whole frame with it.
+/// Copies a part of a request. A group keeps the part for long, and a slice would keep the whole frame in memory.
 pub(in crate::api) fn copied(part: &Bytes) -> Bytes {
     Bytes::copy_from_slice(part)
 }

@@ -45,5 +45,12 @@ impl From<Result<Response, RequestError>> for ItemResults<()> {
 /// The items that a request names more than once.
 pub(in crate::api) fn duplicates<K: Ord + Clone>(items: impl Iterator<Item = K>) -> BTreeSet<K> {
     let mut seen = BTreeSet::new();
-    items.filter(|item| !seen.insert(item.clone())).collect()
+    let mut repeated = BTreeSet::new();
+    for item in items {
+        let is_new = seen.insert(item.clone());
+        if !is_new {
+            repeated.insert(item);
+        }
+    }
+    repeated
 }

@@ -62,7 +62,7 @@ impl<T: Encodable + Default> Listing<T> {
         self.tick().await;
     }
 
-    /// Returns whether there was space.
+    /// Adds an entry if there is space, and returns whether there was.
     async fn push(&mut self, entry: T) -> bool {
         let Responder { version, bytes_max, .. } = self.responder;
         if self.entries.push_within(&entry, bytes_max.min(self.reservation.bytes())) {

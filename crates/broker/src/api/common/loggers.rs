@@ -19,7 +19,7 @@ use crate::{
 /// Kafka's name for the logger from which all others inherit.
 const ROOT: &str = "root";
 
-/// The loggers beside those that the start has named: the crates, and the modules of the broker.
+/// The loggers that exist even if the filter at startup does not name them: the crates, and the modules of the broker.
 const CRATES: &str = "norn_broker norn_env norn_log norn_quorum";
 const MODULES: &str =
     "api cleaner controller coordinator data_dirs groups handover health lifecycle nodes partition peers \
@@ -40,7 +40,7 @@ const LEVELS: [Level; 7] = [
     ("TRACE", LevelFilter::TRACE),
 ];
 
-/// The levels that are set, by target. That of the root is empty.
+/// The levels that are set, by target. The root logger has the empty target.
 type Levels = BTreeMap<String, Level>;
 
 /// Lets clients change the filter of the process's log.
@@ -76,7 +76,7 @@ impl Loggers {
         names.map(|name| (name.replace("::", "."), inherited(&present, &target(&name)).0)).collect()
     }
 
-    /// Applies all edits or none. A deletion restores what the start has set.
+    /// Applies all edits or none. A deletion restores the level from startup.
     pub(in crate::api) fn alter(
         &self,
         call: &Call,
@@ -120,7 +120,7 @@ impl Loggers {
     }
 }
 
-/// A broker knows only its own loggers.
+/// Checks that the resource names this broker, which knows only its own loggers.
 pub(in crate::api) fn check_broker(name: &str, node: NodeId) -> Result<(), Failure> {
     if name.parse() == Ok(node.0) {
         return Ok(());
@@ -137,7 +137,7 @@ fn target(logger: &str) -> String {
     }
 }
 
-/// The longest prefix decides, which is the last in the order of the map.
+/// The level in effect for `target`. The longest prefix decides, which is the last in the order of the map.
 fn inherited(levels: &Levels, target: &str) -> Level {
     levels.iter().rfind(|(prefix, _)| target.starts_with(*prefix)).map_or(OFF, |(_, level)| *level)
 }

@@ -61,7 +61,7 @@ pub(in crate::api) fn missing_here(
     id: TopicId,
     index: i32,
 ) -> ErrorCode {
-    // One that is assigned to this broker is about to be opened.
+    // A partition that is assigned to this broker is about to be opened.
     match in_image(image, error, name, id, index) {
         Some(partition) if !partition.replicas.contains(&node) => ErrorCode::NotLeaderOrFollower,
         _ => error,

@@ -28,7 +28,7 @@ fn merge<T, K: Ord>(items: &mut Vec<T>, key: impl Fn(&T) -> K, absorb: impl Fn(&
     }
 }
 
-/// Of the items with one key the last counts, as if they were carried out in order.
+/// Keeps the last item of each key, as if the items were executed in order.
 fn keep_last<T, K: Ord>(items: &mut Vec<T>, key: impl Fn(&T) -> K) {
     merge(items, key, |first, later| *first = later);
 }
@@ -87,7 +87,7 @@ of_ids! {
 
 impl Repeats for m::OffsetFetchRequest {
     fn merge_repeats(&mut self) {
-        // A request for all of a group's offsets stays apart, since its answer lacks the named partitions without one.
+        // A request for all of a group's offsets is not merged with one for named partitions: it omits partitions without an offset.
         merge(
             &mut self.groups,
             |group| (group.group_id.clone(), group.topics.is_none()),

@@ -24,7 +24,7 @@ pub(crate) struct Replicas {
     pub board: Arc<Board>,
     pub metrics: Arc<Metrics>,
     pub budgets: Budgets,
-    /// Has the records below the local starts of tiered partitions.
+    /// The cache for records of tiered partitions below their local log start offsets.
     pub remote: Arc<RemoteCache>,
     /// Signaled when the broker stops serving clients. Long polls end then.
     pub stopping: Shutdown,

@@ -45,7 +45,7 @@ pub(crate) trait Kind: Send + Sync + 'static {
         None
     }
 
-    /// The next request comes from another connection. The last one may have been dropped with its connection at any await.
+    /// Called when a request comes from another connection. The previous request may have been dropped at any await.
     fn change_connection(&mut self);
 }
 
@@ -60,13 +60,13 @@ pub(crate) struct Sessions<S: Kind> {
 
 struct Entry<S> {
     state: State<S>,
-    /// Each with the signal of its end.
+    /// The session's connections, each with the signal of its end.
     connections: Vec<(Weak<Client>, Shutdown)>,
     /// The client that sent the last request.
     latest: Weak<Client>,
     used_at: Instant,
     orphan: Option<Orphan>,
-    /// Tells this session from a later one with its key.
+    /// Distinguishes this session from a later session with the same key.
     identity: Arc<()>,
     _slot: Permit,
     _expiry: Handle<()>,
@@ -89,7 +89,7 @@ enum State<S> {
 }
 
 impl<S> State<S> {
-    /// Also returns the other ends of both signals.
+    /// The state of a session that is lent to a request, and the other ends of its two signals.
     fn lent() -> (Self, Shutdown, ShutdownTrigger) {
         let (recall, recalled) = task::shutdown();
         let (returning, returned) = task::shutdown();
@@ -127,11 +127,11 @@ impl<S: Kind> Sessions<S> {
     }
 
     pub fn close(&self, client: &Client, id: S::Id) {
-        // A large session is dropped after the lock.
+        // The session is dropped after the lock is released, since it may be large.
         let _closed = self.lock().remove(&(client.principal().clone(), id));
     }
 
-    /// Replaces an earlier session with this id. Returns the new one if the table is full.
+    /// Opens a session, replacing an earlier session with this id. If the table is full, `session` is handed back.
     pub fn open(self: &Arc<Self>, client: &Arc<Client>, id: S::Id, session: S) -> Result<Lease<S>, S> {
         self.close(client, id.clone());
         let Some(slot) = self.slots.try_acquire(1).or_else(|| self.evict_orphan()) else {
@@ -176,7 +176,7 @@ impl<S: Kind> Sessions<S> {
         Some(evicted._slot)
     }
 
-    /// `None` if the client's principal has no such session, or if an earlier request does not return it in time.
+    /// Leases a session. Returns `None` if the client's principal has no such session, or an earlier request does not return it in time.
     pub async fn take(self: &Arc<Self>, client: &Arc<Client>, id: S::Id) -> Option<Lease<S>> {
         let key = (client.principal().clone(), id);
         let deadline = clock::now() + RECALL_TIMEOUT;
@@ -184,8 +184,8 @@ impl<S: Kind> Sessions<S> {
             match self.try_take(client, &key)? {
                 Ok(lease) => return Some(lease),
                 Err(mut returned) => {
-                    let returned = clock::timeout_at(deadline, returned.signaled());
-                    task::wait(|| "the earlier request of a session".into(), returned).await.ok()?;
+                    let returning = clock::timeout_at(deadline, returned.signaled());
+                    task::wait(|| "the earlier request of a session".into(), returning).await.ok()?;
                 }
             }
         }
@@ -237,7 +237,7 @@ impl<S: Kind> Sessions<S> {
 }
 
 impl<S: Kind> Entry<S> {
-    /// Notes the connection of a request. Returns whether the last request had another.
+    /// Records the connection of a request. Returns whether the previous request came from another connection.
     fn attach(&mut self, client: &Arc<Client>) -> bool {
         let is_its = |known: &Weak<Client>| known.as_ptr() == Arc::as_ptr(client);
         if !self.connections.iter().any(|(known, _)| is_its(known)) {
@@ -249,7 +249,7 @@ impl<S: Kind> Entry<S> {
         !is_its(&self.latest)
     }
 
-    /// `None` if the session is over.
+    /// The signal and the time for the next review, or `None` if the session is over.
     fn review(&mut self, orphan_partitions: &Budget, now: Instant) -> Option<(Shutdown, Instant)> {
         self.connections.retain(|(_, closing)| !closing.is_signaled());
         let closing = self.connections.first().map(|(_, closing)| closing.clone());

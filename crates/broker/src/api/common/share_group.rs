@@ -23,7 +23,7 @@ use crate::{
 /// How long the creation of `__share_group_state` may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
+/// Requires the feature level of share groups. Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
 pub(in crate::api) async fn require_level(call: &Call, controller: &Controller) -> Result<(), Refusal> {
     super::group::require_level(call, controller, "A share group").await
 }

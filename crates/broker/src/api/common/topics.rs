@@ -155,8 +155,7 @@ impl TopicCreator {
         .await
     }
 
-    /// Creates the topic for the state of transactions, unless it exists. One that a client has created gets the settings that it
-    /// lacks.
+    /// Creates the topic for the state of transactions, unless it exists. If a client has created the topic, adds the missing settings.
     pub(in crate::api) async fn prepare_transaction_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let image = self.controller.image();
         let Some(topic) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else {
@@ -195,7 +194,7 @@ impl TopicCreator {
         self.create_internal(topic, "share groups", deadline).await
     }
 
-    /// Gives a topic those of the settings that it lacks.
+    /// Adds each of the settings that the topic does not have yet.
     async fn add_settings(
         &self,
         topic: &Topic,
@@ -224,7 +223,7 @@ impl TopicCreator {
         Ok(())
     }
 
-    /// `users` names those who need the topic, for the log.
+    /// Creates an internal topic. `users` says for the log who needs the topic, such as "share groups".
     async fn create_internal(
         &self,
         topic: CreatableTopic,
@@ -273,7 +272,7 @@ impl TopicCreator {
         }
     }
 
-    /// Tells health if the cluster cannot create a topic that a client waits for. The client only sees that it has to retry.
+    /// Reports a health problem if the cluster cannot create a topic that a client waits for. The client only sees that it has to retry.
     fn note_rejection(&self, kind: Rejected, created: &[Result<CreatedTopic, Failure>]) {
         let mut failures = created.iter().filter_map(|result| result.as_ref().err());
         let of_cluster = [ErrorCode::InvalidReplicationFactor, ErrorCode::PolicyViolation];
@@ -385,7 +384,7 @@ pub(in crate::api) fn warn_if_limited<T>(results: &[Result<T, Failure>]) {
 /// Up to this many new partitions, the response to a creation waits until they are open, which spares clients a retry.
 const AWAITED_PARTITIONS_MAX: i32 = 100;
 
-/// How long it waits for them. The topic exists by now: a client that got no response in time would try to create it again.
+/// How long a response waits for new partitions to open. A client without a timely response would try to create the topic again.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The deadline for new `partitions` to open. The response is sent then, even if some are not open yet. Kafka does not wait for

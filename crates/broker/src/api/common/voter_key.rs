@@ -10,7 +10,7 @@ use norn_protocol::{
 use norn_quorum::Members;
 use uuid::Uuid;
 
-/// Displayed as its directory, in Kafka's spelling.
+/// A node and its data directory. It is displayed as the directory's id, in Kafka's spelling.
 pub(in crate::api) struct VoterKey {
     pub node: u64,
     directory: Uuid,

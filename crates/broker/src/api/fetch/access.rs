@@ -6,7 +6,8 @@ use norn_protocol::ErrorCode;
 use super::subscription::Subscription;
 use crate::api::{Access, Replicas};
 
-/// Whether the subscription has a new grant to remember. That of an unknown topic id gets none: it has no partition to read yet.
+/// Authorizes a subscription, and returns whether there is a new grant to remember. An unknown topic id gets no grant, since it
+/// has no partition to read yet.
 pub(super) async fn check(
     access: &Access,
     replicas: &Replicas,

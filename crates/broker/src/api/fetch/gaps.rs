@@ -2,7 +2,7 @@
 //!
 //! Consumers get gaps in place of batches that have no record for them: kafka-go panics on two empty batches in a row, and repeats its
 //! request for a batch without a new record. librdkafka takes a response of only empty batches for a message that is too large.
-//! One is sent only if no record follows, so that the consumer's position reaches the end.
+//! An empty batch is sent only if no record follows, so that the consumer's position reaches the end.
 //!
 //! Adjacent batches leave as a range of their file. Several such runs are copied together, within the memory for copies.
 
@@ -23,8 +23,11 @@ use crate::budgets::{charged, Budgets};
 /// The bytes of one read. While the memory for copies is exhausted, reads have the smaller length.
 pub(super) const READ_BYTES_MIN: u64 = 64 << 10;
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// The reads for one response that find only empty batches. The last of those then moves the consumer on.
+/// The limit on reads for one response that find only empty batches. The last empty batch then advances the consumer.
 const READS_MAX: usize = 1024;
+
+/// Makes a read return its first batch even if that exceeds the requested length.
+const AT_LEAST_ONE_BATCH: bool = true;
 
 /// Batches for a consumer, and the offset at which they were read.
 pub(super) type Batches = (Vec<Part<File>>, Offset);
@@ -40,7 +43,7 @@ pub(super) struct GapReader<'a> {
     pub budgets: &'a Budgets,
     /// The index of the log's data directory.
     pub dir: usize,
-    /// The offset below which the consumer may read, and the position of that.
+    /// The offset below which the consumer may read, and its position in the log's files.
     pub end: Offset,
     pub limit: FilePosition,
     pub space: Space,
@@ -89,13 +92,15 @@ impl GapReader<'_> {
         Ok(last.map(|batch| (vec![Part::Bytes(batch)], offset)))
     }
 
-    /// The header of the batch that contains `offset`, if that has only records before it.
+    /// The header of the batch that contains `offset`, if all records of the batch lie before `offset`.
     async fn spent_batch(&self, offset: Offset) -> Result<Option<BatchHeader>, ReadError> {
-        let Some(range) = self.log.locate(offset, 0, self.limit, true).await? else { return Ok(None) };
+        let Some(range) = self.log.locate(offset, 0, self.limit, AT_LEAST_ONE_BATCH).await? else {
+            return Ok(None);
+        };
         let Ok(header) = BatchHeader::parse(&read_start(&range, HEADER_LEN as u64).await?) else {
             return Ok(None);
         };
-        // With more records than offsets before this one, a record is left.
+        // A batch with more records than it has offsets below `offset` still has a record for the consumer.
         let may_be_spent = !header.is_empty()
             && header.base_offset.plus(i64::from(header.record_count)) <= offset
             && offset < header.next_offset();
@@ -128,7 +133,7 @@ impl GapReader<'_> {
         // Slow consumers may hold all of that memory, so nobody waits for it.
         let memory = copies.try_acquire(longest as usize);
         let wanted = if memory.is_some() { longest } else { READ_BYTES_MIN };
-        let Some(range) = log.locate(offset, wanted, self.limit, true).await? else {
+        let Some(range) = log.locate(offset, wanted, self.limit, AT_LEAST_ONE_BATCH).await? else {
             return Ok(Read::Batches(None));
         };
         if range.len > wanted {
@@ -181,7 +186,7 @@ impl GapReader<'_> {
 }
 
 /// A marker of no producer for the log's last offset, which has no record. librdkafka advances its position and its commits only by
-/// records and markers. The cleaner leaves such an end only by removing a record without a key; earlier releases also by a tombstone.
+/// records and markers. The cleaner leaves such an end only by removing a record without a key; version 0.3 also by removing a tombstone.
 pub(super) fn end_marker(log: &LogView) -> Bytes {
     let marker = EndMarker {
         producer_id: ProducerId::NONE,

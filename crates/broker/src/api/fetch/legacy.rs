@@ -40,15 +40,15 @@ use crate::{
 const TOTAL_LIMIT_SINCE: i16 = 3;
 /// The number of responses of the greatest length that fill the memory for responses.
 const RESPONSES_PER_BUDGET: u64 = 4;
-/// The length of a response while that memory is exhausted, in bytes. It does not wait for the clients of other responses.
+/// The length of a response while the memory for responses is exhausted, in bytes. Such a response does not wait for other clients.
 const SHORT_RESPONSE: usize = 64 << 10;
-/// A first message up to this length does not wait either, in bytes: twice the default of `max.message.bytes`.
+/// A first message up to this length in bytes does not wait for memory. This is twice the default of `max.message.bytes`.
 const MESSAGE_WITHOUT_WAIT: usize = 2 << 20;
-/// How long a longer one waits for memory. The response then lacks it, and the client asks again.
+/// How long a longer first message waits for memory. The response is then sent without the message, and the client asks again.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// While responses take this multiple of their memory, no message exceeds a short response. Each slow client would hold one.
 const OVERDRAFT_MAX: u64 = 3;
-/// The delay of a response that lacks its message for that reason, since its client asks again at once.
+/// The delay of a response that omits its message because of [`OVERDRAFT_MAX`], since the client asks again at once.
 const OVERDRAFT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Makes the response to one request.
@@ -71,7 +71,7 @@ pub(super) struct Converter {
 struct Stored<'a> {
     partition: &'a Partition,
     request: PartitionRequest,
-    /// Tiered ones are in memory.
+    /// The batches: a file range, or bytes in memory if they are tiered.
     part: Part<File>,
     len: usize,
 }
@@ -85,7 +85,7 @@ enum Outcome {
 }
 
 impl Converter {
-    /// `None` if clients of this version read batches.
+    /// The converter for this version of Fetch, or `None` if its clients read batches.
     pub fn of(version: i16, budgets: &Budgets) -> Option<Box<Converter>> {
         let format = Format::of_fetch(version)?;
         Some(Box::new(Converter {
@@ -109,7 +109,8 @@ impl Converter {
         limits: Limits,
     ) -> Collector {
         let share = self.budgets.responses().limit() / RESPONSES_PER_BUDGET;
-        let max_bytes = limits.max_bytes.min(share.max(SHORT_RESPONSE as u64));
+        let response_max = share.max(SHORT_RESPONSE as u64);
+        let max_bytes = limits.max_bytes.min(response_max);
         let min_bytes = limits.min_bytes.min(max_bytes);
         let reads_until = limits.deadline + READS_TIMEOUT;
         let mut limits = Limits { max_bytes, min_bytes, batch_of_each: true, ..limits };
@@ -217,7 +218,8 @@ impl Converter {
         let free = if responses.is_exhausted() { None } else { responses.try_acquire(len) };
         let permit = free.unwrap_or_else(|| responses.acquire_beyond(len.min(SHORT_RESPONSE)));
         // A very small budget must not reduce a consumer to a few messages for each round trip.
-        self.space = (permit.amount() as usize).max(len.min(SHORT_RESPONSE));
+        let space_min = len.min(SHORT_RESPONSE);
+        self.space = (permit.amount() as usize).max(space_min);
         self.permits.push(permit);
     }
 
@@ -256,7 +258,7 @@ impl Converter {
         self.space = if is_full { 0 } else { self.space.saturating_sub(converted.messages.len()) };
         self.count += converted.count;
 
-        // After messages, the next request meets the problem.
+        // If any messages were converted, they are sent, and the next request gets the error.
         match (converted.count, converted.stop) {
             (0, Stop::End) => Ok(Outcome::Skipped(converted.next)),
             (0, Stop::Corrupt) if matches!(stored.part, Part::Bytes(_)) => Err(ErrorCode::CorruptMessage),

@@ -81,10 +81,12 @@ pub(super) async fn handle(
     budgets: &Budgets,
 ) -> Reply {
     let responder = call.responder();
-    let max_bytes = (request.max_bytes.max(0) as u64).min(config.network.fetch_max_bytes as u64);
+    let requested_min = request.min_bytes.max(0) as u64;
+    let requested_max = request.max_bytes.max(0) as u64;
+    let max_bytes = requested_max.min(config.network.fetch_max_bytes as u64);
     let limits = Limits {
         deadline: call.deadline_of_poll(request.max_wait_ms),
-        min_bytes: (request.min_bytes.max(0) as u64).min(max_bytes),
+        min_bytes: requested_min.min(max_bytes),
         max_bytes,
         batch_of_each: false,
     };
@@ -223,7 +225,7 @@ async fn update_session(
         session.lock().subscriptions.resolve(slot);
     }
     for topic in &request.forgotten_topics_data {
-        let name: Option<Arc<str>> = (!by_id).then(|| Arc::from(topic.topic.as_str()));
+        let name: Option<Arc<str>> = if by_id { None } else { Some(Arc::from(topic.topic.as_str())) };
         for index in &topic.partitions {
             yielder.tick().await;
             let key = PartitionKey { name: name.clone(), id: TopicId(topic.topic_id), index: *index };
@@ -254,7 +256,7 @@ fn requested_partitions(request: &FetchRequest, version: i16) -> Vec<(PartitionK
     let reads_followers = reads_followers(version, request);
     let reads_committed = request.isolation_level == READ_COMMITTED;
     let of_topic = |topic: &FetchTopic| {
-        let name = (!by_id).then(|| Arc::from(topic.topic.as_str()));
+        let name = if by_id { None } else { Some(Arc::from(topic.topic.as_str())) };
         let id = TopicId(topic.topic_id);
         let of_partition = move |p: &FetchPartition| {
             let request = PartitionRequest {
@@ -363,7 +365,9 @@ fn respond(
     for (slot, (key, mut read)) in collector.partitions {
         session.subscriptions.set_reported(slot, reported_state(&read));
         session.subscriptions.count_fetched(slot, record_bytes(&read));
-        leaders.extend(read.current_leader.map(|(node, _)| node));
+        if let Some((node, _)) = read.current_leader {
+            leaders.insert(node);
+        }
         if read.error.is_some() {
             replicas.metrics.fetch_failed();
             if read.error == Some(ErrorCode::KafkaStorageError) && responder.version < STORAGE_ERROR_SINCE {

@@ -135,7 +135,7 @@ pub(super) async fn read(
     failed(error)
 }
 
-/// The first batches of the request below `end`, and the position of that.
+/// The first batches of the request below `end`, and the file position of `end`.
 async fn records(
     replicas: &Replicas,
     partition: &Partition,
@@ -149,7 +149,7 @@ async fn records(
     let log = &view.log;
     let hides_markers = request.hides_markers;
     let sparse_end = view.compaction.cleaned.sparse_end.max(log.cleaning.reach);
-    // The source of a mirror may have cleaned beyond that.
+    // The source of a mirror may have compacted its log beyond `sparse_end`.
     let is_copy = || {
         replicas.controller.image().topic(partition.topic_id()).is_some_and(|topic| topic.origin().is_some())
     };
@@ -175,7 +175,10 @@ async fn records(
 fn available_bytes(read: &FetchedPartition<File>, limit: FilePosition, request: PartitionRequest) -> u64 {
     match read.records.first() {
         Some(_) if request.offset < limit.segment => u64::MAX,
-        Some(Part::File { pos, len, .. }) => limit.byte.saturating_sub(*pos).min(request.max_bytes).max(*len),
+        Some(Part::File { pos, len, .. }) => {
+            let readable = limit.byte.saturating_sub(*pos).min(request.max_bytes);
+            readable.max(*len)
+        }
         Some(Part::Bytes(batches)) => batches.len() as u64,
         None => 0,
     }

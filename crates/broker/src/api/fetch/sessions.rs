@@ -15,7 +15,7 @@ use crate::api::{
 /// Sessions that one connection has opened. A client uses one; others are abandoned.
 const SESSIONS_MAX: usize = 8;
 
-/// Only the request that has the session's lease locks it.
+/// A fetch session. Only the request that has the session's lease locks it.
 pub(crate) type Shared = Arc<Mutex<FetchSession>>;
 
 pub(crate) type FetchSessions = Sessions<Shared>;
@@ -64,7 +64,7 @@ pub(super) fn open(
 
 #[derive(Debug)]
 pub(crate) struct FetchSession {
-    /// 0 if it serves a single request.
+    /// The session's id; 0 if the session serves a single request.
     pub id: i32,
     /// Whether the client names topics by id.
     pub by_id: bool,

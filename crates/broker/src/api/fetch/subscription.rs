@@ -99,7 +99,7 @@ pub(crate) struct Subscriptions {
     pending: BTreeSet<u32>,
     /// Slots with records in the latest response, and their available bytes. While that response waits, only a change makes them pending.
     collected: BTreeMap<u32, u64>,
-    /// The sum of those bytes.
+    /// The sum of the bytes in `collected`.
     available_bytes: u64,
     /// The slot with which the next response starts, so that a busy partition does not starve those after it.
     cursor: u32,
@@ -157,7 +157,8 @@ impl Subscriptions {
         self.pending.extend(self.slots.keys());
     }
 
-    /// Remembers a grant, unless the rules have changed during its check: it would outlast their return, as from audit mode.
+    /// Remembers a grant, unless the rules changed during its check. Otherwise a grant from audit mode, for example, would survive
+    /// a return to the former rules.
     pub fn set_granted(&mut self, slot: u32, rules: Option<Rules>) {
         if self.rules != rules {
             self.follow(rules);

@@ -46,7 +46,7 @@ impl Loads {
 }
 
 pub(super) enum Tiered {
-    /// There are none while they are loading, or if the first is too long.
+    /// The batches that were read. There are none while they are loading, or if the first is too long.
     Batches { parts: Vec<Part<File>>, aborted: Vec<(ProducerId, Offset)> },
     /// No record lies before this offset, which the local log has.
     GapUpTo(Offset),

@@ -52,10 +52,12 @@ pub(super) async fn handle(
     Reply::Pending(Box::pin(async move {
         let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
         let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
-        responder.respond(&match list_all(&transactions, &request, access, &threads, deadline).await {
+        let listed = list_all(&transactions, &request, access, &threads, deadline).await;
+        let response = match listed {
             Ok(listed) => response.with_transaction_states(listed),
             Err(error) => response.with_error_code(error.code()),
-        })
+        };
+        responder.respond(&response)
     }))
 }
 
@@ -79,7 +81,7 @@ async fn list_all(
         }
     }
 
-    // Ids without a coordinator must not seem expired. Those of other partitions are listed by their leaders.
+    // Ids without a coordinator must not seem expired. Partitions that other brokers lead are listed by those brokers.
     if transactions.coordinators.is_any_missing() {
         return Err(ErrorCode::CoordinatorLoadInProgress);
     }
@@ -115,16 +117,17 @@ async fn list(
                 listed.push(state.with_transaction_state(str_bytes(txn.state.name())));
             }
         }
-        match page.get(PAGE_IDS_MAX - 1) {
-            Some((last, _)) => after = Some(last.clone()),
-            None => return Ok(listed),
+        let is_full = page.len() == PAGE_IDS_MAX;
+        match page.last() {
+            Some((last, _)) if is_full => after = Some(last.clone()),
+            _ => return Ok(listed),
         }
     }
 }
 
 struct Filter {
     states: Vec<State>,
-    /// Empty for all.
+    /// The producer ids to list. An empty set selects all.
     producer_ids: BTreeSet<i64>,
     started_before: Option<Millis>,
     access: Access,

@@ -15,7 +15,7 @@ use tracing::info;
 const LEN_MAX: usize = 4096;
 const COMPILED_BYTES_MAX: usize = 64 << 10;
 
-/// A match takes memory for each capturing group in each state of the compiled pattern.
+/// The limit on capturing groups. A match takes memory for each group in each state of the compiled pattern.
 const GROUPS_MAX: usize = 200;
 
 /// A pattern of this compiled size has about a hundred states. It is never refused for its time, however busy the machine is.
@@ -25,7 +25,7 @@ const CHEAP_BYTES_MAX: usize = 4 << 10;
 const TIME_MAX: Duration = Duration::from_millis(500);
 const TIME_PER_ID: Duration = Duration::from_micros(50);
 
-/// A request gives up its thread with the first id after this time.
+/// The time after which a request releases its thread, once the current id is matched.
 const SLICE: Duration = Duration::from_millis(20);
 
 pub(super) struct Pattern {

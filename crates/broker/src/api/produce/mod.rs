@@ -142,11 +142,12 @@ fn reply(
     Reply::Pending(Box::pin(async move {
         let response = await_appends(topics, deadline, &replicas.metrics).await;
         let response = transactional::with_known_errors(response, responder.version);
-        responder.respond(&match responder.version {
+        let response = match responder.version {
             new_leaders::SINCE.. => new_leaders::add(response, &replicas, &client.listener),
             ..STORAGE_ERROR_SINCE => without_storage_errors(response),
             _ => response,
-        })
+        };
+        responder.respond(&response)
     }))
 }
 
@@ -278,7 +279,7 @@ impl Appender<'_> {
         record_errors_max: usize,
     ) -> Result<Batch, Rejection> {
         let rules = match partition.view() {
-            // Only the task may reject a producer's first batch: it has to know of that, or it would accept the second one.
+            // Only the partition's task may reject a producer's first batch. If it did not know of the rejection, it would accept the second.
             view if view.is_abandoned && batch.header.base_sequence.0 != 0 => {
                 return Err(ErrorCode::NotLeaderOrFollower.into())
             }
@@ -297,7 +298,7 @@ impl Appender<'_> {
                 let plain_max = if limit == CLIENT_BUFFER_MAX { plain_bytes_max(&records) } else { limit };
                 let validate = || rules.validate(&records, now, record_errors_max, plain_max);
                 match &quota {
-                    // This limit is that of a thread for blocking work, whose time is not in the polls of the handler.
+                    // With this limit the validation runs on a blocking thread, whose time the handler's polls do not include.
                     Some(account) if limit == CLIENT_BUFFER_MAX => account.measure(validate),
                     _ => validate(),
                 }

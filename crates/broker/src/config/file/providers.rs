@@ -16,7 +16,7 @@ use crate::config::{check_not_joined, is_secret, setting, Layer, Source};
 const PROVIDERS: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
-/// A secret with a placeholder of one of these is surely not meant literally.
+/// The usual names of providers. In a secret, a placeholder with such a name is surely not meant literally.
 const USUAL_NAMES: [&str; 4] = ["file", "dir", "directory", "env"];
 
 /// A provider or a placeholder that cannot be used. The message contains no value.

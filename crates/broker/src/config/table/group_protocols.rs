@@ -118,7 +118,7 @@ pub(super) const SHARE: [ConfigDef; 23] = [
     ),
 ];
 
-/// Whether an invalid value of this setting is ignored with a warning. Releases without these groups started with any value.
+/// Whether an invalid value of this setting is ignored with a warning. Version 0.2, which had no such groups, started with any value.
 pub(in crate::config) fn tolerates_invalid(name: &str) -> bool {
     CONSUMER.iter().chain(&SHARE).any(|setting| setting.name == name)
 }

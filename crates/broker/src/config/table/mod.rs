@@ -421,7 +421,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &INTERNAL,
 ];
 
-/// Whether an invalid value of this setting is ignored with a warning, since earlier releases started with it.
+/// Whether an invalid value of this setting is ignored with a warning, since version 0.2 or 0.3 started with it.
 pub(super) fn tolerates_invalid(name: &str) -> bool {
     group_protocols::tolerates_invalid(name) || tier::FORMERLY_IGNORED.contains(&name)
 }

@@ -9,7 +9,7 @@ use super::{dynamic, nullable, with_default};
 /// A budget counts up to 4 GiB.
 const BUFFER_BYTES: Allowed = Allowed::Between(1024, u32::MAX as i64);
 
-/// Kafka's settings, with any value of which releases without tiered storage started.
+/// Kafka's settings that versions up to 0.3, which had no tiered storage, accepted with any value.
 pub(super) const FORMERLY_IGNORED: [&str; 7] = [
     "follower.fetch.last.tiered.offset.enable",
     "log.local.retention.bytes",

@@ -15,12 +15,12 @@ use crate::config::{scoped, setting, settings, Layer, Source};
 
 /// Where the images expect key stores and the files with their passwords.
 const SECRETS: &str = "/etc/kafka/secrets";
-/// Variables that name a store there, with the setting for its path and the one for its content.
+/// Variables that name a store in [`SECRETS`], each with the settings for the store's path and for its content.
 const STORES: [(&str, &str, &str); 2] = [
     ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location", "ssl.keystore.key"),
     ("KAFKA_SSL_TRUSTSTORE_FILENAME", "ssl.truststore.location", "ssl.truststore.certificates"),
 ];
-/// Variables that name a file with a password there.
+/// Variables that name a password file in [`SECRETS`].
 const CREDENTIALS: [(&str, &str); 3] = [
     ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "ssl.keystore.password"),
     ("KAFKA_SSL_KEY_CREDENTIALS", "ssl.key.password"),
@@ -96,7 +96,8 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The images write their variables into the file. There `log.retention.ms` outranks `log.retention.hours`, and `log.dirs` `log.dir`.
+/// Whether the file sets a synonym that outranks `name`. The images write their variables into the file, where
+/// `log.retention.ms` outranks `log.retention.hours`, and `log.dirs` outranks `log.dir`.
 fn yields_to_file(layers: &[Layer], name: &str) -> bool {
     let is_in_file = |key: &str| {
         layers.iter().any(|layer| layer.key == key && matches!(layer.source, Source::File { .. }))

@@ -1,7 +1,8 @@
 //! The environment variables of Kafka's images: `KAFKA_*`, and Bitnami's `KAFKA_CFG_*`. `images` turns them into settings.
 //!
 //! This file reviews the variables that remain without effect: unknown and overridden ones, misspelt `NORN_*` ones, and Java's options in
-//! `KAFKA_OPTS`. One that asks for protection which the node lacks prevents the start. The others are named. No message has a value.
+//! `KAFKA_OPTS`. A variable that asks for protection which the node lacks prevents startup. A warning names the others.
+//! No message shows a value.
 
 mod bitnami;
 mod images;

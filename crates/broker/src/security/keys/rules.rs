@@ -116,7 +116,8 @@ impl Rule {
     }
 }
 
-/// Keeps the few other characters that Unicode would turn into ASCII. Otherwise a subject with the Kelvin sign would be the user `kafka`.
+/// Changes the case of a name, except for non-ASCII characters that would become ASCII. Otherwise a subject with the Kelvin sign
+/// would be the user `kafka`.
 fn change_case(name: &str, change: fn(&str) -> String) -> String {
     let is_kept = |c: char| !c.is_ascii() && change(c.encode_utf8(&mut [0; 4])).is_ascii();
     let changed = |part: &str| {
@@ -193,7 +194,11 @@ fn replace_all(subject: &str, pattern: &Regex, replacement: &[Piece]) -> String 
         for piece in replacement {
             match *piece {
                 Piece::Literal(c) => out.push(c),
-                Piece::Group(group) => out.extend(groups.get(group).map(|(start, end)| &subject[start..end])),
+                Piece::Group(group) => {
+                    if let Some((start, end)) = groups.get(group) {
+                        out.push_str(&subject[start..end]);
+                    }
+                }
             }
         }
         copied = found.end();

@@ -86,7 +86,7 @@ impl fmt::Display for Location {
     }
 }
 
-/// The content decides among these types. Others, such as PKCS11, mean that the keys are not in a file.
+/// Checks a store's type. The content decides among the file formats. Other types, such as PKCS11, keep their keys outside a file.
 fn check_type(name: &'static str, kind: Option<String>) -> Result<(), SettingError> {
     match kind.map(|kind| kind.to_ascii_uppercase()).as_deref() {
         None | Some("JKS" | "PKCS12" | "PEM") => Ok(()),

@@ -18,9 +18,9 @@ use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, Trust
 
 /// The timeout for connecting, the request and the response together.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A key with its certificate has some two kilobytes.
+/// The size limit of a fetched document. A key with its certificate has about two kilobytes.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
-/// An error's status is worth more than a reason that does not arrive.
+/// How long to wait for the body of an error response. Then the status is reported without a reason.
 const REASON_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much of a provider's reason a message quotes.
 const REASON_CHARS_MAX: usize = 300;
@@ -78,7 +78,10 @@ impl Endpoint {
             "file" => {
                 let path = rest.strip_prefix("//localhost/").map(|path| format!("/{path}"));
                 let path = percent_decoded(path.as_deref().or(rest.strip_prefix("//")).unwrap_or(rest))?;
-                return (!path.is_empty()).then(|| Endpoint::File(path.into()));
+                if path.is_empty() {
+                    return None;
+                }
+                return Some(Endpoint::File(path.into()));
             }
             _ => return None,
         };
@@ -89,7 +92,10 @@ impl Endpoint {
             port => port.strip_prefix(':')?.parse().ok()?,
         };
         let host = authority.host().trim_matches(['[', ']']).to_owned();
-        (!host.is_empty()).then_some(Endpoint::Http { uri, host, port, has_tls })
+        if host.is_empty() {
+            return None;
+        }
+        Some(Endpoint::Http { uri, host, port, has_tls })
     }
 
     /// The answer to a POST of `form`, or to a GET without one. A file is only read. HTTPS trusts `trust_store`, or else the system's
@@ -172,7 +178,8 @@ async fn client_tls(
         };
         options.crls = revocation_lists(&store, &files::read(path).await.map_err(unreadable)?)?;
     }
-    Ok(ClientTls::new(&options, true).map_err(io::Error::other)?)
+    let verifies_host = true;
+    Ok(ClientTls::new(&options, verifies_host).map_err(io::Error::other)?)
 }
 
 async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes, FetchError> {
@@ -234,5 +241,8 @@ fn reason_in(body: &[u8], uri: &Uri) -> Option<String> {
         values.flat_map(|value| [Some(value.to_owned()), percent_decoded(value)]).flatten().collect();
     let fields = REASON_FIELDS.iter().filter_map(|field| json[field].as_str());
     let shown: Vec<_> = fields.filter(|field| !secrets.iter().any(|secret| field.contains(secret))).collect();
-    (!shown.is_empty()).then(|| shown.join(": "))
+    if shown.is_empty() {
+        return None;
+    }
+    Some(shown.join(": "))
 }

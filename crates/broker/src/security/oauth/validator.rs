@@ -13,7 +13,7 @@ use super::jwt::{Expected, Token, TokenError, AUDIENCE_CLAIM};
 use crate::metrics::JwksMetrics;
 use crate::security::keys::{Platform, TrustStore};
 
-/// The least time between a fetch and one that a token asks for. Anybody can send a token with an unknown key id.
+/// The least time after a fetch before a token may trigger the next. Anybody can send a token with an unknown key id.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a token with an unknown key id waits for a fetch.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(4);
@@ -100,7 +100,7 @@ impl Validator {
 }
 
 /// The task that owns the keys. It fetches them at an interval, sooner after a failure, and when a validator meets an unknown key.
-/// A failure keeps the last keys. Once it is dropped, validators go on with those.
+/// A failure keeps the last keys. Once the task is dropped, validators continue with the last keys.
 pub struct Refresher {
     settings: OauthSettings,
     /// The file of revocation lists for the provider's certificate.
@@ -122,7 +122,7 @@ impl Refresher {
         Refresher { lists, ..self }
     }
 
-    /// Never returns.
+    /// Keeps the keys current. Never returns.
     pub async fn run(mut self) {
         let interval = match self.settings.endpoint {
             Endpoint::File(_) => self.settings.refresh_interval.min(FILE_INTERVAL),

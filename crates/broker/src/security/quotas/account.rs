@@ -56,7 +56,11 @@ impl Account {
         head: &RequestHead,
     ) -> Option<Account> {
         let paced = throttle.take_paced()?;
-        let limits = Some(quotas.limits(throttle, user, head)).filter(|limits| !limits.is_empty())?;
+        let limits = quotas.limits(throttle, user, head);
+        if limits.is_empty() {
+            return None;
+        }
+
         let dues = Mutex::new(Dues { busy: Duration::ZERO, paid_at: paced.paid_at });
         let quotas = quotas.clone();
         let throttle = throttle.clone();
@@ -77,7 +81,7 @@ impl Account {
         self.0.dues.lock()
     }
 
-    /// `None` if the client has no such quota.
+    /// Charges `tokens` to a quota, and returns its balance. `None` if the client has no such quota.
     fn charge(&self, kind: QuotaKind, tokens: f64) -> Option<Balance> {
         let Inner { quotas, limits, .. } = &*self.0;
         Some(quotas.charge(limits.get(kind)?, &limits.payer.user, tokens))
@@ -138,7 +142,10 @@ impl Account {
         self.0.quotas.wait_out_pause(&self.0.throttle).await;
         let Some(balance) = self.charge(QuotaKind::Fetch, 0.0) else { return Some(u64::MAX) };
         let must_wait = self.0.throttle.is_first_fetch() && !balance.delay().is_zero();
-        (!must_wait).then(|| balance.share())
+        if must_wait {
+            return None;
+        }
+        Some(balance.share())
     }
 
     /// `None` if the client has no quota on the bytes that it fetches.

@@ -42,7 +42,7 @@ impl Drop for HeldTurn {
     }
 }
 
-/// All connections share it. The buckets are locked for one lookup at a time, and only for clients with a quota.
+/// The quotas that all connections share. The buckets are locked for one lookup at a time, and only for clients with a quota.
 pub(crate) struct Quotas {
     images: watch::Receiver<Arc<Image>>,
     stopping: Shutdown,

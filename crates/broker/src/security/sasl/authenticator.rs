@@ -97,12 +97,13 @@ impl Authenticator {
             match step {
                 Step::Serve => return Verdict::Serve,
                 Step::Check(check) => {
-                    // A token waits only for a key that is unknown, and anybody can name one.
+                    // The check of a token does not protect the connection from displacement. It waits only if the token's key is
+                    // unknown, and anybody can send such a token.
                     let slot = if matches!(check, Check::Token(_)) { None } else { slot };
-                    let checked = Box::pin(self.sasl.verifier.check(check));
+                    let checking = Box::pin(self.sasl.verifier.check(check));
                     let checked = match slot {
-                        Some(slot) => slot.working(checked).await,
-                        None => checked.await,
+                        Some(slot) => slot.working(checking).await,
+                        None => checking.await,
                     };
                     if let Checked::Verified(Ok(identity)) = &checked {
                         self.token_ends = identity.valid_for.and_then(|left| clock::now().checked_add(left));

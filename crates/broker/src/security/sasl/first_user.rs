@@ -22,11 +22,14 @@ use crate::{
 pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<Handle<()>> {
     let (user, password) = sasl::node(config.values()).first_user?;
     let more = sasl::more_first_users(config.values());
-    let Err(too_low) = controller.image().require_level(FeatureLevel::SECURITY, "sasl.bootstrap.user") else {
-        create(controller, user, password, more).await;
-        return None;
-    };
-    warn!("the first user is created later: {too_low}");
+    let level_check = controller.image().require_level(FeatureLevel::SECURITY, "sasl.bootstrap.user");
+    match level_check {
+        Ok(()) => {
+            create(controller, user, password, more).await;
+            return None;
+        }
+        Err(too_low) => warn!("the first user is created later: {too_low}"),
+    }
 
     let controller = controller.clone();
     Some(task::spawn("first user", async move {

@@ -43,7 +43,7 @@ pub(crate) struct ListenerLogins {
     pub(super) metrics: ListenerMetrics,
     /// `None` without SASL.
     pub(super) sasl: Option<Arc<Sasl>>,
-    /// Its receivers are woken only by deletions.
+    /// The current users. Only a deletion wakes the receivers.
     users: watch::Receiver<Users>,
 }
 

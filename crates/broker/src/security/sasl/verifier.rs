@@ -26,7 +26,7 @@ const NONCE_BYTES: usize = 24;
 
 pub(super) struct Verifier {
     controller: Controller,
-    /// The hashes of the JAAS users' passwords. They have one length, so that a comparison does not reveal that of a password.
+    /// The hashes of the JAAS users' passwords. All have the same length, so a comparison does not reveal a password's length.
     jaas_users: BTreeMap<String, Vec<u8>>,
     /// `None` without OAUTHBEARER.
     tokens: Option<Validator>,

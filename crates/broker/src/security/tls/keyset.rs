@@ -14,7 +14,7 @@ pub enum KeysError {
     Store(#[from] StoreError),
     #[error("{file}: {cause}")]
     Invalid { file: String, cause: String },
-    /// The keys would serve clients.
+    /// The keys are valid for clients, but other nodes would reject them.
     #[error("{file}: other nodes with these settings would refuse this one, since {cause}")]
     NotForPeers { file: String, cause: String },
 }

@@ -22,14 +22,14 @@ pub(crate) struct NodeTls {
     listeners: Vec<ClientListener>,
     pub peers: PeerTransport,
     has_peer_port: bool,
-    /// The program loads these before the broker starts.
+    /// The keys of the HTTP port, which the binary loads before the broker starts.
     pub http: OnceLock<ReloadingTls>,
 }
 
 struct ClientListener {
     activity: Activity,
     keys: Option<ReloadingTls>,
-    /// Then the login names the user, not the certificate.
+    /// Whether the listener has SASL. If so, the login names the user, and the certificate does not.
     has_sasl: bool,
 }
 
@@ -82,7 +82,7 @@ impl NodeTls {
         Ok((Arc::new(tls), tasks))
     }
 
-    /// All open listeners, also that for other nodes.
+    /// All open listeners, including the listener for other nodes.
     pub(super) fn all(&self) -> impl Iterator<Item = (&Activity, Option<&ReloadingTls>)> {
         let of_peers = self.has_peer_port.then(|| (&*self.peers.activity, self.peers.keys()));
         self.listeners.iter().map(|listener| (&listener.activity, listener.keys.as_ref())).chain(of_peers)
@@ -109,7 +109,7 @@ impl NodeTls {
         let accepted = stream.accept_tls(&server).await.and_then(|stream| {
             let user = if *has_sasl { None } else { user_of(&stream, keys.settings())? };
             let chain = stream.peer_certificates();
-            let refusal = (!chain.is_empty()).then(|| keys.until_refused(chain).boxed());
+            let refusal = if chain.is_empty() { None } else { Some(keys.until_refused(chain).boxed()) };
             Ok(Accepted { stream, user, refusal, open: activity.opened(true) })
         });
 

@@ -75,7 +75,7 @@ impl PeerTransport {
         self.secured.as_ref().is_none_or(|secured| secured.rules.is_optional)
     }
 
-    /// The timeout for a new connection and its first answer, from that without TLS. The handshake doubles the round trips.
+    /// Extends the `timeout` for a new plaintext connection and its first answer if TLS is used. The handshake doubles the round trips.
     pub fn with_handshake(&self, timeout: Duration) -> Duration {
         timeout * if self.has_tls() { 2 } else { 1 }
     }

@@ -102,6 +102,8 @@ pub(in crate::api) async fn refuse_without<R: Refusable>(
     request: &R,
     need: Need<'_>,
 ) -> Option<Reply> {
-    let Err(error) = call.access.require(need).await else { return None };
-    Some(call.ready(&request.refusal(call.version, error)))
+    match call.access.require(need).await {
+        Ok(()) => None,
+        Err(error) => Some(call.ready(&request.refusal(call.version, error))),
+    }
 }

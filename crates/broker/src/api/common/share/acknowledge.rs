@@ -21,7 +21,8 @@ use crate::{
     share::{Acknowledged, LinkError},
 };
 
-/// Enough for a failover of the share coordinator. With the reads that follow, it is less than the 30 s for which clients wait.
+/// How long storing acknowledgements may take. This covers a failover of the share coordinator. Together with the reads that
+/// follow, it is less than the 30 s for which clients wait.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The acknowledgements of one partition in a request.
@@ -96,8 +97,8 @@ async fn send(
 }
 
 async fn confirmation(acknowledged: Acknowledged, deadline: Instant) -> Result<(), Unconfirmed> {
-    let confirmed = clock::timeout_at(deadline, acknowledged);
-    match task::wait(|| "acknowledgements to be stored".into(), confirmed).await {
+    let confirming = clock::timeout_at(deadline, acknowledged);
+    match task::wait(|| "acknowledgements to be stored".into(), confirming).await {
         Ok(Ok(result)) => result.map_err(Unconfirmed::Rejected),
         Ok(Err(_)) => Err(Unconfirmed::Failed(ErrorCode::NotLeaderOrFollower)),
         Err(_) => Err(Unconfirmed::Failed(ErrorCode::RequestTimedOut)),

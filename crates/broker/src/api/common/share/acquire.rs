@@ -34,10 +34,10 @@ const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const POSTPONED_MAX: Duration = Duration::from_secs(3);
 /// The wait of a request that would only repeat an error. Share consumers send the next one at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// A task may end just when a session asks it.
+/// How often a session tries to link to a share-partition's task, which may end at just that moment.
 const LINK_ATTEMPTS: usize = 3;
 
-/// Why a slot is not asked again in this request unless it is woken, but is in the next.
+/// The outcome of asking a slot for records. The slot is not asked again before the next request, unless it is woken.
 #[derive(Clone, Copy, PartialEq)]
 enum Asked {
     Delivered,
@@ -92,10 +92,11 @@ impl<'a> LongPoll<'a> {
 
     pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
         if let Some(account) = quota {
-            let may_acquire =
-                if self.has_space() { self.wait_for_quota(session, account).await } else { true };
-            if !may_acquire {
-                return;
+            if self.has_space() {
+                let may_acquire = self.wait_for_quota(session, account).await;
+                if !may_acquire {
+                    return;
+                }
             }
         }
 
@@ -145,13 +146,14 @@ impl<'a> LongPoll<'a> {
         session.end_poll(self.want.settings, self.asked.into_keys());
     }
 
-    /// Whether the member may get records. It waits for its quota before it gets any, since a pause afterwards would keep it from
-    /// acknowledging them. It waits only for the debt that it has met first, so that other clients of the quota cannot starve it.
+    /// Waits for the member's quota, and returns whether the member may get records. A pause after a delivery would keep the member
+    /// from acknowledging. The wait covers only the debt at the first attempt, so that other clients of the quota cannot starve it.
     async fn wait_for_quota(&mut self, session: &mut Session, account: &Account) -> bool {
         let Some(balance) = account.fetch_balance() else { return true };
         if !balance.delay().is_zero() {
             let paid_at = clock::now() + balance.delay();
-            let turn = *session.turn.insert(session.turn.map_or(paid_at, |turn| turn.min(paid_at)));
+            let turn = session.turn.map_or(paid_at, |earlier| earlier.min(paid_at));
+            session.turn = Some(turn);
             if turn > clock::now() {
                 let waited = clock::timeout_at(turn.min(self.deadline), self.interrupted());
                 if task::idle(|| "its turn within a quota".into(), waited).await.is_ok()

@@ -80,7 +80,9 @@ impl Answers {
         for ((topic_id, index), mut answer) in self.0 {
             let mut errors = answer.error.into_iter().chain(answer.unconfirmed.map(Unconfirmed::code));
             let leader = errors.find_map(|error| new_leader(&request.replicas, error, None, topic_id, index));
-            leaders.extend(leader.map(|(node, _)| node));
+            if let Some((node, _)) = leader {
+                leaders.insert(node);
+            }
             answer.leader = leader.unwrap_or((NodeId::NONE, LeaderEpoch::NONE));
             match topics.last_mut().filter(|(id, _)| *id == topic_id) {
                 Some((_, partitions)) => partitions.push((index.0, answer)),

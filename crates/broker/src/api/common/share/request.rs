@@ -20,7 +20,7 @@ use crate::{
     share::Shares,
 };
 
-/// Clients choose a UUID.
+/// The longest member id. Clients choose a UUID.
 const MEMBER_ID_LEN_MAX: usize = 255;
 
 /// What the pending response needs.

@@ -38,7 +38,7 @@ pub(crate) type ShareSessions = Sessions<Session>;
 
 pub(crate) struct Session {
     pub(super) next_epoch: i32,
-    /// When the quota has paid the debt that the member has met since its last records.
+    /// When the member's wait for its quota ends. The first debt after its last delivery sets this time, and later debts do not delay it.
     pub(super) turn: Option<Instant>,
     slots: BTreeMap<u32, Slot>,
     by_id: BTreeMap<PartitionId, u32>,
@@ -70,7 +70,7 @@ impl Kind for Session {
         self.slots.values().filter_map(|slot| slot.locked_until).max()
     }
 
-    /// Only a long poll that is dropped loses anything, and [`begin_poll`](Self::begin_poll) sees to that.
+    /// Does nothing: only a dropped long poll loses state, and [`begin_poll`](Self::begin_poll) restores it.
     fn change_connection(&mut self) {}
 }
 
@@ -90,7 +90,7 @@ impl Session {
         }
     }
 
-    /// `partitions` counts those of all sessions.
+    /// Adds a partition. The budget `partitions` counts the partitions of all sessions.
     pub fn add(&mut self, id: PartitionId, partitions: &Budget) -> Result<(), Failure> {
         if let Some(slot) = self.by_id.get(&id) {
             if self.forgotten.remove(slot) {
