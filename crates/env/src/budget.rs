@@ -47,7 +47,7 @@ pub struct Permit {
 }
 
 impl Budget {
-    /// `name`: what the wait-for report says that a task waits for, behind the amount. `limit`: up to 2³²-1; 0 admits nothing.
+    /// Creates a budget. `limit` is at most 2³²-1, and 0 admits nothing. The wait-for report shows `name` after the amount.
     pub fn new(name: impl Into<Cow<'static, str>>, limit: u64) -> Self {
         Self::with(name.into(), limit, PendingWork::default())
     }
@@ -119,7 +119,7 @@ impl Budget {
         Some(self.permit(within, 0))
     }
 
-    /// A permit at once, even beyond the limit: for what is bounded otherwise, or is there anyway.
+    /// Grants a permit at once, even beyond the limit. Meant for amounts that have another bound, or are already in use.
     pub fn acquire_beyond(&self, amount: usize) -> Permit {
         self.try_acquire(amount).unwrap_or_else(|| {
             self.0.waits.fetch_add(1, Relaxed);
@@ -128,13 +128,14 @@ impl Budget {
         })
     }
 
-    /// A permit of any size, unless the budget is exhausted. Unlike the others it takes no lock when it is dropped, and no task that
-    /// waits makes way for it. So it is for a budget that gives out no other permits.
+    /// Grants a permit of any size, unless the budget is exhausted. Dropping this kind of permit takes no lock and wakes no
+    /// task, so the budget must grant no other kind.
     pub fn try_count(&self, amount: usize) -> Option<Permit> {
-        (!self.is_exhausted()).then(|| {
-            self.0.excess.fetch_add(amount as u64, Relaxed);
-            self.permit(0, amount as u64)
-        })
+        if self.is_exhausted() {
+            return None;
+        }
+        self.0.excess.fetch_add(amount as u64, Relaxed);
+        Some(self.permit(0, amount as u64))
     }
 
     /// Whether a task waits for a permit.
@@ -165,7 +166,7 @@ impl Budget {
 }
 
 impl Permit {
-    /// Moves `amount` into a new permit. What this one lacks of it is counted beyond the limit.
+    /// Moves `amount` into a new permit. If this permit holds less, the difference counts beyond the limit.
     pub fn split(&mut self, amount: usize) -> Permit {
         let within = self.within.min(u32::try_from(amount).unwrap_or(u32::MAX));
         let excess = amount as u64 - u64::from(within);

@@ -81,7 +81,7 @@ pub enum RsaScheme {
 }
 
 impl RsaScheme {
-    /// Modulus and exponent are big endian. The key must have 2048 to 8192 bits.
+    /// Verifies a signature. The modulus `n` and the exponent `e` are big endian. The key must have 2048 to 8192 bits.
     pub fn verify(self, n: &[u8], e: &[u8], message: &[u8], signature: &[u8]) -> bool {
         let parameters = match self {
             RsaScheme::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,

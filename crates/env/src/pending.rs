@@ -11,7 +11,7 @@ pub struct PendingWork {
 }
 
 impl PendingWork {
-    /// `owner` names the component in findings.
+    /// Registers a component. `owner` names it in the simulator's findings.
     pub fn of(owner: impl std::fmt::Display) -> Self {
         #[cfg(not(madsim))]
         let _ = owner;

@@ -281,8 +281,8 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
     }
 }
 
-/// Lets the tasks that are ready now run first, so that the caller can handle all their work at once. Without this, a task that is woken
-/// runs next, and finds the work of one. Unlike `yield_now` it makes no system call.
+/// Lets all ready tasks run first, so that the caller can handle their work in one batch. Otherwise a woken task runs next, and
+/// finds only the work of the task that woke it. Unlike `yield_now`, this makes no system call.
 pub async fn gather() {
     let mut has_yielded = false;
     let yielded = std::future::poll_fn(|cx| {

@@ -63,7 +63,7 @@ impl Thread {
     }
 }
 
-/// Runs `f`, during which this thread is `watched` or may block.
+/// Runs `f`. The watchdog observes this thread meanwhile if `watched` is set; otherwise the thread may block.
 pub(crate) fn during<T>(watched: bool, f: impl FnOnce() -> T) -> T {
     let was_watched = set_watched(watched);
     let output = f();

@@ -12,7 +12,7 @@ use norn_protocol::types::Offset;
 
 /// Decoders that run at once by default: Kafka's `num.io.threads`.
 const DECODERS: usize = 8;
-/// The memory for each decoder, in bytes. One that needs more takes that of others.
+/// The memory for each decoder, in bytes. A decoder that needs more uses the shares of others.
 const BYTES_EACH: usize = 32 << 20;
 
 /// Compressed batches up to this length are tried on the executor first, in bytes.
@@ -39,7 +39,7 @@ impl Default for Decoding {
 }
 
 impl Decoding {
-    /// Limits the number of concurrent decoders to `decoders`. Fewer than the default still have all of its memory.
+    /// Limits the number of concurrent decoders to `decoders`. The total memory never falls below that of the default number.
     pub fn new(decoders: usize) -> Self {
         let memory =
             Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);
@@ -93,7 +93,8 @@ impl Decoding {
             });
             match scanned {
                 Ok(()) => Some(last),
-                Err(error) => (!error.is_over_limit()).then_some(None),
+                Err(error) if error.is_over_limit() => None,
+                Err(_) => Some(None),
             }
         };
         self.run(batch, search).await.flatten()

@@ -126,18 +126,18 @@ fn read_at(bytes: &Bytes, at: usize) -> Read {
         return Read::Invalid;
     }
 
-    let Some(covered) = bytes.get(at + 4..at + HEADER_LEN + length) else { return Read::Invalid };
+    let payload_start = at + HEADER_LEN;
+    let end = payload_start + length;
+    let Some(covered) = bytes.get(at + 4..end) else { return Read::Invalid };
     if crc32c::crc32c(covered) != crc {
         return Read::Invalid;
     }
 
     // No frame has version 0, so that zeros are never a valid frame.
     match head[4] {
-        VERSION => Read::Frame(Frame {
-            sequence: sequence_at(head),
-            at,
-            payload: bytes.slice(at + HEADER_LEN..at + HEADER_LEN + length),
-        }),
+        VERSION => {
+            Read::Frame(Frame { sequence: sequence_at(head), at, payload: bytes.slice(payload_start..end) })
+        }
         version => Read::Newer(version),
     }
 }
@@ -155,7 +155,9 @@ fn classify_tail(bytes: &Bytes, at: usize, expected: Option<u64>) -> Tail {
     let is_used = |block: &[u8]| block.iter().fold(0, |bits, byte| bits | byte) != 0;
     let Some(last_used) = bytes[at..].chunks(ZEROS_AT_ONCE).rposition(is_used) else { return Tail::Clean };
     // A frame's version is not zero, so none begins in the zeros at the end.
-    let search_end = (at + (last_used + 1) * ZEROS_AT_ONCE).min(bytes.len().saturating_sub(HEADER_LEN - 1));
+    let zeros_from = at + (last_used + 1) * ZEROS_AT_ONCE;
+    let header_fits_before = bytes.len().saturating_sub(HEADER_LEN - 1);
+    let search_end = zeros_from.min(header_fits_before);
     // Without an expected sequence, the file's first frame is invalid: the file was never used.
     let Some(expected) = expected else { return Tail::Torn };
 

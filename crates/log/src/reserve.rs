@@ -25,7 +25,7 @@ pub async fn keep(disk: &Disk, bytes: u64) -> io::Result<()> {
         free(disk).await?;
         return Err(error);
     }
-    // After a power loss the start may find a full disk, and write before it could keep another.
+    // The reserve must survive a power loss: recovery may find the disk full, and writes before it could create a new reserve.
     file.sync_data().await?;
     disk.sync_dir("").await
 }

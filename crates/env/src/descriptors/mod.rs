@@ -52,7 +52,7 @@ pub struct Scarcity {
 }
 
 impl Scarcity {
-    /// How many such connections a port may keep. Those of four ports fit into what is left of the share.
+    /// How many connections that have not begun to work a port may keep. The rest of the share suffices for four ports.
     pub fn spare(&self) -> usize {
         (self.limit / 64).max(1) as usize
     }

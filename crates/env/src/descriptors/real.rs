@@ -82,7 +82,7 @@ pub(crate) fn ran_out(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Adds to an error for lack of descriptors what the operator can do.
+/// Adds advice for the operator if the error is a lack of descriptors.
 pub(crate) fn explain(error: io::Error) -> io::Error {
     match limit() {
         Ok(limit) if error.raw_os_error() == Some(libc::EMFILE) => {
@@ -120,7 +120,7 @@ impl Share {
     }
 }
 
-/// A new descriptor is the lowest free number, so that it tells how many are in use.
+/// Fails if the share is used up. The kernel assigns the lowest free number, so `new` tells how many descriptors are in use.
 fn check(new: RawFd, limit: u64, files: u64, share: Share) -> io::Result<()> {
     let taken = u64::try_from(new).unwrap_or(0) + 1;
     if taken > share.of(limit, files) {

@@ -11,8 +11,8 @@ pub(super) fn of(root: &Path) -> Option<String> {
     attachment_id(Path::new(&in_sysfs))
 }
 
-/// Identifies a device's attachment: each one gives its directory a new number. Unlike the id of a mount, that number
-/// outlives a container. File systems without a block device have no such directory.
+/// Identifies this boot and this attachment of a device. The device's directory in sysfs gets a new inode number with each
+/// attachment. Unlike a mount id, that number outlives a container. File systems without a block device have no such directory.
 fn attachment_id(in_sysfs: &Path) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let attachment = fs::metadata(in_sysfs).map(|directory| directory.ino().to_string());

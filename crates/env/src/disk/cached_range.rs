@@ -8,7 +8,7 @@ use super::File;
 pub struct CachedRange {
     #[cfg(not(madsim))]
     pub(crate) at: (File, u64),
-    /// Stands for the pages, so that a fault of the disk does not meet the connection.
+    /// A copy of the cached bytes in simulation, so that a disk fault cannot fail the connection.
     #[cfg(madsim)]
     pub(crate) bytes: bytes::Bytes,
     len: usize,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::early::EarlySync;
 use super::{back, Open};
 
-/// Clones share the descriptor, and the last one closes it.
+/// An open file. Clones share the descriptor, and the last clone closes it.
 #[derive(Clone)]
 pub(crate) struct Descriptor {
     back: back::File,

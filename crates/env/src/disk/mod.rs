@@ -201,7 +201,8 @@ impl Disk {
         Opener { back: self.back.clone(), cache_note: self.cache_note.clone() }
     }
 
-    /// Must be awaited before a name is removed or given to another file. The box keeps this out of the futures of idle logs.
+    /// Keeps cached handles from reopening `path`. Await it before the name is removed or given to another file. The box keeps
+    /// the futures of idle logs small.
     async fn unname(&self, path: &str) {
         Box::pin(self.cache.unname(&self.opener(), path)).await;
     }

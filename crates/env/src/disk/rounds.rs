@@ -26,7 +26,7 @@ type Reply = oneshot::Sender<io::Result<()>>;
 #[derive(Default)]
 pub(super) struct Rounds(Mutex<Weak<Mutex<Round>>>);
 
-/// A task waits for each of its writes, which bounds their number.
+/// Writes that run as one job. A task waits for each write, which bounds their number.
 #[derive(Default)]
 struct Round {
     stage: Stage,

@@ -36,8 +36,8 @@ pub(super) async fn connect_to_any(addresses: Addresses, port: u16, deadline: In
         }
     }
 
-    // Callers conclude from a refusal that the process has ended. It may still listen at an address that is silent, unless the
-    // refusal comes from where it has listened.
+    // Callers take a refusal as proof that the process has ended. But the process may still listen at a silent address. A
+    // refusal is conclusive only if it comes from the address that accepted the last connection.
     let weight = |(is_proven, error): &(bool, io::Error)| {
         (
             *is_proven,

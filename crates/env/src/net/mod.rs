@@ -218,7 +218,7 @@ pub async fn accept_tls_after(
     secure(Connection::Server(connection), first, reader, writer).await
 }
 
-/// The future is boxed, so that it adds nothing to the size of a connection's task.
+/// Performs a TLS handshake. The future is boxed, so that it adds nothing to the size of a connection's task.
 fn secure<'a>(
     connection: Connection,
     first: BytesMut,

@@ -228,10 +228,11 @@ impl WriteHalf {
     }
 
     pub(super) async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
-        self.send_range(file, pos, len, false).await
+        let is_cached = false;
+        self.send_range(file, pos, len, is_cached).await
     }
 
-    /// `is_cached`: the caller has just found the range in the page cache.
+    /// Sends a range of a file. `is_cached` means that the caller has just found the range in the page cache.
     pub(super) async fn send_range(
         &mut self,
         file: &disk::File,

@@ -69,10 +69,14 @@ pub(super) async fn handshake(
             }
         }
         // A plaintext client gets no alert: Java would take it for the size of a response, and run out of memory.
-        match (std::mem::replace(&mut has_heard, true), decrypter.received[0], is_server) {
-            (true, ..) | (_, HANDSHAKE, _) | (_, ALERT, false) => {}
-            (_, _, true) => return Err(HandshakeError::PlaintextClient.into()),
-            (_, _, false) => return Err(HandshakeError::PlaintextServer.into()),
+        if !has_heard {
+            has_heard = true;
+            match decrypter.received[0] {
+                HANDSHAKE => {}
+                _ if is_server => return Err(HandshakeError::PlaintextClient.into()),
+                ALERT => {}
+                _ => return Err(HandshakeError::PlaintextServer.into()),
+            }
         }
         if let Err(error) = decrypter.continue_handshake() {
             encrypter.try_flush(writer);
@@ -91,9 +95,9 @@ pub(super) struct Decrypter {
     session: Session,
     /// Bytes from the socket that the session has not seen yet.
     received: BytesMut,
-    /// Reported once the records before it are read.
+    /// A TLS failure, which is reported once the records before it are read.
     failure: Option<HandshakeError>,
-    /// The mutex only makes the future `Sync`.
+    /// Resolves with the reason for which reads must fail. The mutex only makes the future `Sync`.
     refusal: Option<Mutex<MaybeDone<BoxFuture<'static, String>>>>,
     pub(super) peer_certificates: Vec<CertificateDer<'static>>,
 }
@@ -216,7 +220,7 @@ impl Encrypter {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes what the socket takes at once: the last words on a connection.
+    /// Writes as much as the socket takes without waiting, before the connection closes.
     fn try_flush(&self, half: &mut back::WriteHalf) {
         let _may_fail = self.poll_flush(half, &mut Context::from_waker(Waker::noop()));
     }

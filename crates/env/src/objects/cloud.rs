@@ -19,7 +19,7 @@ use super::{
 const CREDENTIALS: &str = "credentials";
 const INSTANCE: &str = "instance";
 
-/// The characters of a store's own words in an error.
+/// The most characters that an error quotes from the store's message.
 const CAUSE_CHARS_MAX: usize = 300;
 
 /// A client whose options are checked. Building it reads files.
@@ -146,7 +146,8 @@ fn check_addresses(location: &Location) -> Result<(), StoreError> {
     }
 }
 
-/// The name of an option in a message. If its separator is missing, it goes on with the value, so only its first words are shown.
+/// The name of an option, for messages. Only its first words are shown: after a forgotten separator, the name contains the
+/// value.
 fn setting(option: &str) -> String {
     let is_word = |word: &&str| {
         word.len() <= 14 && (*word == "s3" || word.bytes().all(|byte| byte.is_ascii_lowercase()))

@@ -16,7 +16,7 @@ fn path_of(root: &Path, name: &str) -> io::Result<PathBuf> {
     is_within.then(|| root.join(name)).ok_or_else(|| ErrorKind::InvalidFilename.into())
 }
 
-/// Other nodes delete files and folders at any time.
+/// Turns a missing file or folder into `None`, since other nodes delete them at any time.
 fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

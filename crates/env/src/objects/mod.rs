@@ -125,7 +125,7 @@ impl ObjectStore {
         &self.shown
     }
 
-    /// Whether it is in the file system.
+    /// Whether the store is a directory in the file system.
     pub fn is_directory(&self) -> bool {
         self.is_directory
     }
@@ -186,7 +186,7 @@ impl ObjectStore {
         Ok(names)
     }
 
-    /// Deletes those of the objects that exist, in any order.
+    /// Deletes the objects in any order, and ignores missing ones.
     pub async fn delete(&self, names: &[String], deadline: Instant) -> Result<(), StoreError> {
         let Some(first) = names.first() else { return Ok(()) };
         self.attempt("delete", first, deadline, self.backend()?.delete(names)).await

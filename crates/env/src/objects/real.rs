@@ -39,7 +39,7 @@ use crate::{
 /// Threads that start with their first request.
 struct Pool {
     name: &'static str,
-    /// How far the threads stand back for all others.
+    /// How much the threads' nice value is raised, so that other threads have priority.
     nice: i32,
     runtime: OnceLock<Runtime>,
     /// A request to a file system that hangs keeps its thread and its memory, and callers try again. This bounds such requests.
@@ -234,8 +234,9 @@ impl Backend {
         let Some(root) = self.directory() else { return Ok(None) };
         let measure =
             async move { Ok(task::blocking("measure the store", move || calls::space(&root)).await?) };
+        let space = self.run(&OTHERS, measure).await?;
         // File systems that are backed by a bucket may report zeros.
-        Ok(Some(self.run(&OTHERS, measure).await?).filter(|space| space.total > 0))
+        Ok((space.total > 0).then_some(space))
     }
 
     fn directory(&self) -> Option<PathBuf> {
@@ -259,7 +260,8 @@ impl Backend {
         self.client.get_or_try_init(build).await.cloned()
     }
 
-    /// Dropping the future ends a request to a bucket. One to a directory runs to its end.
+    /// Runs a request on a pool. Dropping the future cancels a request to a bucket, but a request to a directory runs to its
+    /// end.
     async fn run<T: Send + 'static>(
         &self,
         pool: &'static Pool,

@@ -55,7 +55,7 @@ pub fn name(node: u64) -> String {
 pub(crate) struct Node {
     name: Option<String>,
     random: Option<Stream>,
-    /// The nodes whose names lead this one to another node.
+    /// The names that this node resolves wrongly: from the named node to the node that it reaches instead.
     misresolved: BTreeMap<u64, u64>,
 }
 

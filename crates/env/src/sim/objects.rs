@@ -70,7 +70,7 @@ struct QueuedChange {
 #[derive(Default)]
 struct State {
     objects: BTreeMap<String, Bytes>,
-    /// Names with their next content, in the order in which they get it.
+    /// The pending changes, in the order in which they take effect.
     queued: Vec<QueuedChange>,
     latency: Option<Range<Duration>>,
     faults: BTreeMap<Option<u64>, ObjectFaults>,
@@ -147,7 +147,7 @@ impl ObjectsCtl {
         self.state().changes
     }
 
-    /// The names that a put has given other bytes.
+    /// The names of the objects that a put has overwritten with different bytes.
     pub fn overwritten(&self) -> Vec<String> {
         self.state().overwritten.clone()
     }
@@ -199,7 +199,9 @@ impl ObjectsCtl {
             }
             _ => ChangeKind::Put,
         };
-        state.objects.extend(content.map(|bytes| (name.clone(), bytes)));
+        if let Some(bytes) = content {
+            state.objects.insert(name.clone(), bytes);
+        }
         Some(Change { name, kind })
     }
 }

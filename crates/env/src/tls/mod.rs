@@ -100,8 +100,8 @@ impl ServerTls {
         self.roots.iter().any(|root| root.as_ref() == certificate.as_ref())
     }
 
-    /// Why a peer that an earlier handshake has admitted with this chain may not stay. An authority that is no longer trusted is no
-    /// reason, unless `was_pinned` is set: connections outlast the planned change of an authority.
+    /// Verifies the chain of a connected peer again, and returns the reason to disconnect it, if any. Connections outlast a
+    /// planned change of CA, so a loss of trust counts only if `was_pinned` is set.
     pub fn objection(&self, chain: &[CertificateDer<'static>], was_pinned: bool) -> Option<String> {
         let (own, issuers) = chain.split_first()?;
         let verifier = self.verifier.as_ref()?;

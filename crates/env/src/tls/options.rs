@@ -60,9 +60,9 @@ pub fn certificates_of_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, T
 /// The keys and choices of one end.
 #[derive(Clone, Debug, Default)]
 pub struct TlsOptions {
-    /// A server needs one.
+    /// This end's key and certificates. Required for a server.
     pub identity: Option<Identity>,
-    /// The trusted authorities. A certificate of no authority is trusted only as a peer's own one, as in Java.
+    /// The trust store. As in Java, a certificate that is not a CA's is trusted only if a peer presents it as its own.
     pub roots: Vec<CertificateDer<'static>>,
     /// The revocation lists. Each list of a CA counts, and a CA without a list has revoked nothing.
     pub crls: Vec<CertificateRevocationListDer<'static>>,
@@ -72,7 +72,7 @@ pub struct TlsOptions {
     pub cipher_suites: Vec<String>,
 }
 
-/// Whether a server asks its clients for certificates. One that is presented must be valid.
+/// Whether a server asks its clients for certificates. A presented certificate must always be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
     None,

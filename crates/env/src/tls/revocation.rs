@@ -69,7 +69,7 @@ impl Revocations {
             if is_own && list.has(certificate) {
                 return Err(Error::CertRevoked);
             }
-            // A corrupt list may have lost the very entry.
+            // A corrupt list may have lost the entry that revokes this certificate.
             if !is_own && list.signer.is_none() && !list.names_other_key(certificate) {
                 return Err(Error::InvalidCrlSignatureForPublicKey);
             }

@@ -17,7 +17,7 @@ pub fn cipher_suites() -> Vec<String> {
     preferred().iter().map(name).collect()
 }
 
-/// AES-128 comes first, since it needs the least CPU time.
+/// The cipher suites in order of preference. AES-128 comes first, since it needs the least CPU time.
 fn preferred() -> Vec<SupportedCipherSuite> {
     let mut suites = crypto::provider().cipher_suites;
     suites.sort_by_key(|suite| !name(suite).contains("AES_128"));

@@ -69,7 +69,8 @@ impl Trust {
             .verify_for_usage(algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
             .map(drop);
 
-        // A peer need not send the issuers that the store has, and its open connections only end if the cause is the revocation.
+        // Look for a revoked issuer in the store, which the peer need not send. The error must name the revocation, or the
+        // peer's open connections would stay.
         if chained.is_err() && !is_among(&self.listed) {
             let to_revoked_issuer = certificate.verify_for_usage(
                 algorithms,
@@ -103,7 +104,7 @@ fn anchors<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'static>>) 
     store
 }
 
-/// Whether a certificate may issue others. One of version 1 cannot say so, and may if it is a root.
+/// Whether a certificate may issue others. Version 1 has no extension for that, so such a certificate may if it is a root.
 fn is_authority(der: &[u8]) -> bool {
     let Ok(certificate) = x509_cert::Certificate::from_der(der) else { return false };
     let fields = certificate.tbs_certificate();
@@ -117,7 +118,8 @@ fn is_authority(der: &[u8]) -> bool {
     is_ca && !forbids_signing
 }
 
-/// The certificates of a trust store that are revoked, or descend from such a one. A chain ends at the store, so its check misses them.
+/// The certificates of a trust store that are revoked, or have a revoked ancestor. Verifying a chain misses them, since it
+/// stops at the store.
 fn revoked_among(
     store: &[CertificateDer<'static>],
     revocations: &Revocations,

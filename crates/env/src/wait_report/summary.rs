@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{TaskWait, WaitKind};
 
-/// A shorter wait is normal.
+/// A task counts as blocked after waiting this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ pub struct CleanerCheckpoint {
     pub notes: ReplicaNotes,
     /// The generations that the last pass has left below the cleaned offset, each with the base offset from which it applies.
     pub(crate) generations: Vec<(Offset, u64)>,
-    /// The log is being emptied, and begins at this offset afterwards. A start completes that.
+    /// Set while the log is being emptied: its new start offset. After a crash, recovery completes the operation.
     pub(crate) restart_at: Option<Offset>,
 }
 

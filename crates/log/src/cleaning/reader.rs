@@ -90,7 +90,8 @@ impl<'a> SegmentReader<'a> {
     }
 }
 
-/// The valid batches that `bytes` begin with, and what follows them. The segment has `left` bytes and these offsets from there on.
+/// Splits off the valid batches at the start of `bytes`, and tells what follows them. `left` counts the segment's bytes from
+/// that start.
 fn split(
     mut bytes: Bytes,
     mut left: u64,

@@ -8,7 +8,7 @@ use super::files::Files;
 
 pub(super) const FILE: &str = ".norn-epochs-lost";
 
-/// Writes the note if epochs `are_lost` now. Returns whether there is one.
+/// Writes the file if `are_lost` is set. Returns whether the file exists.
 pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError> {
     if are_lost {
         files.replace(FILE, vec![]).await?;

@@ -79,7 +79,8 @@ impl LogState {
 /// The states of a disk's logs, by directory name.
 pub(super) type LogStates = BTreeMap<Arc<str>, LogState>;
 
-/// Bytes that [`encode`] uses for a log without epochs, in addition to its name.
+/// Bytes that [`encode`] uses for a log without epochs, in addition to its name: the name's length, the recovery point, the
+/// high watermark and the number of epochs.
 const STATE_BYTES: usize = 2 + RECOVERY_POINT_BYTES + 8 + 2;
 const RECOVERY_POINT_BYTES: usize = 24;
 const EPOCH_BYTES: usize = 12;

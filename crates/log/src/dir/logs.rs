@@ -34,7 +34,8 @@ impl LogDir {
         config: LogConfig,
         visit: Visitor<'_>,
     ) -> Result<(PartitionLog, Recovered), LogError> {
-        self.open_replica(id, config, false, visit).await
+        let is_replicated = false;
+        self.open_replica(id, config, is_replicated, visit).await
     }
 
     /// As [`LogDir::open_log`], for a log that may be [replicated](OpenLog::is_replicated).
@@ -93,7 +94,7 @@ impl LogDir {
         opened
     }
 
-    /// How the last process left a log. `first`: this one has not opened it yet.
+    /// How the last process left a log. `first` means that the present process has not opened the log yet.
     fn recorded(&self, name: &str, state: &LogState, first: bool) -> MovedLog {
         let last_shutdown = if first && self.closed.contains(name) {
             LastShutdown::Clean(Some(state.flushed.end))
@@ -111,7 +112,8 @@ impl LogDir {
         if self.disk().exists(&name).await.map_err(LogError::io("look up", name.as_str()))? {
             return Ok(None);
         }
-        let moved = self.recorded(&name, state, true);
+        let is_unopened = true;
+        let moved = self.recorded(&name, state, is_unopened);
         self.forget(name.into()).await?;
         Ok(Some(moved))
     }

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 /// Directory of the quorum's metadata log, in the first data directory.
 pub const METADATA_DIR: &str = "__cluster_metadata";
-/// Follows the version while a directory is between two formats. Builds that cannot complete the migration find no number there.
+/// The suffix of the format version during a migration. Norn 0.1 cannot parse such a version, and rejects the directory.
 pub(super) const MIGRATING: &str = "-migrating";
 
 /// The content of `meta.properties`.
@@ -35,8 +35,8 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// The id under which the directory takes part in the metadata quorum. A replaced log gets another one than the directory,
-    /// whose id must remain: the controller would take its replicas for lost.
+    /// The directory's id in the metadata quorum. A replaced metadata log gets an id of its own. The directory's id must not
+    /// change, or the controller would consider its replicas lost.
     pub fn quorum_id(&self) -> Uuid {
         self.metadata_log_id.unwrap_or(self.directory_id)
     }

@@ -61,7 +61,7 @@ impl LogDir {
     }
 }
 
-/// Gives the prepared log that `meta` names its place, unless it has that already.
+/// Renames the prepared log that `meta` names into place, unless that is done already.
 pub(super) async fn finish_switch(files: &Files, meta: &Meta) -> Result<(), DirError> {
     let Some(id) = meta.metadata_log_id else { return Ok(()) };
     let prepared = name_of(id, NEW);

@@ -1,6 +1,6 @@
 //! The changes on disk that turn a data directory of format 1 into one of the present format. The caller reads the old files.
 //!
-//! 1. *Stage.* The new clean-shutdown marker and the new metadata log are written under other names. The first release can still
+//! 1. *Stage.* The new clean-shutdown marker and the new metadata log are written under other names. Norn 0.1 can still
 //!    start, and an interrupted migration begins again.
 //! 2. *Commit.* `meta.properties` gets a version that all other builds refuse. An interrupted migration continues from here.
 //! 3. *Finish.* The staged files replace the old ones, and producer snapshots are converted. `meta.properties` comes last.
@@ -126,7 +126,7 @@ impl OlderDir {
         self.remove_dir(STAGED_METADATA_DIR).await
     }
 
-    /// Replays the journal into the segments, as a start of the first release would, and stages a marker with the states of the logs.
+    /// Replays the journal into the segments, as Norn 0.1 would at startup, and stages a marker with the states of the logs.
     pub async fn stage_logs(&self, logs: OlderLogs) -> Result<(), DirError> {
         let (closed, mut unopened) = match logs {
             OlderLogs::Closed { closed, unopened } => (states(closed), states(unopened)),
@@ -203,7 +203,7 @@ impl OlderDir {
         meta.write(&self.files).await
     }
 
-    /// A corrupt snapshot stays as it is. The log then uses an older one, or its records.
+    /// Converts a log's producer snapshots. A corrupt snapshot stays as it is: the log then uses an older one, or its records.
     async fn convert_snapshots(&self, log: &str, convert: ConvertSnapshot) -> Result<(), DirError> {
         let mut snapshots = self.list(log).await?;
         snapshots.retain(|file| file.name.ends_with(SNAPSHOT_SUFFIX));
@@ -254,7 +254,8 @@ fn states(points: RecoveryPoints) -> LogStates {
     points.into_iter().map(|(log, flushed)| (log, state(flushed))).collect()
 }
 
-/// Format 1 has no high watermarks, and no other replicas: its flushed records are committed.
+/// Raises the high watermark to the flushed offset. Format 1 has no high watermarks or other replicas, so flushed records are
+/// committed.
 fn commit_flushed(state: &mut LogState) {
     state.set_high_watermark(state.flushed.end);
 }

@@ -229,7 +229,7 @@ impl LogDir {
         &self.meta
     }
 
-    /// Makes the directory that of this cluster, durably, before it gets its first log. One that belongs to another is rejected.
+    /// Assigns the directory to this cluster, durably, before it gets its first log. Fails if it belongs to another cluster.
     pub async fn join_cluster(&mut self, cluster_id: &str) -> Result<(), DirError> {
         meta_properties::check_cluster(&self.meta, self.files.dir(), cluster_id)?;
         self.change_meta(|meta| meta.cluster_id = Some(cluster_id.to_owned())).await
@@ -264,7 +264,7 @@ impl LogDir {
         &self.report
     }
 
-    /// The disk below.
+    /// The disk that holds the directory.
     pub fn disk(&self) -> &Disk {
         &self.files.disk
     }

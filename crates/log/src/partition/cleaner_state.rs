@@ -11,7 +11,7 @@ use crate::error::LogError;
 use crate::format_version::DirFormat;
 
 pub(super) struct CleanerState {
-    /// Changes only after its file has.
+    /// The present checkpoint. It changes only after its file is written.
     checkpoint: Arc<CleanerCheckpoint>,
     /// A repair has rewritten a segment since the last pass began, perhaps with records that the pass had removed.
     is_pass_undone: bool,
@@ -41,7 +41,8 @@ impl CleanerState {
     /// Begins a repair that rewrites a segment up to `end`, which undoes the present pass.
     pub async fn begin_repair(&mut self, files: &LogFiles, end: Offset) -> Result<(), LogError> {
         let reach = self.checkpoint.reach.max(end);
-        // Saved even if unchanged: the start may have lowered the cleaned offset, on which the choice of the source relied.
+        // Save even an unchanged checkpoint. Recovery may have lowered the cleaned offset in memory, and the replica to repair
+        // from was chosen by that offset.
         self.save(files, CleanerCheckpoint { reach, ..CleanerCheckpoint::clone(&self.checkpoint) }).await?;
         self.is_pass_undone = true;
         Ok(())

@@ -64,7 +64,7 @@ impl PartitionLog {
             Change::Flush => {}
             Change::Begin { reach } => self.begin_pass(reach).await?,
             Change::Swap(swap) => return self.swap(swap).await,
-            // The source was chosen for a lower cleaned offset.
+            // The log was cleaned further since the replica to repair from was chosen.
             Change::Repair(_) if basis.cleaned < self.cleaning().cleaned => return Ok(Applied::Cancelled),
             Change::Repair(swap) => return self.swap_repaired(swap).await,
             Change::Finish { .. } if self.cleaner.is_pass_undone() => return Ok(Applied::Cancelled),
@@ -136,7 +136,7 @@ impl PartitionLog {
         segment.inherit(untimed);
         // A seal would hide corrupt ranges from the next start.
         if is_complete {
-            Writer::resume(segment.clone(), &self.files.disk, None, 0, 0).seal().await;
+            Writer::new(segment.clone(), &self.files.disk).seal().await;
         }
 
         let before = &self.segments[..first];
@@ -160,7 +160,8 @@ impl PartitionLog {
         self.files.sync_dir().await
     }
 
-    /// Records the removal of segments in one group commit. The journal knows only those that were appended to.
+    /// Records the removal of segments in one group commit. Rewritten segments are skipped, since the journal does not know
+    /// them.
     async fn record_removed(&self, segments: &[Arc<Segment>]) -> Result<(), LogError> {
         let appended = segments.iter().filter(|segment| segment.name().rewritten.is_none());
         let deleted = appended
@@ -168,8 +169,8 @@ impl PartitionLog {
         futures::future::join_all(deleted.collect::<Vec<_>>()).await.into_iter().collect()
     }
 
-    /// [`PartitionLog::restart`] for a log with a checkpoint. A part of a cleaned log lacks records without having those that
-    /// replaced them. So the checkpoint decides the restart first, and a start completes it.
+    /// [`PartitionLog::restart`] for a log with a cleaner checkpoint. A partly removed log could lack both a compacted record
+    /// and its replacement. So the checkpoint records the restart first, and recovery completes it after a crash.
     pub(super) async fn restart_cleaned(&mut self, start: Offset) -> Result<(), LogError> {
         let decided =
             self.cleaner.change(&self.files, |checkpoint| checkpoint.restart_at = Some(start)).await;

@@ -79,7 +79,8 @@ impl FoundCleaning {
         open: &OpenLog,
         files: &mut Vec<(Offset, u64)>,
     ) -> Result<(), LogError> {
-        // Keys of an older copy may have been deleted since, by tombstones that are gone. Without another replica it is better than nothing.
+        // An older copy of a segment may have keys that were deleted since, by tombstones that are gone. Only a log without
+        // other replicas keeps such a copy.
         let is_old = |(base, len): &(Offset, u64)| {
             *len > 0 && self.checkpoint.has_replaced(*base, self.name(*base).generation())
         };

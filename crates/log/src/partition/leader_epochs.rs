@@ -18,7 +18,8 @@ use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChange;
 use crate::error::LogError;
 
-/// Changes that the journal repeats at the beginning of each of its files. After more, the log writes its checkpoint file.
+/// The most changes that a log leaves in the journal, which repeats them in each of its files. After more, the log writes its
+/// checkpoint file.
 const CHANGES_MAX: usize = 32;
 
 pub(super) struct LeaderEpochs {

@@ -5,7 +5,7 @@
 //! - The leader epochs still describe the whole log. The missing records then count as corrupt, and are repaired in place.
 //! - They do not. The log cannot be compared with its leader's, and is not opened: [`LogError::RecordsLost`].
 //!
-//! Neither hides itself, so a start that ends early leaves the same evidence to the next.
+//! Recovery keeps the evidence of both kinds, so the next startup finds the loss again if this one ends early.
 
 use std::io;
 
@@ -96,8 +96,8 @@ impl OpenLog {
         Ok(files)
     }
 
-    /// Whether a replica ends before records that it has written and not synced. If so, they count as flushed from now on, so that
-    /// another recovery reports them. The first one has synced all that is left.
+    /// Whether a replica has lost records that it had written but not synced. If so, they count as flushed from now on, so that
+    /// a second recovery reports them. The first recovery has synced the remaining records.
     pub(super) fn expect_written(&mut self, segments: &[RecoveredSegment]) -> bool {
         let is_short = segments.last().is_some_and(|last| last.segment.next_offset() < self.written);
         if is_short && self.is_replicated {
@@ -134,8 +134,8 @@ impl OpenLog {
         Ok(if lacks_first { Stored::Corrupt } else { stored })
     }
 
-    /// Whether a batch has another epoch than was recorded for it. Two logs that agree on one batch agree on all before it, so the
-    /// last ones suffice: of the log, of each segment that its index did not describe, and of those that the epochs' file covers.
+    /// Whether any batch's epoch differs from the recorded one. Two logs that agree on a batch agree on all earlier batches. So
+    /// this checks only the last batch of the log, of each scanned segment, and of the range that the epoch file covers.
     async fn has_other_epochs(&self, epochs: &EpochCache, segments: &[RecoveredSegment]) -> io::Result<bool> {
         let filled = || segments.iter().filter(|recovered| recovered.segment.size() > 0);
         let suspects = filled().filter(|recovered| recovered.was_scanned).chain(filled().next_back());

@@ -94,12 +94,13 @@ pub(super) async fn open(open: OpenLog, visit: Visitor<'_>) -> Result<(Partition
     let is_quick = matches!(open.last_shutdown, LastShutdown::Clean(_));
     let disk = open.disk.clone();
     let dir = open.dir.clone();
-    let opened = LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
-    let (mut log, mut report) = if is_quick {
-        disk.run_together(opened).await.map_err(LogError::io("open", &*dir))??
+    let opening = LogOpener { open, cleaning: FoundCleaning::default(), report: Recovered::default() }.run();
+    let opened = if is_quick {
+        disk.run_together(opening).await.map_err(LogError::io("open", &*dir))?
     } else {
-        opened.await?
+        opening.await
     };
+    let (mut log, mut report) = opened?;
 
     log.assert_at_rest();
     report.producer_snapshot = log.replay_producers(visit).await?;

@@ -12,7 +12,9 @@ impl LogView {
         let out_of_range = ReadError::OutOfRange { offset, start: self.start, end: self.end };
         let Some(segment) = self.segment_of(offset) else { return Err(out_of_range) };
         let limit = FilePosition { segment: segment.base(), byte: segment.size() };
-        let byte = match self.locate(offset, 0, limit, true).await {
+        let max_bytes = 0;
+        let min_one = true;
+        let byte = match self.locate(offset, max_bytes, limit, min_one).await {
             Ok(Some(range)) => range.pos,
             Ok(None) => return Err(ReadError::Truncated),
             Err(ReadError::Corrupt { position, .. }) => position,

@@ -18,7 +18,7 @@ use crate::segment::validation::Check;
 use crate::segment::{file_name, Segment};
 
 pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
-/// The latest snapshot, and one more in case that is corrupt or lies above a truncation.
+/// The number of snapshots to keep. The second serves if the latest is corrupt or lies above a truncation.
 const SNAPSHOTS_KEPT: usize = 2;
 /// A new snapshot is due after this many bytes, which bounds what a start has to scan.
 const SNAPSHOT_BYTES: u64 = 64 << 20;
@@ -204,8 +204,8 @@ async fn visit_batches(
     }
 }
 
-/// Reports the corrupt offsets `at..end`, unless the snapshot at `from` covers them. The scan begins at an index entry before it, and a
-/// report would end the transactions that are open in the snapshot.
+/// Reports the corrupt offsets `at..end`, unless the snapshot at `from` covers them. The scan begins at an index entry before
+/// `from`, and reporting corruption there would end the snapshot's open transactions.
 fn report_corrupt(at: Offset, end: Offset, from: Offset, visit: Visitor<'_>) {
     if end > from || at >= from {
         visit(Visit::Corrupt { at });

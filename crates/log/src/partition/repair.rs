@@ -22,14 +22,15 @@ pub struct Replacement {
     segment: Offset,
     position: u64,
     batches: Bytes,
-    /// For a closed segment that has lost its end: its size, and that with the replacement.
+    /// The old and the new size, if the segment is closed and has lost its end.
     resized: Option<(u64, u64)>,
     max_ts: i64,
     first: Offset,
     /// The truncations that had begun when the corrupt range was found.
     truncations: usize,
     next: Offset,
-    /// All that the segment still has is deleted. An empty one at `first` takes its place, and gets the batches next time.
+    /// Whether all of the segment's remaining records are deleted. An empty segment at `first` then replaces it, and the next
+    /// repair writes the batches.
     is_rebased: bool,
 }
 

@@ -202,7 +202,7 @@ impl SegmentRecovery<'_> {
         let segment = self.opened(file, base, opened);
         // A seal would hide a loss from the next start.
         if next.is_some() && !is_incomplete {
-            Writer::resume(segment.clone(), &self.open.disk, None, 0, 0).seal().await;
+            Writer::new(segment.clone(), &self.open.disk).seal().await;
         }
         Ok(RecoveredSegment { segment, index_kept: (0, 0), lost_tail, is_incomplete, was_scanned: true })
     }

@@ -64,7 +64,7 @@ impl PartitionLog {
         let base = self.segments[0].base();
         self.remove_from(base).await?;
         self.snapshots.remove(&self.files, |_| true).await?;
-        // The saved start never lies before the first segment, which a start would take for a loss.
+        // The saved log start offset must never lie before the first segment, or recovery would report a loss.
         if start > base || (start == base && start != self.start) {
             log_start::save(&self.files, start).await?;
         }

@@ -17,7 +17,7 @@ use crate::segment::reader::{FileRange, TimestampedOffset, Wanted};
 use crate::segment::validation::{valid_prefix, Check};
 use crate::segment::Segment;
 
-/// Batches that take longer to verify than other tasks should wait.
+/// The length in bytes at which verifying batches takes longer than other tasks should wait.
 const LONG_BYTES: usize = 8 << 20;
 
 /// The position of a batch boundary in a log's files. Later positions compare greater.
@@ -94,7 +94,8 @@ impl LogView {
         max_bytes: u64,
         limit: FilePosition,
     ) -> Result<Option<Bytes>, ReadError> {
-        let Some(range) = self.locate(offset, max_bytes, limit, true).await? else { return Ok(None) };
+        let min_one = true;
+        let Some(range) = self.locate(offset, max_bytes, limit, min_one).await? else { return Ok(None) };
         self.read_range_verified(&range).await.map(Some)
     }
 

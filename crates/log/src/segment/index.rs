@@ -77,7 +77,7 @@ pub(crate) fn encode_seal(seal: &Seal) -> Bytes {
     frame(SEAL_MAGICS, seal.has_empty, &body)
 }
 
-/// The CRC begins with `has_empty`, so that it covers the choice of the magic.
+/// Puts a magic number and a CRC before `body`. The CRC begins with `has_empty`, so that it covers the choice of the magic.
 fn frame(magics: Magics, has_empty: bool, body: &[u8]) -> Bytes {
     let mut framed = BytesMut::with_capacity(FRAME_LEN + body.len());
     framed.put_slice(magics[usize::from(has_empty)]);
@@ -157,8 +157,12 @@ pub(crate) fn floor_by_position(entries: &[Entry], position: u64) -> Option<usiz
 
 /// Index of the entry from which on the first record with a timestamp of at least `ts` may be.
 pub(crate) fn floor_by_timestamp(entries: &[Entry], ts: i64) -> Option<usize> {
+    if entries.is_empty() {
+        return None;
+    }
     // Records without a timestamp have -1, as does the first entry.
-    (!entries.is_empty()).then(|| entries.partition_point(|e| e.max_ts_before < ts).saturating_sub(1))
+    let earlier = entries.partition_point(|entry| entry.max_ts_before < ts);
+    Some(earlier.saturating_sub(1))
 }
 
 #[cfg(test)]

@@ -207,8 +207,7 @@ impl Segment {
         Seal { size: state.size, next: state.next, max_ts: state.max_ts, has_empty: state.has_empty }
     }
 
-    /// Makes batches visible to readers that were written at the segment's end, one behind the other. Returns the
-    /// number of index entries.
+    /// Shows readers the consecutive batches that were written at the segment's end. Returns the number of index entries.
     pub(crate) fn publish(&self, batches: impl Iterator<Item = BatchHeader>) -> usize {
         let mut guard = self.state();
         let state = &mut *guard;

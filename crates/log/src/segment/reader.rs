@@ -88,7 +88,10 @@ impl Segment {
         let target = first.position.saturating_add(wanted.max_bytes);
         let end = if end <= target { end } else { self.whole_batches(home, &first, target, end).await? };
         let oversized = end > target && !wanted.min_one;
-        Ok((!oversized).then(|| self.range(first.position, end, wanted.offset)))
+        if oversized {
+            return Ok(None);
+        }
+        Ok(Some(self.range(first.position, end, wanted.offset)))
     }
 
     fn range(&self, pos: u64, end: u64, offset: Offset) -> FileRange {
@@ -408,7 +411,10 @@ pub async fn largest_timestamp_since(batch: Batch, from: Offset, decoding: &Deco
             }
             ControlFlow::Continue(())
         });
-        (!scanned.is_err_and(|error| error.is_over_limit())).then_some(max)
+        match scanned {
+            Err(error) if error.is_over_limit() => None,
+            _ => Some(max),
+        }
     };
     decoding.run(&batch, search).await.flatten()
 }
@@ -437,7 +443,10 @@ pub async fn first_record_since(
             hit = Some(TimestampedOffset { timestamp, offset, leader_epoch: header.leader_epoch });
             ControlFlow::Break(())
         });
-        (!scanned.is_err_and(|error| error.is_over_limit())).then_some(hit)
+        match scanned {
+            Err(error) if error.is_over_limit() => None,
+            _ => Some(hit),
+        }
     };
     decoding.run(&batch, search).await.flatten()
 }

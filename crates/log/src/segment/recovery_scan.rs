@@ -26,7 +26,7 @@ pub struct CorruptRange {
     pub end: u64,
     /// The first offset that cannot be read.
     pub first: Offset,
-    /// The next offset that can.
+    /// The next offset that can be read.
     pub next: Offset,
 }
 
@@ -132,7 +132,10 @@ pub(crate) async fn recovery_scan(
         unverified,
         verify_to,
     };
-    while !scan.advance().await? {}
+    let mut has_ended = false;
+    while !has_ended {
+        has_ended = scan.advance().await?;
+    }
 
     let mut result = scan.result;
     result.scanned = result.size - from;
@@ -177,7 +180,8 @@ impl RecoveryScan<'_> {
     async fn skip_corrupt(&mut self, found: Next, position: u64, first: Offset) -> io::Result<bool> {
         let resynced = found == Next::Corrupt && self.scanner.resync(self.bound).await?;
         let durable = self.flushed.min(self.bound);
-        // A valid batch further on follows one that was not durable, and that the crash has taken: the log ends before that.
+        // A valid batch above the flushed offset follows an unflushed batch that the crash has destroyed. The log ends before
+        // that gap.
         let continues = resynced && self.scanner.expected_offset() <= durable;
         let next = if continues { self.scanner.expected_offset() } else { durable };
         let file = self.file.path().to_owned();

@@ -37,7 +37,15 @@ impl Writer {
     pub async fn create(disk: &Disk, dir: &str, base: Offset, interval: u32) -> io::Result<Writer> {
         let file = disk.open_cached(&path(dir, base, LOG_SUFFIX), Open::CreateNew).await?;
         let segment = Arc::new(Segment::created(disk.clone(), file, base, interval));
-        Ok(Writer::resume(segment, disk, None, 0, 0))
+        Ok(Writer::new(segment, disk))
+    }
+
+    /// Creates a writer that writes the segment's index file from its beginning.
+    pub fn new(segment: Arc<Segment>, disk: &Disk) -> Writer {
+        let first_ts = None;
+        let index_entries = 0;
+        let index_len = 0;
+        Writer::resume(segment, disk, first_ts, index_entries, index_len)
     }
 
     /// Continues a segment whose index file has valid blocks of `len` bytes with `entries` entries.

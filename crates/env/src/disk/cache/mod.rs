@@ -34,7 +34,7 @@ const WRITE_BACKS_MAX: u64 = 8;
 pub struct CacheSize {
     /// The number of disks that divide the process's descriptors.
     pub disks: usize,
-    /// A bound below this disk's part of them.
+    /// An optional limit below this disk's share of the descriptors.
     pub max: Option<usize>,
 }
 
@@ -47,7 +47,7 @@ impl Default for CacheSize {
 /// The state of a cache, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheStats {
-    /// Open files, with those that are removed.
+    /// The number of open files, including removed ones.
     pub open: u64,
     /// How often a closed file was opened again.
     pub reopens: u64,
@@ -110,7 +110,7 @@ impl Cache {
         changed
     }
 
-    /// This disk's part of some of the process's descriptors.
+    /// This disk's share of the given number of descriptors.
     fn part(&self, of: Option<u64>) -> usize {
         of.and_then(|all| usize::try_from(all).ok()).map_or(usize::MAX, |all| all / self.size.disks.max(1))
     }
@@ -118,7 +118,7 @@ impl Cache {
     /// Opens the file of a slot, and closes another if too many are open then. The caller has a permit of `opens`.
     async fn open(&self, opener: &Opener, id: Id, path: &str, how: Open) -> io::Result<Descriptor> {
         let opened = opener.open(path, how).await;
-        // Asked each time, since the process's limit may change while it runs.
+        // The limit is read each time, since it may change while the process runs.
         let limit = self.part(descriptors::for_cached_files()).min(self.size.max.unwrap_or(usize::MAX));
         let (descriptor, surplus) = {
             let mut table = self.table();
@@ -153,7 +153,7 @@ impl Cache {
             if kept.is_none() && is_wanted && descriptors::shortage().is_none() {
                 crate::sometimes!("closed file opened for its readers, before it is removed");
                 let _permit = self.opens.acquire(1).await;
-                // After an error, the readers get one too.
+                // If the open fails, the file's readers get an error later.
                 kept = opener.open(&path, Open::Write).await.ok();
             }
             let _closed = self.advance(|table| {
@@ -170,7 +170,8 @@ impl Cache {
             let progress = self.progress.notified();
             let selected = {
                 let mut table = self.table();
-                if table.begin_change(id, false) {
+                let yields = false;
+                if table.begin_change(id, yields) {
                     return;
                 }
                 table.begin_write_back()
@@ -282,9 +283,12 @@ impl CachedFile {
         let open = {
             let mut table = cache.table();
             let is_lost = table.get(id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack));
-            (!is_lost).then(|| table.used(id))
+            if is_lost {
+                return Err(untrusted());
+            }
+            table.used(id)
         };
-        let descriptor = match open.ok_or_else(untrusted)? {
+        let descriptor = match open {
             Some(descriptor) => descriptor,
             None => Box::pin(self.reopened(|descriptor| async { Ok(descriptor) })).await?,
         };
@@ -321,7 +325,8 @@ impl Drop for CachedFile {
     }
 }
 
-/// Runs an open in a task, which frees its permit even if the reader is not polled, as behind a client that takes no responses.
+/// Opens a file in a task of its own. The permit is then freed even if nobody polls the reader, as when a client reads no
+/// responses.
 pub(super) async fn for_reader<T: Send + 'static>(
     open: impl Future<Output = io::Result<T>> + Send + 'static,
 ) -> io::Result<T> {

@@ -110,7 +110,7 @@ impl<D: Clone> Table<D> {
         self.counter
     }
 
-    /// The last handle of a file is gone.
+    /// Forgets a file whose last handle is gone.
     pub fn remove(&mut self, id: Id) -> Option<D> {
         self.unname(id, None);
         let descriptor = self.change(id, |slot| slot.descriptor.take()).flatten();
@@ -147,7 +147,8 @@ impl<D: Clone> Table<D> {
         surplus
     }
 
-    /// Begins a change of a file, unless another must be written back first. With `yields`, others wait for that already.
+    /// Begins a change of a file. Returns false if a write-back must come first. `yields` means that other changes already wait
+    /// for one, and have priority.
     pub fn begin_change(&mut self, id: Id, yields: bool) -> bool {
         let has_space = !yields && !self.is_full_of_dirty();
         let Some(slot) = self.slots.get_mut(&id) else { return true };
@@ -169,7 +170,8 @@ impl<D: Clone> Table<D> {
         });
     }
 
-    /// A quarter of the files stays clean, so that a reader never waits for a sync.
+    /// Whether dirty files have reached their limit. A quarter of the files stays clean, so that a reader never waits for a
+    /// sync.
     fn is_full_of_dirty(&self) -> bool {
         self.lists[List::Dirty as usize].len() >= self.limit - self.limit.div_ceil(4)
     }
@@ -192,7 +194,7 @@ impl<D: Clone> Table<D> {
         self.change(id, |slot| slot.is_written_back = false);
     }
 
-    /// A sync that began after this many changes has ended.
+    /// Records the outcome of a sync. `Ok` has the number of changes that had ended when the sync began.
     pub fn sync_ended(&mut self, id: Id, outcome: Result<u64, FailedSync>) {
         self.change(id, |slot| match outcome {
             Ok(changes) => slot.synced = slot.synced.max(Some(changes)),

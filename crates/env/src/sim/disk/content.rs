@@ -25,7 +25,7 @@ pub(super) enum Change {
 pub(super) struct Content {
     pub(super) cache: Image,
     pub(super) durable: Image,
-    /// Oldest first. Applied to `durable` they give `cache`, unless a failed sync has dropped some.
+    /// The unsynced changes, oldest first. Applied to `durable` they give `cache`, unless a failed sync has dropped some.
     dirty: Vec<Change>,
     /// The number of changes ever removed from the front of `dirty`. With its length, this is the sequence number of
     /// the next change.

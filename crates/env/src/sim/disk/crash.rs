@@ -44,7 +44,7 @@ impl Luck {
             0 | 1 => Luck::Nothing,
             2 => Luck::Everything,
             3..=5 => Luck::Prefix(rng.below(changes as u64 + 1) as usize),
-            _ => Luck::Scattered([0.1, 0.5, 0.9][rng.below(3) as usize]),
+            _ => Luck::Scattered(*rng.pick(&[0.1, 0.5, 0.9])),
         }
     }
 }

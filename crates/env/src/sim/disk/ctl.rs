@@ -127,7 +127,8 @@ impl DiskCtl {
         self.0.with(node, |node| node.volumes.values().map(|volume| volume.tree.opens()).sum())
     }
 
-    /// The most handles that the process has on one disk of files whose paths below its root are selected. Removed files have none.
+    /// Counts the open handles of the selected files on each disk, and returns the highest count. `selects` gets paths below
+    /// the disk's root. Removed files do not count.
     pub fn open_files_on_a_disk(&self, node: u64, selects: impl Fn(&str) -> bool) -> u64 {
         self.0.with(node, |node| {
             node.volumes.values().map(|volume| volume.tree.opens_of(&selects)).max().unwrap_or(0)
@@ -168,7 +169,7 @@ impl DiskCtl {
         });
     }
 
-    /// Replaces the node's disks by empty ones. The same holds for the process as for [`DiskCtl::power_fail`].
+    /// Replaces the node's disks by empty ones. The node's process must be dead, or be killed at once.
     pub fn wipe(&self, node: u64) {
         self.0.with(node, |node| {
             node.process_died();
@@ -176,7 +177,7 @@ impl DiskCtl {
         });
     }
 
-    /// Replaces the disk with this root by an empty one. The same holds for the process as for [`DiskCtl::power_fail`].
+    /// Replaces the disk with this root by an empty one. The node's process must be dead, or be killed at once.
     pub fn replace(&self, node: u64, root: &str) {
         self.0.with(node, |node| {
             node.process_died();
@@ -194,7 +195,7 @@ impl DiskCtl {
         })
     }
 
-    /// Mounts a copy at this root. The same holds for the process as for [`DiskCtl::power_fail`].
+    /// Mounts a copy at this root. The node's process must be dead, or be killed at once.
     pub fn restore(&self, node: u64, root: &str, copy: DiskCopy) {
         self.0.with(node, |node| {
             node.process_died();
@@ -216,14 +217,16 @@ impl DiskCtl {
         self.0.with(node, |node| {
             node.volumes.iter_mut().any(|(root, volume)| {
                 let below = path.strip_prefix(root.as_str()).and_then(|rest| rest.strip_prefix('/'));
-                below.is_some_and(|below| volume.tree.remove(below, false).is_ok())
+                let is_dir = false;
+                below.is_some_and(|below| volume.tree.remove(below, is_dir).is_ok())
             })
         })
     }
 
     /// Removes a directory without files.
     pub fn remove_empty_dir(&self, node: u64, path: &str) {
-        self.in_tree(node, path, |tree, below| tree.remove(below, true));
+        let is_dir = true;
+        self.in_tree(node, path, |tree, below| tree.remove(below, is_dir));
     }
 
     /// Creates or overwrites a file, as an operator may while no process runs.

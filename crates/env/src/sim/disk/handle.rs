@@ -157,7 +157,8 @@ impl Disk {
     }
 
     pub(crate) async fn remove(&self, path: &str) -> io::Result<()> {
-        self.remove_one(path, false).await
+        let is_dir = false;
+        self.remove_one(path, is_dir).await
     }
 
     pub(crate) async fn sync_dir(&self, dir: &str) -> io::Result<()> {

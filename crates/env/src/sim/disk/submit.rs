@@ -88,7 +88,7 @@ impl Process {
         submitted.take_effect();
 
         let result = submitted.result.take().unwrap_or_else(|| Err(errno(libc::EIO)));
-        // Whether a file exists is an answer.
+        // `NotFound` is a normal answer, not a failure of the disk.
         let has_failed = result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
         submitted.record(if has_failed { DiskEnd::Failed } else { DiskEnd::Done });
         submitted.has_caller = false;

@@ -99,7 +99,7 @@ pub(super) struct Tree {
     dirs: BTreeMap<Ino, Dir>,
     files: BTreeMap<Ino, Node>,
     next: Ino,
-    /// Oldest first.
+    /// The unsynced changes of names, oldest first.
     changes: Vec<DirChange>,
     changes_made: usize,
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{NetConfig, Stream};
 
-/// Within a host.
+/// The lowest latency within a host.
 const LOOPBACK_MIN: Duration = Duration::from_micros(10);
 const LOOPBACK_MAX: Duration = Duration::from_micros(60);
 /// Delay of a lost piece. It doubles with each further loss (Linux: TCP_RTO_MIN).

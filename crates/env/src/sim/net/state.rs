@@ -337,7 +337,8 @@ impl State {
     /// Closes the connection for the process at `side`. As in Linux, unread bytes cause a reset; otherwise the kernel
     /// still sends what was written, then an end of file.
     pub(super) fn close(&mut self, id: u64, side: Side) {
-        self.release(id, side, true);
+        let politely = true;
+        self.release(id, side, politely);
     }
 
     fn release(&mut self, id: u64, side: Side, politely: bool) {

@@ -64,12 +64,13 @@ impl Planner {
         let mut write = self.ring.plan(encode_group_commit(&all), &self.logs);
         if write.is_none() {
             self.background.needs_next_file = true;
-            // What must be recorded has no other place, and needs less space without the rest.
+            // Try again with only the entries that the journal must record, which need less space.
             ready.values_mut().for_each(LogCommit::sync_in_place);
             recorded.clear();
             (all, logs) = self.copied_entries(ready);
-            write =
-                (!logs.is_empty()).then(|| self.ring.plan(encode_group_commit(&all), &self.logs)).flatten();
+            if !logs.is_empty() {
+                write = self.ring.plan(encode_group_commit(&all), &self.logs);
+            }
         }
         let Some(write) = write else { return };
 
@@ -216,7 +217,8 @@ impl Planner {
         commit.file_changes().filter_map(truncated_to).any(|to| Some(to.end) < recorded)
     }
 
-    /// Has the high watermarks above flushed offsets recorded again, which a checkpoint lacks. They may take a quarter of its file.
+    /// Schedules another record of the high watermarks above flushed offsets, since a checkpoint omits them. They may take a
+    /// quarter of a journal file.
     fn repeat_unflushed(&mut self, now: Instant) {
         let mut space = self.config.file_bytes as usize / 4;
         for (name, _) in self.logs.iter().filter(|(_, log)| log.unflushed_high_watermark().is_some()) {

@@ -91,7 +91,9 @@ impl LogCommit {
                     for range in request.ranges {
                         commit.add_range(range);
                     }
-                    commit.operations.extend(reached.map(Operation::Flushed));
+                    if let Some(point) = reached {
+                        commit.operations.push(Operation::Flushed(point));
+                    }
                     commit.replies.push(Reply::Sync(reply, request.end));
                 }
                 Submission::FileChange(change, reply) => {
@@ -144,7 +146,7 @@ impl LogCommit {
         self.files.iter().all(|file| file.is_copied)
     }
 
-    /// The journal cannot take the ranges now.
+    /// Marks all files to be synced in place, since the journal cannot take their ranges now.
     pub fn sync_in_place(&mut self) {
         for file in &mut self.files {
             file.is_copied = false;
@@ -242,8 +244,8 @@ impl LogCommit {
     }
 }
 
-/// The recovery point that a file change leaves at most. A log creates a segment only at its end, so that a new file
-/// means that nothing from its base offset on was there.
+/// The highest recovery point that can remain after a file change. A log creates segments only at its end, so it had no records
+/// from a new segment's base offset on.
 pub(super) fn truncated_to(change: &FileChange) -> Option<RecoveryPoint> {
     match change {
         FileChange::Truncating { segment, len, end } | FileChange::Truncated { segment, len, end } => {

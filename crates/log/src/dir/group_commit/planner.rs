@@ -28,7 +28,7 @@ pub(super) const SYNCS_MAX: usize = 16;
 /// After this time, the next group commit no longer waits for the previous one. A sync takes 0.05 to 3 ms on a
 /// healthy disk.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(5);
-/// The part of a journal file, as a divisor, that epochs may use of the checkpoint at its beginning.
+/// Epochs may fill 1/`EPOCHS_SHARE` of a journal file, in the checkpoint at its beginning.
 const EPOCHS_SHARE: usize = 2;
 /// How long a group commit that wants to copy waits for the journal's write in flight. A disk that needs longer hangs,
 /// and syncs many files no faster.
@@ -363,8 +363,8 @@ impl Planner {
         }
     }
 
-    /// Moves the log to the next group commit: its entries must be in the journal, which has no space now. An error
-    /// means that it never gets any.
+    /// Moves the log to the next group commit, since the journal must record its entries and is full. Fails if no space can be
+    /// freed.
     fn postpone(&mut self, log: LogKey, commit: LogCommit) -> Result<(), SyncError> {
         self.pending.insert(log, commit);
         if self.journal.is_some() || self.background.has_work(&self.ring) {

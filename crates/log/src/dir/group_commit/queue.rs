@@ -38,7 +38,7 @@ struct State {
     /// Directory names of the registered logs.
     names: BTreeMap<LogKey, Arc<str>>,
     keys: BTreeMap<Arc<str>, LogKey>,
-    /// Directory names of logs that the start had a state of, and that were not registered since.
+    /// Directory names of the logs that had a recorded state at startup, and were not registered since.
     unopened: BTreeSet<Arc<str>>,
     /// Logs that are open: neither closed nor removed.
     open: BTreeSet<LogKey>,
@@ -76,7 +76,7 @@ impl State {
 pub(in crate::dir) struct Queue {
     state: Mutex<State>,
     added: Notify,
-    /// The task counts them, and the directory shows them.
+    /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
 }
 
@@ -91,9 +91,9 @@ impl Queue {
         self.state.lock()
     }
 
-    /// The key of a log that is being opened or removed, and whether this is the first time since the start, which
-    /// had a state of it. A log shares the key of an earlier one with its name until that is unregistered, so that
-    /// their submissions keep one order.
+    /// Registers a log that is being opened or removed. Returns its key, and whether this is the first registration of a log
+    /// that had a recorded state at startup. Registered logs of the same name share a key, so that their submissions keep one
+    /// order.
     pub fn register(&self, name: Arc<str>) -> (LogKey, bool) {
         let mut state = self.state();
         let State { names, keys, unopened, next_key, .. } = &mut *state;

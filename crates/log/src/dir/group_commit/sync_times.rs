@@ -25,7 +25,7 @@ const BOUNDS_US: [u64; 14] = [
     u64::MAX,
 ];
 
-/// Clones share the counts.
+/// The histogram of one disk's sync durations. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub struct SyncTimes(Arc<Counts>);
 

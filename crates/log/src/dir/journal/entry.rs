@@ -60,8 +60,8 @@ pub(in crate::dir) enum Change {
     /// The log's flushed offset, by the ranges of this group commit or by a sync in place.
     Flushed(RecoveryPoint),
     File(FileChange),
-    /// The log's high watermark. One above the flushed offset only says that its records were written, and is followed by one that
-    /// is not above it, which a build without that knowledge keeps.
+    /// The log's high watermark. A value above the flushed offset only says that the records were written. A second entry then
+    /// follows, capped at the flushed offset: Norn 0.2 does not know the difference, and keeps the last value.
     HighWatermark(Offset),
     Epochs(EpochChange),
     /// The log's directory is about to be removed.

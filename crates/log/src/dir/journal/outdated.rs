@@ -47,8 +47,8 @@ pub(super) async fn remove(files: &Files, plan: &mut ReplayPlan) -> Result<(), D
     Ok(())
 }
 
-/// Keeps only the writes that repeat the file's bytes or fill in missing ones. A write that continues an outdated one is outdated too.
-/// Returns whether any was.
+/// Keeps only the writes that repeat the file's bytes or fill in missing ones. A write that continues an outdated write is
+/// outdated too. Returns whether any write was outdated.
 async fn remove_writes(
     file: &File,
     operations: &mut Vec<FileOperation>,

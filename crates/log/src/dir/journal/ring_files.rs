@@ -123,9 +123,8 @@ struct OpenFiles {
     outgrown: Option<String>,
 }
 
-/// Opens the files of the ring that have one of these lengths. Others, of another size or from an interrupted
-/// preparation, are emptied, since their content is in the segments: except the newest, which has the only record of the
-/// logs' states.
+/// Opens the ring's files that have one of these lengths. Files of other lengths, as after an interrupted preparation, are
+/// emptied: their content is in the segments. The newest file stays, since it has the only record of the logs' states.
 async fn open_files(
     files: &Files,
     config: JournalConfig,
