@@ -19,7 +19,7 @@ pub struct Entry {
     pub about: String,
     /// The expected result: `pass`, or the check that fails.
     pub expect: String,
-    /// The hash of the run's trace, which only older files have. `--update` moves it to `target/`.
+    /// The hash of the run's trace, which only files of 0.2 and 0.3 have. `--update` moves it to `target/`.
     #[serde(default, skip_serializing)]
     pub hash: Option<String>,
     /// The probe of the bug's fix. While the tape reaches it, the tape still tests that fix.

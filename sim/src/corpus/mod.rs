@@ -112,7 +112,7 @@ impl Case {
         Self { name, expect: finds.by.clone(), probe: None, job, ..self }
     }
 
-    /// This run's tape with other schedules. Any change of the broker shifts a tape's own, and may hide a race from it.
+    /// This run's tape with other schedules. Any change of the broker shifts the tape's own schedule, which may then miss a race.
     fn other_schedules(&self) -> impl Iterator<Item = Self> + '_ {
         (1..SCHEDULES_MAX).map(|salt| {
             let fork = Some(Fork { reseed: Reseed { at_ms: 0, salt }, aim: None });
@@ -241,7 +241,7 @@ fn compare_hashes(entries: &[(Entry, PathBuf)], reports: &[Report], update: bool
         }
         if update {
             Note::hash_of(path).write(&report.hash)?;
-            // The hash in an older file would hide the stored one.
+            // The hash in a file of 0.2 or 0.3 would hide the stored hash.
             if entry.hash.is_some() {
                 entry.save(path)?;
             }

@@ -28,7 +28,7 @@ const CRC_AT: usize = 17;
 /// Positions within the leader epoch. The low bytes give wrong values that seem right.
 const EPOCH_AT: [u64; 4] = [12, 14, 15, 15];
 
-/// Each look reads the journals of all brokers.
+/// The interval between searches for a batch in which the replicas differ. Each search reads the journals of all brokers.
 const UNEVEN_POLL: Duration = Duration::from_millis(400);
 /// How long after its request a move may be missing in the metadata.
 const MOVE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
@@ -106,6 +106,7 @@ impl FaultInjector {
         fault
     }
 
+    /// Picks a batch of this broker that the replicas do not hold alike.
     /// Damage can spread only from a leader whose follower has yet to copy the batch. And a repair can bring other records than were
     /// lost only if the replica has copied what another one had cleaned.
     fn uneven(&self, broker: usize, choice: u64) -> Option<(Candidate, (usize, BatchHeader))> {
@@ -134,7 +135,9 @@ impl FaultInjector {
                 let is_awaited = |(_, last): &(_, _)| {
                     self.valid_copies(broker, newest, &[*last]) + 1 == partition.isr.len()
                 };
-                found.extend(newest.batches(host.key).pop().filter(is_awaited).map(|last| (newest, last)));
+                if let Some(last) = newest.batches(host.key).pop().filter(is_awaited) {
+                    found.push((newest, last));
+                }
             }
         }
         pick(&found, choice).map(|(file, batch)| ((*file).clone(), *batch))
@@ -218,6 +221,7 @@ impl FaultInjector {
         host.allow_start();
     }
 
+    /// Whether all records must stay readable now.
     /// A replica that is rebuilt or moved needs the records of the others, and a file that is rebuilt needs those of its log.
     fn needs_all_records(&self) -> bool {
         self.log(|log| {

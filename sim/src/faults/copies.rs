@@ -14,11 +14,12 @@ use crate::world::{addresses, on_host, tier, BrokerHost};
 
 /// The index of the first copy's host.
 const FIRST_HOST: usize = 40;
-/// The number of its producer's host is so much higher, and above those of all other clients.
+/// Added to a copy's index to number its producer's host, above the hosts of all other clients.
 const PRODUCER_OFFSET: u8 = 100;
 const COPIES_MAX: usize = 60;
-/// How long the originals are down for a copy, and how long the drill's producer pauses.
+/// How long the originals are down for a copy.
 const STOPPED_FOR_MS: u64 = 300;
+/// How long the drill's producer pauses.
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl FaultInjector {
@@ -62,7 +63,8 @@ impl FaultInjector {
         let mut hosts = vec![];
         for ((index, original), dirs) in (first..).zip(&originals).zip(disks) {
             let mut config = original.settings();
-            set_listeners(&mut config, index, true);
+            let is_broker = true;
+            set_listeners(&mut config, index, is_broker);
             config.entry("controller.quorum.voters".to_owned()).and_modify(|listed| {
                 if count > 1 {
                     listed.clone_from(&voters)

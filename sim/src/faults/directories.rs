@@ -82,7 +82,7 @@ impl FaultInjector {
         host.allow_start();
     }
 
-    /// `None` if the broker lacks what the mistake needs.
+    /// Makes the mistake, and returns its repair. `None` if the broker lacks what the mistake needs.
     fn make(&self, mistake: Mistake, broker: usize, choice: u64) -> Option<Repair> {
         let host = &self.brokers[broker];
         let disks = DiskCtl::current();
@@ -120,7 +120,10 @@ impl FaultInjector {
                 let mut lost = disks.files(key);
                 lost.retain(|file| mistake.concerns(&file.path) && disks.remove(key, &file.path));
                 disks.sync_all(key);
-                (!lost.is_empty()).then(|| Box::new(move || disks.restore(key, &first, whole)) as Repair)
+                if lost.is_empty() {
+                    return None;
+                }
+                Some(Box::new(move || disks.restore(key, &first, whole)) as Repair)
             }
             Mistake::CorruptSnapshot | Mistake::CorruptWal => {
                 let mut files = disks.files(key);
@@ -180,7 +183,7 @@ impl FaultInjector {
     }
 }
 
-/// Makes a mistake that making it again repairs.
+/// Makes a mistake that is its own inverse, and returns it as the repair.
 fn twice(mistake: impl Fn() + Send + 'static) -> Repair {
     mistake();
     Box::new(mistake)

@@ -14,7 +14,7 @@ use crate::world::BrokerHost;
 pub const DELAYED_STEPS: u32 = 4;
 /// A longer step may reach a timeout of the brokers.
 const STEP_MAX: Duration = Duration::from_millis(300);
-/// No step outlasts its fault by more.
+/// The longest time by which a delayed step outlasts its fault.
 pub const OUTLASTS_MAX: Duration = Duration::from_secs(12);
 /// The fail points that only delay a step.
 pub const LATE_POINTS: [&str; 5] = [
@@ -50,7 +50,7 @@ pub fn delay(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Duration {
     }
 }
 
-/// How long after a fault with this `delay` the last step may end that it has slowed down.
+/// How long the last delayed step may outlast a fault with this `delay`.
 pub fn outlasts(fault: &Fault, world: &World, delay: Duration) -> Duration {
     match *fault {
         _ if delay != OUTAGE => delay,

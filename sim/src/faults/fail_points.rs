@@ -25,7 +25,7 @@ pub const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
 pub const LATE_SWAP: &str = "cleaner pauses before a swap";
 const SOME: &[u32] = &[20, 50, 90];
 
-/// A large sweep must reach each.
+/// The fail points that any world may draw. A large sweep must reach each.
 pub const FAIL_POINTS: [FailPoint; 11] = [
     FailPoint { name: "AlterPartition is lost", percents: SOME, count: 100, delay_ms: 200 },
     FailPoint { name: "call is late", percents: SOME, count: 100, delay_ms: 1_500 },

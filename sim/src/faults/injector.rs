@@ -33,7 +33,7 @@ pub struct FaultLog {
     pub copies: Vec<u64>,
     /// The highest offset up to which any replica of each partition has cleaned. Others may have copied that.
     pub cleaned: BTreeMap<(String, i32), i64>,
-    /// The topics in which such a loss may take the marker of a transaction.
+    /// The topics in which a loss of unsynced bytes may take the marker of a transaction.
     pub async_txn_topics: Vec<String>,
     /// Whether topics without a setting of their own have `flush.mode=async`.
     pub is_async_by_default: bool,
@@ -51,9 +51,9 @@ pub struct FaultLog {
     pub flipped_in_followers: Vec<(usize, String)>,
     /// When each broker lacked metadata that another one had applied, for longer than a few messages take.
     pub metadata_lags: Vec<(usize, RangeInclusive<Duration>)>,
-    /// When the cluster had recovered from them.
+    /// When the cluster had recovered from the faults.
     pub aftermath: crate::world::Aftermath,
-    /// What they have touched.
+    /// The nodes, links and partitions that the faults have affected.
     pub troubles: crate::world::TroubleLog,
     /// The records that the replicas have left to the store.
     pub tiers: crate::world::tier::TierLog,
@@ -77,7 +77,7 @@ impl FaultLog {
         self.corrupted.iter().any(|flip| flip.topic == topic && flip.partition == partition)
     }
 
-    /// Whether a topic, whose records survive a power loss if it `is_sync`, may have lost any.
+    /// Whether the topic may have lost records. `is_sync` says whether its records survive a power loss.
     pub fn may_have_lost(&self, topic: &str, is_sync: bool) -> bool {
         (!is_sync && !self.losses.is_empty())
             || self.declared_losses.iter().any(|loss| loss.topic == topic && loss.first < i64::MAX)
@@ -163,7 +163,7 @@ impl FaultInjector {
         }
     }
 
-    /// Makes it the injector of a source.
+    /// Makes this the injector of a source cluster, which `hosts` mirror.
     pub fn mirrored_by(self, hosts: &[BrokerHost]) -> Self {
         Self {
             mirroring: hosts.iter().filter(|host| host.spec.is_broker()).map(|host| host.key).collect(),

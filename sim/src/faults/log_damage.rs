@@ -30,7 +30,7 @@ pub enum Scope {
     Directory,
 }
 
-/// What happens to each of them.
+/// What happens to each damaged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Harm {
@@ -52,7 +52,7 @@ impl Scope {
         Self::Directory,
     ];
 
-    /// Whether it includes a file of the same log as `drawn`.
+    /// Whether this scope includes `path`, a file of the same log as `drawn`.
     fn includes(self, drawn: &str, path: &str) -> bool {
         let offset_of = |path: &str| path.rsplit_once('/')?.1.split_once(['.', '-'])?.0.parse::<u64>().ok();
         match (self, offset_of(drawn).zip(offset_of(path))) {

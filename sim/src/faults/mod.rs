@@ -185,8 +185,8 @@ pub enum Fault {
     Promote { broker: usize },
     /// The node loses its vote.
     Demote { broker: usize },
-    /// The node leaves the cluster. One that `is_dead` is killed first, and returns only if the others cannot do without it. A time
-    /// other than 0 cancels the removal of a living one.
+    /// The node leaves the cluster. With `is_dead` it is killed first, and returns only if the others cannot do without it. A
+    /// `cancel_after_ms` other than 0 cancels the removal of a living node.
     Remove { broker: usize, is_dead: bool, cancel_after_ms: u64 },
     /// The feature level is raised as far as the builds of all nodes permit.
     Upgrade,
@@ -222,15 +222,15 @@ pub enum Fault {
     TlsStranger { broker: usize, at_peer_port: bool, stranger: Stranger },
     /// The world has begun without its security, and gets it in two rolling restarts.
     SecureCluster,
-    /// Each request of the broker to the object store takes up to so much longer.
+    /// Each request of the broker to the object store takes up to `delay_ms` longer.
     StoreSlow { broker: usize, delay_ms: u64, for_ms: u64 },
     /// The broker's requests to the store hang.
     StoreStall { broker: usize, for_ms: u64 },
-    /// Some of its requests fail, before or after they take effect.
+    /// Some of the broker's requests to the store fail, before or after they take effect.
     StoreError { broker: usize, percent: u32, takes_effect: bool, for_ms: u64 },
-    /// Some of its reads bring a flipped bit. The objects stay valid.
+    /// Some of the broker's reads from the store return a flipped bit. The objects stay valid.
     StoreCorruption { broker: usize, percent: u32, for_ms: u64 },
-    /// Some of its puts get no answer, and take effect up to `delay_ms` after their timeout.
+    /// Some of the broker's puts get no answer, and take effect up to `delay_ms` after their timeout.
     StoreLatePut { broker: usize, percent: u32, delay_ms: u64, for_ms: u64 },
     /// The topic's tiering has this mode for some time, and is on afterwards.
     SwitchTier { topic: String, mode: TierMode, for_ms: u64 },

@@ -118,7 +118,7 @@ impl FaultInjector {
         }
     }
 
-    /// Applies also if no process runs: unsynced writes are lost all the same.
+    /// Cuts the host's power, even if no process runs: unsynced writes are lost all the same.
     pub(super) async fn power_loss(&self, fault: &Fault, broker: usize, down_ms: u64) {
         let host = &self.brokers[broker];
         if !host.lose_power() {

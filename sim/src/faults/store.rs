@@ -9,7 +9,7 @@ use super::injector::FaultInjector;
 use super::Fault;
 use crate::world::tier::store;
 
-/// The names of all these kinds begin with it.
+/// The prefix of the names of all faults of the store.
 pub const PREFIX: &str = "store-";
 
 /// A random fault of this kind.

@@ -49,7 +49,8 @@ impl FaultInjector {
             }
             None
         };
-        let (change, path) = clock::timeout_at(self.after_ms(within_ms), unsynced).await.ok()??;
+        let found = clock::timeout_at(self.after_ms(within_ms), unsynced).await;
+        let Ok(Some((change, path))) = found else { return None };
         let broker = self.brokers.iter().position(|host| host.key == change.node)?;
         tracing::info!(target: "norn_sim::fault", "{fault}: the {} of {path} is not synced", change.operation());
         self.count(fault);

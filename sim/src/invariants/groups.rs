@@ -22,13 +22,14 @@ pub(super) struct GroupCheck {
     requests: BTreeMap<u64, Vec<u64>>,
     /// Where the records of these appends begin, once the partition has answered.
     appends: BTreeMap<u64, Option<Offset>>,
-    /// The process in which it runs.
+    /// The process in which the coordinator runs.
     incarnation: Option<u64>,
     /// Since when the metadata of that process give it no replica.
     left_at: Option<Duration>,
 }
 
 impl GroupCheck {
+    /// Checks one step of the coordinator.
     /// `committed` is the highest high watermark of the partition.
     pub fn observe(
         &mut self,
@@ -70,7 +71,7 @@ impl GroupCheck {
         Ok(())
     }
 
-    /// The process has applied metadata after all faults.
+    /// Checks that the coordinator does not outlast its replica. Called when the process applies metadata after all faults.
     pub fn follow(&mut self, process: Process, has_replica: bool, now: Duration) -> Checked {
         if has_replica || self.incarnation != Some(process.incarnation) {
             return Ok(());

@@ -22,7 +22,7 @@ use crate::faults::{operator, Direction, Fault};
 const DRAINS_FOR: Duration = Duration::from_secs(10);
 /// How long a broker may take to notice that its connections are silent, however short its session is.
 const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
-/// How long it may take to pass that on to its partitions.
+/// How long a broker may take to tell its partitions that it is isolated.
 const REACTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The world at the moment of an observation.
@@ -66,7 +66,7 @@ impl Ack {
 }
 
 impl LeaderAckCheck {
-    /// The newest image has another state of the partition.
+    /// Records the partition's state in the newest image.
     pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some((former, next)) = former.zip(assignment) else { return };
@@ -127,7 +127,7 @@ impl LeaderAckCheck {
         loss.and(isolation)
     }
 
-    /// The leader of the `later` epoch lacks the batch.
+    /// Checks that a fault explains why the leader of the `later` epoch lacks the batch.
     fn check_loss(&self, ack: &Ack, later: LeaderEpoch, moment: &Moment<'_>) -> Checked {
         let is_handover = (ack.epoch.0 + 1..=later.0).all(|epoch| self.planned.contains(&LeaderEpoch(epoch)));
         let mut faults = moment.fault_log.periods.iter().filter(|period| *period.span.start() <= moment.now);
@@ -142,7 +142,7 @@ impl LeaderAckCheck {
         })
     }
 
-    /// The batch was acknowledged after another leader had begun.
+    /// Checks a batch that was acknowledged after another leader had begun.
     fn check_isolation(&self, ack: &Ack, serving_since: Duration, moment: &Moment<'_>) -> Checked {
         // A leader cannot expect an unclean election that an operator requests.
         let is_clean = self.assignment.as_ref().is_some_and(|known| known.last_unclean_epoch <= ack.epoch);

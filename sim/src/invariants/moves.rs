@@ -36,7 +36,8 @@ pub(super) fn check(former: &Partition, next: &Partition, min_isr: usize) -> Che
     let has_shrunk = former.isr.iter().any(|node| next.replicas.contains(node) && !next.isr.contains(node));
     let has_grown = former.leader == next.leader && !next.isr.is_subset(&former.isr) && !has_shrunk;
     let is_in_sync = |node: &&NodeId| has_grown && former.isr.contains(node);
-    let needed = min_isr.max(original.iter().filter(is_in_sync).count()).min(next.replicas.len());
+    let originals_in_sync = original.iter().filter(is_in_sync).count();
+    let needed = min_isr.max(originals_in_sync).min(next.replicas.len());
     ensure(!has_counted || (next.leader.is_some() && next.isr.len() >= needed), CHECKER, || {
         format!("a move removes {removed:?} and ends as {next:?}, although {needed} replicas must be in sync")
     })

@@ -37,7 +37,7 @@ pub(super) struct PartitionCheck {
     may_lose: bool,
     /// The epoch of the last unclean election, and whether a leader has begun since. Until then nobody knows what remains.
     unclean: Option<(LeaderEpoch, bool)>,
-    /// The highest high watermark before it, which former replicas have until they truncate.
+    /// The highest high watermark before the last unclean election. Former replicas keep it until they truncate.
     committed_before: Offset,
 }
 
@@ -50,16 +50,16 @@ struct Epoch {
 
 #[derive(Default)]
 struct Replica {
-    /// Kept after the end of its process: what is flushed stays.
+    /// The replica's last state. It outlives the process, as flushed records do.
     state: Option<ReplicaState>,
     log_start: Option<Offset>,
-    /// The end of the committed records that it is known to have.
+    /// The end of the committed records that the replica is known to have.
     kept: Offset,
-    /// The process that has shown that state.
+    /// The process that has shown `state`.
     incarnation: u64,
-    /// The newest that its present task has applied.
+    /// The newest partition epoch that the replica's present task has applied.
     partition_epoch: Option<PartitionEpoch>,
-    /// An epoch in which it has led, as long as a write of that epoch may still show up in its log.
+    /// An epoch in which the replica has led, as long as a write of that epoch may still show up in its log.
     wrote_in: Option<LeaderEpoch>,
     /// The newest group coordinator that its present task knows.
     coordinator: u64,
@@ -161,7 +161,7 @@ impl PartitionCheck {
         Some((first, !has_all))
     }
 
-    /// An operator may have taken a replica's log start away.
+    /// Forgets the acknowledged deletions, since an operator may have taken a replica's log start away.
     pub fn forget_deletions(&mut self) {
         self.deleted = None;
     }
@@ -175,7 +175,7 @@ impl PartitionCheck {
         self.committed.map_or(Offset::ZERO, |(committed, _)| committed).max(self.committed_before)
     }
 
-    /// The newest image has another state of the partition; `None` if its topic is deleted.
+    /// Records and checks the partition's state in the newest image; `None` if its topic is deleted.
     pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) -> Checked {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some(next) = assignment else { return Ok(()) };
@@ -298,6 +298,7 @@ impl PartitionCheck {
         Ok(())
     }
 
+    /// Checks that an acknowledged record is committed.
     /// Clients lose a record that is acknowledged too early only if its few replicas fail before the others have it.
     fn check_acknowledged(&self, node: NodeId, first: Offset) -> Checked {
         let committed = self.committed();
@@ -314,6 +315,7 @@ impl PartitionCheck {
         })
     }
 
+    /// Compares a replica's states before and after a restart.
     /// A process shows its first state after it has registered, so the controller has decided by then whether the replica still counts.
     fn check_restart(&self, node: NodeId, former: &ReplicaState, state: &ReplicaState) -> Checked {
         let Some(partition) = &self.assignment else { return Ok(()) };
@@ -362,7 +364,8 @@ impl Replica {
     fn advance(&mut self, node: NodeId, state: &ReplicaState) -> Checked {
         let before = std::mem::replace(&mut self.partition_epoch, state.partition_epoch);
         self.state = Some(*state);
-        self.kept = self.kept.max(state.high_watermark.min(state.flushed));
+        let durably_committed = state.high_watermark.min(state.flushed);
+        self.kept = self.kept.max(durably_committed);
         let [before, now] = [before, state.partition_epoch].map(|epoch| epoch.map_or(-1, |epoch| epoch.0));
         ensure(now >= before, "one-leader-per-epoch", || {
             format!("node {node} has returned from partition epoch {before} to {now}")

@@ -47,6 +47,7 @@ impl QuorumCheck {
         Self { voters, ..Self::default() }
     }
 
+    /// Checks one step of a node.
     /// `is_delayed` says whether a fault since a given time excuses a leader that resigns late.
     pub fn observe(
         &mut self,

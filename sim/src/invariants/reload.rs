@@ -32,7 +32,7 @@ pub(super) struct ReloadCheck {
 
 struct Coordinator {
     topic: &'static str,
-    /// What it has loaded and appended.
+    /// The records that the coordinator has loaded and appended.
     log: Vec<Logged>,
     /// The records that may be loaded now.
     credit: usize,
@@ -45,6 +45,7 @@ impl Default for ReloadCheck {
 }
 
 impl ReloadCheck {
+    /// Follows one step of a coordinator.
     /// `is_damaged` tells whether a partition may have lost records, after which a load guesses.
     pub fn observe(&mut self, host: u64, value: &dyn Any, is_damaged: impl Fn(&str, i32) -> bool) -> Checked {
         match value.downcast_ref() {

@@ -12,7 +12,7 @@ const CHECKER: &str = "removal-lasts";
 
 #[derive(Default)]
 pub(super) struct RemovalCheck {
-    /// The newest that any node has applied.
+    /// The newest members that any node has applied.
     members: Members,
     /// The data directories of the nodes that have left the quorum, with the last Raft id of the first members without them.
     ended: BTreeMap<Member, u64>,
@@ -20,7 +20,7 @@ pub(super) struct RemovalCheck {
 }
 
 impl RemovalCheck {
-    /// A node has applied these members.
+    /// Checks the members that a node has applied.
     pub fn members(&mut self, node: NodeId, members: &Members) -> Checked {
         if members.last_raft_id() > self.members.last_raft_id() {
             let former = std::mem::replace(&mut self.members, members.clone());
@@ -40,7 +40,7 @@ impl RemovalCheck {
         Ok(())
     }
 
-    /// `next` is the newest image after `former`.
+    /// Checks `next`, the newest image after `former`.
     pub fn follow(&mut self, former: &Image, next: &Image) -> Checked {
         let back = self.unregistered.iter().copied().find(|node| next.broker(*node).is_some());
         let gone = former.registrations().map(|node| node.node).filter(|node| next.broker(*node).is_none());

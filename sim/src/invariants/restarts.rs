@@ -50,6 +50,7 @@ impl RestartCheck {
         self.removals.insert((node, partition), epoch);
     }
 
+    /// Checks a replica's new state.
     /// `is_intact` tells whether an incarnation has shut down cleanly, and nothing has changed its files since.
     pub fn observe(
         &mut self,
@@ -62,9 +63,8 @@ impl RestartCheck {
         let id = (node, partition);
         let has = state.high_watermark;
         let former = self.replicas.remove(&id);
-        let kept = former.as_ref().filter(|former| former.incarnation == incarnation).map_or(
-            Offset::ZERO,
-            |former| {
+        let recorded = match &former {
+            Some(former) if former.incarnation == incarnation => {
                 // A data directory drops the high watermarks of a new log until its first group commit is done.
                 let is_recorded = has != former.state.high_watermark && former.state.flushed > Offset::ZERO;
                 if is_recorded {
@@ -72,10 +72,11 @@ impl RestartCheck {
                 } else {
                     former.kept
                 }
-            },
-        );
-        self.replicas
-            .insert(id, Replica { incarnation, state: *state, kept: kept.min(has).min(state.flushed) });
+            }
+            _ => Offset::ZERO,
+        };
+        let kept = recorded.min(has).min(state.flushed);
+        self.replicas.insert(id, Replica { incarnation, state: *state, kept });
 
         let Some(former) = former.filter(|former| former.incarnation + 1 == incarnation) else {
             return Ok(());

@@ -143,7 +143,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     Ok(if searches.iter().all(passes) { Verdict::Pass } else { Verdict::Harness })
 }
 
-/// Loads all mutants, among which these must be.
+/// Loads all mutants. Fails if one of `ids` is not among them.
 fn load_all<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Vec<Mutant>> {
     let all = Mutant::load_all(&tree::root()?.join("sim/mutants"))?;
     for id in ids {

@@ -15,7 +15,7 @@
 //! --- a/crates/…
 //! ```
 //!
-//! Older patches may also have a `seed` to try first, and the lines `likelier` and `lacks`, which have no effect.
+//! Patches of 0.2 and 0.3 may also have a `seed` to try first, and the lines `likelier` and `lacks`, which have no effect.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -15,7 +15,7 @@ use crate::tape::Tape;
 /// The virtual time between two heartbeats.
 const BEAT: Duration = Duration::from_millis(500);
 
-/// What [`crate::report::Report::moments`] holds.
+/// The shared form of [`crate::report::Report::moments`]: when each probe was first hit during chaos.
 pub type Moments = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// Feeds the watchdog, reseeds the world at the times of its tape, judges new error lines, and notes when probes are hit.

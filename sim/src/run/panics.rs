@@ -72,9 +72,9 @@ pub fn own_frames(stack: &str) -> String {
         match lines.get(i + 1).and_then(|next| next.strip_prefix("at ")) {
             // The line tables contain only the names of whole functions, not of closures and futures.
             Some(location) => {
-                frames.extend(own_location(location).map(|location| {
-                    format!("{} at {location}", shorten(function_at(location).unwrap_or(name)))
-                }))
+                let Some(location) = own_location(location) else { continue };
+                let function = shorten(function_at(location).unwrap_or(name));
+                frames.push(format!("{function} at {location}"));
             }
             None if is_own_name(name) => frames.push(shorten(name)),
             None => {}
@@ -106,7 +106,10 @@ fn own_location(location: &str) -> Option<&str> {
     let machinery = ["sim/src/run/", "env/src/sim/supervise.rs", "env/src/sync.rs"]
         .iter()
         .any(|path| location.contains(path));
-    (!foreign && !machinery).then(|| &location[at..])
+    if foreign || machinery {
+        return None;
+    }
+    Some(&location[at..])
 }
 
 #[cfg(test)]

@@ -133,7 +133,13 @@ impl Search {
             let size = part.count(&best).saturating_sub(candidates[0].len());
             let others = if size > 1 && !candidates[0].is_empty() { others } else { 0 };
             let found = self.first_failing(&tapes, others, symptom, &what);
-            let (at, found) = found.map_err(|error| failed = Err(error)).ok()??;
+            let (at, found) = match found {
+                Ok(failing) => failing?,
+                Err(error) => {
+                    failed = Err(error);
+                    return None;
+                }
+            };
             best = found;
             Some(at)
         });

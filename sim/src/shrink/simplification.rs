@@ -38,7 +38,7 @@ const NEEDED: [&str; 27] = [
 /// One change of a tape.
 #[derive(Clone)]
 pub struct Simplification {
-    /// What the failure then also happens with.
+    /// The description of the change, such as "a reliable network".
     pub name: String,
     change: Rc<dyn Fn(&mut Tape)>,
 }

@@ -98,7 +98,8 @@ impl Guide {
 
     fn focused(&self, world: &World) -> More {
         let foci: Vec<_> = focus::ALL.iter().filter(|focus| focus.suits(world)).collect();
-        More { focus: (!foci.is_empty()).then(|| self.rng.pick(&foci).name), ..More::default() }
+        let focus = if foci.is_empty() { None } else { Some(self.rng.pick(&foci).name) };
+        More { focus, ..More::default() }
     }
 
     fn dense(&self, world: &World) -> More {

@@ -195,11 +195,11 @@ struct Runs<'a> {
 impl<'a> Runs<'a> {
     /// The runs after the `earlier` ones. Only in a guided sweep does a fork stand for its seed.
     fn new(args: &'a SweepArgs, seeds: Range<u64>, earlier: &[Report]) -> Self {
-        let ids = |has_passed| {
-            let reports =
-                earlier.iter().filter(move |report| (report.verdict == Verdict::Pass) == has_passed);
-            reports.map(Report::id).collect::<BTreeSet<_>>()
-        };
+        let mut failed: BTreeSet<_> = earlier.iter().map(Report::id).collect();
+        for passed in earlier.iter().filter(|report| report.verdict == Verdict::Pass) {
+            failed.remove(&passed.id());
+        }
+
         let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
         let skip: BTreeSet<_> = begun.map(|report| report.seed).collect();
         let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
@@ -209,7 +209,7 @@ impl<'a> Runs<'a> {
             }
         }
         let seeds = Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed)));
-        Self { failed: &ids(false) - &ids(true), seeds, guide }
+        Self { failed, seeds, guide }
     }
 
     fn next(&mut self) -> Option<RunId> {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::summary::FaultCount;
 
-/// The probability at most that chance alone fails one requirement, if its share is only just met. Most are met by far.
+/// The highest probability that chance alone fails a requirement whose share is only just met. Most are met by far.
 const SIGNIFICANCE: f64 = 1e-4;
 /// The number of records that half of all seeds must acknowledge.
 pub(super) const ACKED_MEDIAN_MIN: u64 = 250;

@@ -71,7 +71,8 @@ fn provider(rng: &Stream, end_ms: u64) -> ProviderPlan {
         let start = rng.below(end_ms);
         start..end_ms.min(start + rng.range(500..20_000))
     };
-    let outages_ms: Vec<_> = (0..*rng.pick(&[0, 0, 1, 2])).map(outage).collect();
+    let outage_count = *rng.pick(&[0, 0, 1, 2]);
+    let outages_ms: Vec<_> = (0..outage_count).map(outage).collect();
     ProviderPlan { rotations_ms, outages_ms, refresh_ms: *rng.pick(&[3_000, 10_000, 3_600_000]) }
 }
 

@@ -14,17 +14,21 @@ use crate::faults::Fault;
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 pub(super) const ROLES: &str = "process.roles";
 
-/// Of the changing clusters with three brokers at most, the shares that replace all founders, and that have dedicated controllers.
+/// The share that replaces all founders, among the changing clusters with three brokers at most.
 const REPLACED: f64 = 0.3;
+/// The share of these small clusters that has dedicated controllers.
 const DEDICATED: f64 = 0.3;
-/// The share of those with an old build that raises its level.
+/// The probability that a cluster with an old build raises its feature level.
 const RAISED: f64 = 0.8;
-/// The probability that a removed node is dead, and that a change is cancelled.
+/// The probability that a removed node is dead.
 const DEAD: f64 = 0.35;
+/// The probability that a change is cancelled.
 const CANCELLED: f64 = 0.3;
-/// The mean times between two changes of nodes, two reassignments, and two throttles.
+/// The mean time between two changes of nodes.
 const NODES_EVERY_MS: u64 = 4_000;
+/// The mean time between two reassignments.
 const MOVES_EVERY_MS: u64 = 4_000;
+/// The mean time between two throttles.
 const THROTTLES_EVERY_MS: u64 = 12_000;
 
 /// The hosts of a cluster beside the brokers that it begins with, and their builds.
@@ -68,7 +72,8 @@ impl Shape {
         let all = hosts.len() + self.spares;
         for index in founders..all {
             // A spare shares the rack of a founder.
-            let like = self.controllers + (index - founders) % (founders - self.controllers);
+            let founding_brokers = founders - self.controllers;
+            let like = self.controllers + (index - founders) % founding_brokers;
             let mut config = newcomer_config(hosts[like].config.clone(), index, all);
             if self.controllers > 0 && index > founders && rng.chance(0.7) {
                 set_role(&mut config, index, "controller");
@@ -154,7 +159,9 @@ fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
     let mut changes = vec![];
     let mut at_ms = rng.below(1_000);
     while at_ms < end {
-        changes.push(Timed::new(at_ms, Subject::draw(rng, tape, false).fault("reassign", rng, tape, 0, 0)));
+        // A reassignment has neither a broker nor a duration.
+        let reassignment = Subject::draw_unlimited(rng, tape).fault("reassign", rng, tape, 0, 0);
+        changes.push(Timed::new(at_ms, reassignment));
         at_ms += rng.below(2 * MOVES_EVERY_MS);
     }
     let mut at_ms = if rng.chance(0.7) { rng.below(THROTTLES_EVERY_MS.min(end)) } else { end };
@@ -195,10 +202,12 @@ fn throttle(rng: &Stream, for_ms: u64) -> Fault {
     Fault::Throttle { is_kafkas: rng.chance(0.35), bytes_per_s: 1 << rng.range(10..19), for_ms }
 }
 
+/// Draws when a change is cancelled; 0 means never.
 /// Most moves take milliseconds, unless they are throttled.
 fn cancel_after_ms(rng: &Stream) -> u64 {
     if rng.chance(CANCELLED) {
-        rng.range(1..*rng.pick(&[20, 200, 3_000]))
+        let after_ms_max = *rng.pick(&[20, 200, 3_000]);
+        rng.range(1..after_ms_max)
     } else {
         0
     }
@@ -223,7 +232,8 @@ fn newcomer_config(
     config.remove("controller.quorum.voters");
     config.insert(BOOTSTRAP_SERVERS.to_owned(), others.collect::<Vec<_>>().join(","));
     config.insert("node.id".to_owned(), (index + 1).to_string());
-    set_listeners(&mut config, index, true);
+    let is_broker = true;
+    set_listeners(&mut config, index, is_broker);
     config
 }
 
@@ -232,6 +242,7 @@ fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
     set_listeners(config, index, role == "broker");
 }
 
+/// Sets the listeners of a host.
 /// Nodes know each other by names, and clients know them by addresses.
 pub fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
     let ip = broker_ip(index);

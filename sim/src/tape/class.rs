@@ -81,7 +81,7 @@ const TURNOVER: [(&str, u64); 16] = [
     ("segment.ms", 1_000),
     ("transactional.id.expiration.ms", 3_000),
 ];
-/// A burst of work begins so long before a fault begins or ends, and ends so long after that.
+/// How long a burst of work lasts before and after each start or end of a fault.
 const BURST_MS: (u64, u64) = (300, 600);
 /// The probability that a client is idle between two bursts. The others show how a calm cluster answers.
 const IDLE: f64 = 0.8;

@@ -10,11 +10,12 @@ pub fn broker_ip(index: usize) -> std::net::Ipv4Addr {
     std::net::Ipv4Addr::new(10, 0, 100, index as u8 + 1)
 }
 
-/// A reserve that fits a small disk, and a time after which one counts as stalled that some stalls exceed.
+/// A reserve that fits a small disk, and a stall timeout that some stalls exceed.
 fn disk_limits(rng: &Stream) -> BTreeMap<String, String> {
+    let stall_ms_max = *rng.pick(&[3_000, 20_000]);
     BTreeMap::from([
         ("internal.reserve.bytes".to_owned(), "262144".to_owned()),
-        ("log.dir.stall.timeout.ms".to_owned(), rng.range(100..*rng.pick(&[3_000, 20_000])).to_string()),
+        ("log.dir.stall.timeout.ms".to_owned(), rng.range(100..stall_ms_max).to_string()),
     ])
 }
 
@@ -38,7 +39,7 @@ fn some_of(rng: &Stream, probability: f64, settings: &[(&str, &str)]) -> BTreeMa
     drawn.map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Limits that correct clients stay within. A limit that leaks locks them out.
+/// Limits that correct clients stay within. A broker that leaks what a limit counts locks them out.
 fn limits(rng: &Stream) -> BTreeMap<String, String> {
     let all = [
         ("max.connections.per.ip", "30"),
@@ -98,14 +99,15 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     let mut config = draw(rng, index);
     // A voter needs no listener for controllers, and every second one has none.
     let has_listener = index >= voters || index.is_multiple_of(2);
-    let voters: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
+    let addresses: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
     if has_listener {
-        super::changes::set_listeners(&mut config, index, true);
+        let is_broker = true;
+        super::changes::set_listeners(&mut config, index, is_broker);
     }
 
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
-    set("controller.quorum.voters", voters.join(","));
-    if voters.len() <= 2 {
+    set("controller.quorum.voters", addresses.join(","));
+    if voters <= 2 {
         // The defaults count only voters, and the checkers expect two replicas on two brokers. A third replica of the internal topics
         // would also keep a grown cluster from shrinking to two again.
         set("default.replication.factor", "2".to_owned());
@@ -115,7 +117,8 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
         set("broker.session.timeout.ms", rng.range(1_500..9_000).to_string());
     }
     if rng.chance(0.7) {
-        set("replica.lag.time.max.ms", rng.range(300..*rng.pick(&[1_500, 10_000])).to_string());
+        let lag_ms_max = *rng.pick(&[1_500, 10_000]);
+        set("replica.lag.time.max.ms", rng.range(300..lag_ms_max).to_string());
     }
     if rng.chance(0.5) {
         set("leader.imbalance.check.interval.seconds", rng.range(1..20).to_string());
@@ -127,7 +130,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
         set("broker.heartbeat.interval.ms", rng.range(100..700).to_string());
     }
     if rng.chance(0.4) {
-        set("num.replica.fetchers", [1, 1, 3, 5][rng.below(4) as usize].to_string());
+        set("num.replica.fetchers", rng.pick(&[1, 1, 3, 5]).to_string());
     }
     config
 }
@@ -136,8 +139,8 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
 pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
     let mut config: BTreeMap<_, _> = disk_limits(rng).into_iter().chain(expiry(rng)).collect();
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
-    let dirs: Vec<String> =
-        (0..[1, 1, 1, 2, 3][rng.below(5) as usize]).map(|dir| format!("/data/{dir}")).collect();
+    let dir_count = *rng.pick(&[1, 1, 1, 2, 3]);
+    let dirs: Vec<String> = (0..dir_count).map(|dir| format!("/data/{dir}")).collect();
     set("node.id", (index + 1).to_string());
     set("listeners", format!("PLAINTEXT://{}:9092", broker_ip(index)));
     set("http.port", "-1".to_owned());
@@ -154,7 +157,7 @@ pub fn draw(rng: &Stream, index: usize) -> BTreeMap<String, String> {
 
     // Each unusual value is rare, so that few of them occur together.
     let odd = |rng: &Stream| rng.chance(0.35);
-    // A journal file that no world fills because of the time needed; or a short one, which is reused cyclically.
+    // Most journal files are short, and so are reused cyclically. No run lasts long enough to fill the large ones.
     let journal_bytes = if rng.chance(0.8) { 1_u64 << rng.range(15..20) } else { 2 << 20 };
     set("internal.journal.file.bytes", journal_bytes.to_string());
     if odd(rng) {

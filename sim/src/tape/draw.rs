@@ -111,7 +111,8 @@ impl Tape {
         tape
     }
 
-    /// Such an election loses nothing unless a leader commits alone, and the quorum can spare its followers.
+    /// Adapts the world to its unclean elections. They lose nothing unless a leader commits alone, and the quorum can spare its
+    /// followers.
     pub(super) fn fit_unclean_elections(&mut self, rng: &Stream) {
         let has = |kind| self.faults.iter().any(|timed| timed.fault.kind() == kind);
         let has_election = has("unclean-election");
@@ -133,6 +134,7 @@ impl Tape {
         }
     }
 
+    /// Adapts the brokers' timeouts to the world.
     /// A timeout below the world's latency would strike at any time, and so excuse everything.
     pub(super) fn fit_timeouts(&mut self, only_delays: bool) {
         let least_ms = self.world.latency_max().as_millis() as u64 + if only_delays { 2_000 } else { 100 };
@@ -169,8 +171,9 @@ impl Tape {
 }
 
 const JOURNAL_BYTES: &str = "internal.journal.file.bytes";
-/// The shares of the worlds without faults, among those that change and among the others.
+/// The probability that a changing world has no faults.
 const QUIET_CHANGING: f64 = 0.12;
+/// The probability that any other world has no faults.
 const QUIET: f64 = 0.02;
 /// The share of the clusters without restarts that are fast, and whose faults only delay.
 const ONLY_DELAYS: f64 = 0.25;
@@ -211,7 +214,7 @@ fn brokers(seed: u64, count: usize, changes: Shape, is_fast: bool) -> Vec<Broker
         let fewest_voters = if count < 3 { 1 } else { 3 };
         let voters = if stream("tape/voters").chance(0.5) { fewest_voters } else { count };
         let voters = if changes.controllers > 0 { changes.controllers } else { voters };
-        // The settings of a cluster are the same on all nodes, but for who they are.
+        // All nodes of a cluster have the same settings, except those that identify them.
         for (index, broker) in brokers.iter_mut().enumerate() {
             broker.config = config::draw_member(&stream("tape/broker/0"), index, voters);
         }
@@ -255,7 +258,7 @@ fn broker(rng: &Stream, index: usize, disk: DiskSpeed) -> BrokerNode {
 }
 
 fn disk(rng: &Stream, is_fast: bool) -> DiskSpeed {
-    let cold_reads = [0.0, 0.02, 0.1, 0.5][rng.below(4) as usize];
+    let cold_reads = *rng.pick(&[0.0, 0.02, 0.1, 0.5]);
     let (read_us, write_us, sync_us, meta_us, slow) = match rng.below(if is_fast { 15 } else { 20 }) {
         // A disk with a battery-backed cache.
         0..=4 => (5..50, 2..10, 20..200, 5..50, 0.001),
@@ -286,7 +289,7 @@ fn net(rng: &Stream, is_fast: bool) -> NetConfig {
     if is_fast {
         return NetConfig { spike_probability: 0.0, ..net };
     }
-    net.spike_probability = [0.0, 0.002, 0.01][rng.below(3) as usize];
+    net.spike_probability = *rng.pick(&[0.0, 0.002, 0.01]);
     if rng.chance(0.07) {
         net.loss = rng.unit() * 0.01;
     }

@@ -46,7 +46,7 @@ const EXCLUDED: [(Feature, Feature); 4] = [
     (IdlePartitions, ShareGroups),
     (IdlePartitions, ConsumerGroups),
 ];
-/// The most brokers with which a world begins that changes or is upgraded. More are not restarted in time.
+/// The most initial brokers of a world that changes or is upgraded. More are not restarted in time.
 const FOUNDERS_MAX: usize = 5;
 
 /// Whether the world of a seed has tiered storage. That comes on top of its other features, since it changes where their records are.
@@ -77,6 +77,7 @@ pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> 
     features
 }
 
+/// Draws whether the world has a mirror.
 /// A mirror comes on top of the other features, whatever their number. Opening thousands of logs would outlast its time limits.
 pub(super) fn has_mirror(rng: &Stream, others: &[Feature]) -> bool {
     rng.chance(0.125) && !others.contains(&IdlePartitions)

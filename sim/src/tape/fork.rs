@@ -113,7 +113,7 @@ fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str])
         let broker = rng.below(tape.world.brokers.len() as u64) as usize;
         let for_ms = schedule::lasts_ms(rng);
         let kind = *rng.pick(&kinds);
-        let subject = Subject::draw(rng, tape, false);
+        let subject = Subject::draw_unlimited(rng, tape);
         if !subject.permits(kind, tape) {
             at_ms += rng.below(MORE_EVERY_MS / 4);
             continue;

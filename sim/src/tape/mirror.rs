@@ -133,7 +133,8 @@ impl Tape {
         self.mirror.iter().flat_map(|mirror| &mirror.topics).map(|topic| &topic.plan)
     }
 
-    /// Removes the mirrored topics whose names begin so, with their faults in both clusters. The mirror goes with its last topic.
+    /// Removes the mirrored topics whose names begin with `prefix`, with their faults in both clusters. The mirror goes with its last
+    /// topic.
     pub fn remove_mirrored(&mut self, prefix: &str) {
         let stays = |timed: &Timed| match (&timed.role, &timed.fault) {
             (Some(Role::Leader(name) | Role::Follower(name)), _)

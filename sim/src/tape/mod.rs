@@ -142,13 +142,17 @@ fn replication_factor(brokers: usize) -> usize {
     brokers.min(3)
 }
 
-/// How long a response may take without faults. The base is for the broker's own pauses. The others are the numbers of steps that may
-/// be in the way: slow syncs, hops from host to host, their spikes and lost packets, and bytes on a link.
+/// The part of a response time without faults that is allowed for the broker's own pauses.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
+/// The slow syncs that a response may wait for.
 const SYNCS: u32 = 4;
+/// The hops from host to host that a response may need.
 const HOPS: u32 = 16;
+/// The latency spikes that a response may meet.
 const SPIKES: u32 = 3;
+/// The lost packets that a response may wait for.
 const RESENT: u32 = 2;
+/// The bytes on a link that a response may wait for.
 const SENT_BYTES: u64 = 512 << 10;
 
 impl World {
@@ -225,7 +229,7 @@ pub struct DiskSpeed {
     pub cold_reads: f64,
 }
 
-/// A disk that is slowed down by more has no very slow operations beside that. One would outlast its fault by a minute.
+/// The largest slowdown at which a disk still has rare, very slow operations. Beyond it, one would outlast its fault by a minute.
 const SLOW_UP_TO_FACTOR: u32 = 30;
 
 impl DiskSpeed {

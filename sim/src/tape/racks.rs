@@ -5,10 +5,10 @@ use norn_env::sim::Stream;
 
 use super::BrokerNode;
 
-/// The probability that a cluster does.
+/// The probability that a cluster lets consumers fetch from followers.
 const RACK_AWARE: f64 = 0.4;
 
-/// Turns it on in some clusters.
+/// Enables fetching from followers in some clusters.
 pub(super) fn draw_selector(rng: &Stream, brokers: &mut [BrokerNode]) {
     if brokers.len() > 1 && rng.chance(RACK_AWARE) {
         for broker in brokers.iter_mut() {

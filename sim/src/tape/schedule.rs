@@ -38,7 +38,7 @@ impl World {
     }
 }
 
-/// Mostly short, sometimes long.
+/// Draws the duration of a fault: mostly short, sometimes long.
 pub(super) fn lasts_ms(rng: &Stream) -> u64 {
     match rng.below(10) {
         0..=4 => rng.range(50..1_000),
@@ -72,6 +72,7 @@ fn disk_replace(rng: &Stream, world: &World, broker: usize) -> Fault {
     Fault::DiskReplace { broker, dir, down_ms: rng.range(500..6_000) }
 }
 
+/// Draws the factor of a slow disk.
 /// Some disks become so slow that each sync outlasts the timeouts of the quorum, and those of clients. Their writes still return quickly.
 fn slowdown(rng: &Stream, world: &World) -> u32 {
     let sync_us = world.brokers.iter().map(|node| node.disk.sync_us.end).max().unwrap_or(1);
@@ -107,7 +108,7 @@ fn peer_fault(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64
         "peer-slow" => Fault::PeerSlow { broker, other, factor: rng.range(2..100) as u32, for_ms },
         "peer-loss" => Fault::PeerLoss { broker, other, percent: rng.range(1..40) as u32, for_ms },
         "peer-cut" => {
-            let cut = [Direction::Both, Direction::ToBroker, Direction::FromBroker][rng.below(3) as usize];
+            let cut = *rng.pick(&[Direction::Both, Direction::ToBroker, Direction::FromBroker]);
             Fault::PeerCut { broker, other, cut, for_ms }
         }
         "peer-reset" => Fault::PeerReset { broker, other },
@@ -163,7 +164,7 @@ pub(super) fn fault(
             Fault::LinkLoss { broker, client: client(rng), percent: rng.range(1..40) as u32, for_ms }
         }
         "link-cut" => {
-            let cut = [Direction::Both, Direction::ToBroker, Direction::FromBroker][rng.below(3) as usize];
+            let cut = *rng.pick(&[Direction::Both, Direction::ToBroker, Direction::FromBroker]);
             Fault::LinkCut { broker, client: client(rng), cut, for_ms }
         }
         "link-reset" => Fault::LinkReset { broker, client: client(rng) },
@@ -205,7 +206,8 @@ pub(super) fn fault(
 
 /// A fault that waits for a probe, and strikes at once or within the next few operations of a disk like that of `node`.
 pub(super) fn at_probe(probe: String, within_ms: u64, rng: &Stream, node: &BrokerNode, for_ms: u64) -> Fault {
-    let after_us = rng.range(0..*rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]));
+    let after_us_max = *rng.pick(&[0, 3 * node.disk.meta_us.end, 2 * node.disk.sync_us.end]);
+    let after_us = rng.range(0..after_us_max);
     let strikes: &[Strike] = if rng.chance(0.75) {
         &[Strike::Kill, Strike::PowerLoss, Strike::PowerLoss, Strike::Pause, Strike::DiskStall]
     } else {

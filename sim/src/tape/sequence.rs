@@ -48,7 +48,7 @@ const INTERRUPTED: [&str; 11] = [
 ];
 /// Most faults are brief, since no time of an outage is judged.
 const BRIEF_MS_MAX: u64 = 1_500;
-/// About so long a cluster takes to recover. Calm follows, in which all of it is judged.
+/// About how long a cluster takes to recover. A calm period follows, in which the whole cluster is judged.
 const RECOVERS_MS: u64 = 1_500;
 /// The time between two independent faults in a storm. Every second one waits for a probe.
 const STORM_EVERY_MS: u64 = 2_000;
@@ -90,9 +90,9 @@ enum Next {
 struct Step {
     kind: &'static str,
     target: Target,
-    /// How often it strikes in a row, as a link that flaps.
+    /// How often the step strikes in a row, like a link that flaps.
     times: u64,
-    /// Whether it lasts until a timeout has noticed it.
+    /// Whether the fault lasts until a timeout has noticed it.
     outlasts: bool,
     next: Next,
 }
@@ -134,7 +134,7 @@ impl Step {
         let target = match kind {
             "client-crash" | "client-pause" if rng.chance(0.7) => Node,
             _ if is_single || tape.world.brokers.len() == 1 => Node,
-            // Any node may be the one that reaches it.
+            // Any node may reach the fail point.
             "fail-point" => All,
             _ if kind.starts_with(store::PREFIX) => *rng.pick(&[All, All, Leader]),
             _ => *rng.pick(&[
@@ -266,7 +266,7 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
 /// Adds one step of this kind at a random time, if the world permits it.
 pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
     let end_ms = tape.world.phases.chaos_ms - CALM_MS;
-    let subject = Subject::draw(rng, tape, false);
+    let subject = Subject::draw_unlimited(rng, tape);
     if tape.world.permits(kind) && subject.permits(kind, tape) {
         let step = Step::of_kind(kind, rng, tape, &subject);
         play(rng, tape, &subject, &[step], rng.below(end_ms));
@@ -296,8 +296,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
             break;
         }
     }
-    for count in 0..if weather == Weather::Storm { end_ms / STORM_EVERY_MS } else { 0 } {
-        let subject = Subject::draw(rng, tape, false);
+    let storm_faults = if weather == Weather::Storm { end_ms / STORM_EVERY_MS } else { 0 };
+    for count in 0..storm_faults {
+        let subject = Subject::draw_unlimited(rng, tape);
         let step = Step { times: 1, outlasts: false, ..Step::draw(rng, tape, &subject) };
         let step =
             if count % 2 == 0 { Step { kind: "at-probe", target: Target::Node, ..step } } else { step };

@@ -42,6 +42,12 @@ pub(super) struct Subject {
 }
 
 impl Subject {
+    /// Draws a subject whose faults are not limited to delays.
+    pub fn draw_unlimited(rng: &Stream, tape: &Tape) -> Self {
+        let only_delays = false;
+        Self::draw(rng, tape, only_delays)
+    }
+
     pub fn draw(rng: &Stream, tape: &Tape, only_delays: bool) -> Self {
         let Tape { world, clients, .. } = tape;
         let any = &rng.pick(&clients.topics).name;

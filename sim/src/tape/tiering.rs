@@ -20,6 +20,7 @@ const TRIMMED_TOPIC: &str = "r0";
 const TIERED: f64 = 0.75;
 /// The probability that a topic becomes tiered only during the faults.
 const LATER: f64 = 0.15;
+/// The most partitions of a tiered topic.
 /// Each tiered partition has its own commits, so larger topics would make a seed expensive.
 const PARTITIONS_MAX: i32 = 4;
 /// How long after a fault a put may still arrive.

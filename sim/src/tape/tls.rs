@@ -45,7 +45,7 @@ impl Tls {
     }
 }
 
-/// Gives the world TLS. One that `has_faults` may begin without.
+/// Gives the world TLS. A world with faults may begin without it.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     tape.world.security.tls = Some(Tls {
         client_auth: *rng.pick(&[ClientAuth::None, ClientAuth::Requested, ClientAuth::Required]),

@@ -65,10 +65,16 @@ impl Tape {
         }
 
         let mut names = BTreeSet::new();
-        let doubled = topics.iter().filter(|topic| !names.insert(&topic.name));
-        found.extend(doubled.map(|topic| format!("clients.topics: {} is there twice", topic.name)));
+        for topic in topics {
+            let is_new = names.insert(&topic.name);
+            if !is_new {
+                found.push(format!("clients.topics: {} is there twice", topic.name));
+            }
+        }
+
+        let has_store = self.world.store.is_some();
         let has_url = |host: &BrokerNode| host.config.get(STORE_URL.0).is_some_and(|url| url == STORE_URL.1);
-        if self.world.brokers.iter().any(|host| has_url(host) != self.world.store.is_some()) {
+        if self.world.brokers.iter().any(|host| has_url(host) != has_store) {
             found.push(format!(
                 "world.store goes together with {}={} on all brokers",
                 STORE_URL.0, STORE_URL.1
@@ -104,7 +110,10 @@ impl Tape {
         let is_known = |(name, index): (&str, i32)| {
             name.starts_with("__") || topics.any(|topic| topic.name == name && index < topic.partitions)
         };
-        (!LogId::parse_dir_name(&log).is_some_and(is_known)).then_some(log)
+        if LogId::parse_dir_name(&log).is_some_and(is_known) {
+            return None;
+        }
+        Some(log)
     }
 
     fn fault_contradictions(&self) -> Vec<String> {
@@ -121,7 +130,9 @@ impl Tape {
                 Some(broker) => {
                     let dirs = brokers[broker].dir_count();
                     let missing = timed.fault.dir().filter(|dir| *dir >= dirs);
-                    found.extend(missing.map(|dir| format!("{at}: the broker has no data directory {dir}")));
+                    if let Some(dir) = missing {
+                        found.push(format!("{at}: the broker has no data directory {dir}"));
+                    }
                 }
                 None => {}
             }
@@ -129,11 +140,19 @@ impl Tape {
             // The clients of a source are the brokers that mirror it.
             let missing =
                 timed.fault.client().filter(|client| !clients.contains(client) && !self.world.is_source());
-            found.extend(missing.map(|client| format!("{at}: there is no client {client}")));
-            found.extend(
-                self.missing_partition(timed).map(|log| format!("{at}: there is no partition {log}")),
-            );
-            if matches!(timed.fault, Fault::Copies { count: 0, .. } | Fault::Trim { kept: ..0, .. }) {
+            if let Some(client) = missing {
+                found.push(format!("{at}: there is no client {client}"));
+            }
+            if let Some(log) = self.missing_partition(timed) {
+                found.push(format!("{at}: there is no partition {log}"));
+            }
+
+            let is_too_small = match timed.fault {
+                Fault::Copies { count, .. } => count == 0,
+                Fault::Trim { kept, .. } => kept < 0,
+                _ => false,
+            };
+            if is_too_small {
                 found.push(format!("{at}: its number is too small"));
             }
             if timed.fault.needs_store() && self.world.store.is_none() {

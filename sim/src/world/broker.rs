@@ -291,7 +291,11 @@ impl BrokerHost {
         let mut changed = self.changed.subscribe();
         let incarnation = self.incarnation();
         let runs = |state: &mut State| state.incarnation == incarnation && state.process == Process::Running;
-        while self.with(runs) && changed.changed().await.is_ok() {}
+        while self.with(runs) {
+            if changed.changed().await.is_err() {
+                break;
+            }
+        }
         self.with(|state| state.incarnation == incarnation && state.process == Process::Exited)
     }
 
@@ -311,8 +315,7 @@ impl BrokerHost {
         });
     }
 
-    /// Notes that the disk has space again, as far as one fault goes. What the process closed for want of it, it opens by
-    /// itself.
+    /// Records the end of one fault that filled the disk. The process itself reopens what it has closed for lack of space.
     pub fn disk_has_space(&self) {
         self.with(|state| state.full = state.full.saturating_sub(1));
     }
@@ -340,7 +343,7 @@ impl BrokerHost {
         self.fold_setting(name, default, u64::max)
     }
 
-    /// The smallest such value.
+    /// The smallest value that a setting has had for any process.
     pub fn smallest_setting(&self, name: &str, default: u64) -> u64 {
         self.fold_setting(name, default, u64::min)
     }

@@ -77,11 +77,12 @@ impl Moved {
         }
     }
 
-    /// Returns when the partition has this target. `is_cancel` says how it is asked for.
+    /// Returns when the partition has this target. With `is_cancel`, the request cancels the current move instead of naming the target.
     async fn aim_at(&mut self, target: &[i32], is_cancel: bool) {
         let has_it = |partition: Partition| partition.target().iter().map(|node| &node.0).eq(target);
         while !self.partition().is_some_and(has_it) {
-            self.tools.reassign(self.name, &[(0, (!is_cancel).then(|| target.to_vec()))]).await;
+            let requested = if is_cancel { None } else { Some(target.to_vec()) };
+            self.tools.reassign(self.name, &[(0, requested)]).await;
             clock::sleep(POLL_INTERVAL).await;
         }
     }

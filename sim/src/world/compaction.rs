@@ -121,6 +121,7 @@ fn keeps_markers(tape: &Tape, topic: &str, fault_log: &FaultLog) -> bool {
     txn_plan::TOPICS.contains(&topic) && has_all && !may_expire
 }
 
+/// Finds a transaction whose marker is gone.
 /// A transaction has one epoch, so a marker stands between two batches of a producer with different epochs.
 fn lost_marker(replicas: &[(String, StoredLog)]) -> Option<Finding> {
     for (broker, log) in replicas {

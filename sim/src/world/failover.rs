@@ -40,13 +40,13 @@ const GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The longest gap when a process loses power and its successor starts at once. That ends the session before its timeout.
 const SUCCEEDED_GAP_MAX: Duration = Duration::from_secs(7);
 const SUCCEEDED_GAP_WITH_HARD_DISKS_MAX: Duration = Duration::from_secs(14);
-/// How much later than a suspended process counts as silent clients may have its successors: after two requests that it does not answer.
+/// How long clients may need to find the new leaders once a suspended process counts as silent: two unanswered requests.
 const SUSPENDED_GAP_MARGIN: Duration = Duration::from_secs(5);
 /// How long a partition may be without an acknowledgement when the disks of the controller hang. Its next write to the metadata log may
 /// come only after 9 s, when followers have left an ISR. The log waits for the disk for 10 s, then its quorum elects another
 /// controller, whose session with the hung broker has to end (9 s). Clients learn of the new leaders within 2 s.
 const HUNG_CONTROLLER_GAP_MAX: Duration = Duration::from_secs(32);
-/// How much later than a disk counts as hung its partitions are led elsewhere.
+/// How long partitions may need to get new leaders once their disk counts as hung.
 const HUNG_GAP_MARGIN: Duration = Duration::from_secs(3);
 /// How long the power is off when all brokers lose it.
 const DARK_FOR: Duration = Duration::from_secs(1);
@@ -57,9 +57,11 @@ const DARK_GAP_MAX: Duration = Duration::from_secs(30);
 const DARK_GAP_WITH_HARD_DISKS_MAX: Duration = Duration::from_secs(55);
 /// The longest sync of a disk that is no hard disk, in microseconds.
 const FAST_SYNC_US_MAX: u64 = 10_000;
-/// The probability that the network of the lost broker had an outage before, how long that lasts, and how long ago it is.
+/// The probability that the lost broker has a network outage first.
 const OUTAGE: f64 = 0.3;
+/// How long that outage lasts.
 const OUTAGE_FOR_MS: std::ops::Range<u64> = 500..7_000;
+/// The time from that outage to the loss.
 const OUTAGE_AGO: Duration = Duration::from_secs(3);
 /// How long before an outage the controller may have had the last frame of a healthy broker.
 const SESSION_MARGIN: Duration = Duration::from_millis(500);
@@ -278,6 +280,7 @@ fn occasion(lost: &BrokerHost, loss: Loss, lost_at: Option<Duration>) -> String 
     }
 }
 
+/// Draws the broker to lose.
 /// The loss of the controller costs the most, and one whose disks hang must notice it by itself.
 fn draw_lost(brokers: &[BrokerHost], loss: Loss, rng: &Stream) -> usize {
     let controller = brokers.iter().position(BrokerHost::is_controller);

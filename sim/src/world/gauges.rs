@@ -14,22 +14,25 @@ use crate::tape::OPEN_FILES_MAX;
 const CONNECTIONS_PER_CLIENT: u64 = 40;
 /// The limit on tasks of a broker. Each idle partition adds one for its replica.
 const TASKS_MAX: u64 = 3_000;
-/// The limit on open handles: per existing file, and in addition for files that are being replaced or deleted.
+/// The limit on open handles per existing file.
 const HANDLES_PER_FILE: u64 = 2;
+/// Additional handles, for files that are being replaced or deleted.
 const HANDLES_UNDER_WAY: u64 = 200;
 /// Segments beyond the bound of their cache: those that are being opened, read or replayed.
 const SEGMENTS_UNDER_WAY: u64 = 16;
 /// Writes whose files were closed while a disk hung.
 const ABANDONED_WRITES: u64 = 50;
-/// The files of a journal, and their size by default.
+/// The number of files of a journal.
 const JOURNAL_FILES: u64 = 4;
+/// The default size of a journal file.
 const JOURNAL_FILE_BYTES: u64 = 16 << 20;
-/// The size that they may reach if their checkpoints need that.
+/// The size to which a journal file may grow if its checkpoints need the space.
 const GROWN_JOURNAL_FILE_BYTES: u64 = 2 << 20;
 /// Snapshots of the metadata: the current one, the one before it, and those that are being written and received.
 const SNAPSHOTS_MAX: u64 = 6;
-/// The default of `queued.max.request.bytes`, and the memory for records that are being decompressed.
+/// The default of `queued.max.request.bytes`.
 const REQUEST_BYTES: u64 = 64 << 20;
+/// The memory for records that are being decompressed.
 const DECODED_BYTES: u64 = 256 << 20;
 
 /// How many files each broker had at the last measurement. Retention closes the segments that it removes only after the last one.

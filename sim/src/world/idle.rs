@@ -77,7 +77,10 @@ pub async fn check(
     };
     let named = busy.0.iter().take(NAMED_MAX).map(describe).collect::<Vec<_>>().join("; ");
     let detail = format!("work is pending for {EMPTY_WITHIN:?} in an idle cluster: {named}");
-    (!is_empty).then(|| Finding::new("idle-empty", detail))
+    if is_empty {
+        return None;
+    }
+    Some(Finding::new("idle-empty", detail))
 }
 
 #[cfg(test)]

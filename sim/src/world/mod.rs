@@ -62,7 +62,7 @@ use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{Experiment, Tape};
 
-/// Each idle partition adds so much to the time of a response while the logs are created.
+/// The time that each idle partition adds to a response while the logs are created.
 const OPENED_WITHIN: Duration = Duration::from_millis(15);
 /// Without a record of their troubles, `buggify!` may delay any response of such a world.
 const BUGGIFY_DELAYS_BY: Duration = Duration::from_secs(2);
@@ -381,6 +381,7 @@ async fn stop_brokers(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<Findi
     findings
 }
 
+/// Whether a fault explains the exit.
 /// A node cannot start without its keys. And unlike a leader, a follower that restores a snapshot has no state to write it again from.
 fn is_explained(exit: &Exit, fault_log: &FaultLog) -> bool {
     let Some(error) = &exit.error else { return exit.explained };

@@ -67,7 +67,7 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
 
         let Some((topic, partition)) = LogId::parse_dir_name(name) else { continue };
         let was_corrupted = |offset| fault_log.corrupted_at(topic, partition, offset).next().is_some();
-        // A replica may have copied what one has cleaned that has moved away since.
+        // A replica may have copied cleaned batches from another replica, which has moved away since.
         let cleaned = fault_log.cleaned.get(&(topic.to_owned(), partition)).copied().unwrap_or_default();
         let cleaned_end = replicas.iter().map(|(_, log)| log.cleaned_end).fold(cleaned, i64::max);
         let logs: Vec<_> = replicas
@@ -84,7 +84,9 @@ fn compare(brokers: &[BrokerHost], fault_log: &FaultLog) -> Vec<String> {
             };
             let how =
                 if how.is_none() && cleaned_end > 0 { cleaned_difference(whole, other_whole) } else { how };
-            different.extend(how.map(|how| format!("{name} on {first} and {second}: {how}")));
+            if let Some(how) = how {
+                different.push(format!("{name} on {first} and {second}: {how}"));
+            }
         }
         if !fault_log.has_flipped(topic, partition) {
             let holes = replicas.iter().filter_map(|(broker, log)| Some((broker, hole(log)?)));

@@ -27,6 +27,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(600);
 pub struct Baseline(Vec<(Monitor, [u64; 2])>);
 
 impl Baseline {
+    /// Records the metrics.
     /// `None` for a single broker, and in a world where a response may take as long as one of the brokers' timeouts: `latency`.
     pub fn take(brokers: &[BrokerHost], latency: Duration) -> Option<Self> {
         if brokers.len() < 2 || !has_time(brokers, latency) {

@@ -26,11 +26,11 @@ pub(super) type BatchKey = (i64, i64, i32, u64);
 #[derive(Default)]
 pub(super) struct StoredLog {
     pub batches: Vec<(BatchHeader, Bytes)>,
-    /// The offset after the last batch that it ever had.
+    /// The offset after the last batch that the log ever had.
     pub end: i64,
     /// The base of its last segment.
     pub active_base: i64,
-    /// The offset from which no cleaner has changed it.
+    /// The offset from which no cleaner has changed the log.
     pub cleaned_end: i64,
 }
 
@@ -59,7 +59,9 @@ impl StoredLog {
             let records = decode_records(bytes).unwrap_or_default();
             if header.is_control() {
                 let key = records.first().and_then(|marker| marker.key.as_deref());
-                commits.extend(key.map(|key| (header.producer_id.0, key == COMMIT)));
+                if let Some(key) = key {
+                    commits.insert(header.producer_id.0, key == COMMIT);
+                }
             } else if !header.is_transactional() || commits.get(&header.producer_id.0) == Some(&true) {
                 found.extend(records.into_iter().map(|record| (record.offset.0, record)));
             }

@@ -64,7 +64,10 @@ impl TroubleLog {
         let offsets_partitions =
             image.topic_by_name("__consumer_offsets").map_or(1, |topic| topic.partition_count());
         let courses: Vec<_> = self.courses.clone().into_iter().collect();
-        (!courses.is_empty()).then_some(Troubles { courses, offsets_partitions })
+        if courses.is_empty() {
+            return None;
+        }
+        Some(Troubles { courses, offsets_partitions })
     }
 
     fn note(&mut self, subject: Subject, before: Duration, now: Duration, delay: Duration) {

@@ -18,11 +18,11 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::VariantArray)]
 #[serde(rename_all = "kebab-case")]
 pub enum Blunder {
-    /// The node has a vote.
+    /// Unregisters a node that has a vote.
     Unregister,
-    /// Topics need all brokers.
+    /// Removes a broker although topics need all brokers.
     Remove,
-    /// Another voter may be down. The node gets its vote back.
+    /// Demotes a voter while another may be down. The node gets its vote back afterwards.
     Demote,
     MoveToUnknown,
     MoveToTwice,
@@ -39,7 +39,7 @@ impl Operator {
         };
         let is_unsafe = match blunder {
             Blunder::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),
-            // A move that is under way may reduce one of them.
+            // Two such topics are needed, since a move that is under way may reduce the replicas of one.
             Blunder::Remove => image.topics().filter(|topic| needs_all(topic)).count() > 1,
             Blunder::Demote => {
                 voters.len() == 3
@@ -68,7 +68,7 @@ impl Operator {
         }
     }
 
-    /// The answer, if another voter was down throughout.
+    /// Asks to demote the host. Returns the answer only if another voter was down throughout.
     async fn demote_carelessly(&mut self, host: &BrokerHost) -> Option<i16> {
         let members = self.newest.members();
         let voters = self.newest.voters();

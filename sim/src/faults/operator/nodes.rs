@@ -59,7 +59,7 @@ impl Operator {
         }
     }
 
-    /// Before a change from or to this number of `voters`: if they need each other, ends the faults that take a metadata log.
+    /// Prepares a change from or to this number of `voters`. If such a quorum cannot spare a voter, no more metadata logs may be lost.
     async fn prepare_quorum_of(&self, voters: usize) {
         if voters >= TOLERANT_QUORUM {
             return;

@@ -18,7 +18,8 @@ const KEPT: f64 = 0.6;
 const RATES: [&str; 3] = [KAFKA_RATES[0], KAFKA_RATES[1], MOVE_RATE];
 
 impl Operator {
-    /// A new replica needs all records, and the one that goes may have the only valid copy of some.
+    /// Whether corrupt records forbid moves. A new replica needs all records, and the leaving replica may have the only valid copy of
+    /// some.
     pub(super) fn has_corruption(&self) -> bool {
         self.log(|log| !log.corrupted.is_empty())
     }
@@ -60,7 +61,8 @@ impl Operator {
         {
             // The controller may not know yet that a replica is damaged.
             let is_damaged = self.log(|log| log.damaged_logs.contains(&(name.to_owned(), index.0)));
-            let count = replicas.min(replicas_max).max(if is_damaged { 2 } else { 1 });
+            let replicas_min = if is_damaged { 2 } else { 1 };
+            let count = replicas.min(replicas_max).max(replicas_min);
             moves.push((index.0, Some(target(partition, &brokers, count, rng))));
         }
         moves

@@ -66,8 +66,11 @@ impl FaultInjector {
             Fault::TlsStranger { broker, at_peer_port, stranger } => {
                 self.note(fault);
                 let visitor = visitor(broker, at_peer_port);
-                let admitted = clock::timeout_at(self.end, visitor.try_as(stranger, false)).await;
-                self.fault_log.lock().findings.extend(admitted.ok().flatten());
+                let is_steady = false;
+                let admitted = clock::timeout_at(self.end, visitor.try_as(stranger, is_steady)).await;
+                if let Ok(Some(finding)) = admitted {
+                    self.fault_log.lock().findings.push(finding);
+                }
             }
             _ => {}
         }
@@ -105,7 +108,8 @@ impl FaultInjector {
         let valid_ms = (reloaded_ms + EXPIRES_AFTER_MS).min(for_ms);
 
         // The last second of a certificate is still valid.
-        let last_ms = clock::wall_ms() + ClockCtl::current().error_ms(key) + valid_ms as i64 - 1_000;
+        let broker_now_ms = clock::wall_ms() + ClockCtl::current().error_ms(key);
+        let last_ms = broker_now_ms + valid_ms as i64 - 1_000;
         keys.let_expire(broker, last_ms);
         self.wait_ms(valid_ms).await;
         NetCtl::current().reset_connections(key, None);

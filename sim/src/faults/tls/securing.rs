@@ -18,6 +18,7 @@ const CATCHES_UP_MS: u64 = 500;
 const CHANGED_WITHIN: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
 
 impl FaultInjector {
+    /// Secures the running cluster.
     /// Each step is a fault of its own, with its own excuses. What is left when the faults end follows without a pause.
     pub(in crate::faults) async fn secure_cluster(&self) {
         if self.security.stage() != Stage::Open {
@@ -54,7 +55,7 @@ impl FaultInjector {
             if is_left() {
                 self.inject(Fault::GracefulStop { broker: host.index, down_ms: POLL_MS }).await;
             }
-            // Another fault has asked it to stop, and kills it if it does not.
+            // Another fault has asked the process to stop, and kills it if it does not.
             if is_left() && host.is_member() {
                 host.ended().await;
             }

@@ -236,7 +236,7 @@ impl PartitionTier {
         Ok(())
     }
 
-    /// The leader of `epoch` writes its first batch behind `after`.
+    /// Checks that the leader of `epoch`, whose log ends with `after`, continues the tiered records.
     fn check_continued(&self, epoch: LeaderEpoch, after: EpochEnd) -> Checked {
         let last = self.committed.as_ref().and_then(|manifest| self.verified.batches(manifest).next_back());
         let Some(last) = last.filter(|batch| batch.base_offset >= self.exact_from).map(end_of) else {
@@ -247,7 +247,8 @@ impl PartitionTier {
         })
     }
 
-    /// A replica whose log begins at `start` would append a retry again, if it did not know the producer.
+    /// Checks that a replica whose log begins at `start` knows the producers of earlier batches. Otherwise it would append a retry
+    /// again.
     fn check_producers(&self, start: Offset, producers: &ProducerTable) -> Checked {
         let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
         let only_tiered = tier.start.max(self.forgotten_below).max(self.exact_from)..start;
@@ -273,6 +274,7 @@ impl PartitionTier {
     }
 }
 
+/// Whether faults may have cost the log its producers.
 /// The store has no states of producers. So they go with a snapshot that is damaged or finds no space, and with a leader's log.
 fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
     let image = faults.newest.image();

@@ -50,7 +50,7 @@ impl Written {
         last.end >= earlier.end && [earlier.epoch, LeaderEpoch::NONE].contains(&last.epoch)
     }
 
-    /// No log has more bytes in the batches that begin at these offsets.
+    /// An upper bound, for any replica, on the bytes of the batches that begin at these offsets.
     pub fn bytes_max(&self, offsets: Range<Offset>) -> u64 {
         let within = self.batches.iter().filter(|((base, _), _)| offsets.contains(base));
         within.map(|(_, bytes)| bytes.len() as u64).sum()

@@ -32,7 +32,7 @@ struct Commands {
     tools: Tools,
     /// The last answer, for findings.
     said: String,
-    /// Whether it has named something that a promotion waits for.
+    /// Whether the last answer has named something that a promotion waits for.
     is_waiting: bool,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Original {
     pub high_watermark: i64,
     /// The log start on each host.
     starts: BTreeMap<u64, i64>,
-    /// The highest that any has had.
+    /// The highest log start that any host has had.
     pub deleted_below: i64,
 }
 
@@ -57,7 +57,7 @@ impl Branch {
     }
 }
 
-/// A copy has the epoch of its own leader.
+/// Whether `copy` equals `record`, apart from the epoch, which is that of the copy's own leader.
 fn is_copy(copy: &Seen, record: &Seen) -> bool {
     Seen { epoch: record.epoch, ..copy.clone() } == *record
 }

@@ -70,7 +70,8 @@ pub(super) async fn run(pair: Pair) {
     for producer in
         writer.producers.iter_mut().filter(|producer| producer.is_in_transaction() && rng.chance(0.7))
     {
-        writer.client.end_transaction(producer, true).await;
+        let commits = true;
+        writer.client.end_transaction(producer, commits).await;
     }
 
     // No record follows the last changes.

@@ -40,7 +40,14 @@ pub async fn after_faults(seed: u64, nodes: &[BrokerHost], is_cluster: bool) -> 
         let name = visitor.port_name();
         let until = clock::now() + STALL_ENDS_WITHIN;
         let stall = visitor.clone().stall(rng.u64(), until);
-        stalls.spawn("stalled handshake", async move { (!stall.await).then_some(name) });
+        stalls.spawn("stalled handshake", async move {
+            let has_ended = stall.await;
+            if has_ended {
+                None
+            } else {
+                Some(name)
+            }
+        });
     }
     keys.replace_authority().await;
     while let Some((_, ended)) = stalls.join_next().await {
@@ -72,9 +79,13 @@ async fn reconnect(nodes: &[BrokerHost]) -> Option<Finding> {
         table.name == "connections to open" && nodes.iter().any(|host| host.key == table.node)
     });
     let detail = format!("the nodes do not connect again within {CONNECTED_WITHIN:?} with a new authority");
-    (!closed.empties(deadline, POLL_INTERVAL).await).then(|| Finding::new("liveness", detail))
+    if closed.empties(deadline, POLL_INTERVAL).await {
+        return None;
+    }
+    Some(Finding::new("liveness", detail))
 }
 
+/// Checks whom a port admits.
 /// A port that admitted nobody would pass the strangers' tests.
 async fn admission(visitor: &Visitor) -> Option<Finding> {
     if !visitor.admits_node().await {
@@ -82,7 +93,8 @@ async fn admission(visitor: &Visitor) -> Option<Finding> {
         return Some(Finding::new("liveness", detail));
     }
     for stranger in Stranger::ALL {
-        if let Some(finding) = visitor.try_as(stranger, true).await {
+        let is_steady = true;
+        if let Some(finding) = visitor.try_as(stranger, is_steady).await {
             return Some(finding);
         }
     }

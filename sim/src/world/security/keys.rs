@@ -64,7 +64,7 @@ pub struct Keys {
 }
 
 struct State {
-    /// The one that signs.
+    /// The CA that signs new certificates.
     authority: Authority,
     generation: usize,
     /// The content of each trust store.
@@ -105,6 +105,7 @@ impl Keys {
         self.hosts
     }
 
+    /// Takes the right to change the files.
     /// `None` while another fault changes the files. Two at once could lock a node out, through no fault of its own.
     pub fn claim(&self) -> Option<Claim> {
         let is_free = self.with(|state| !std::mem::replace(&mut state.is_claimed, true));

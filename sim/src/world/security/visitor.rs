@@ -88,7 +88,7 @@ impl Visitor {
         keys::subject(&self.keys.tls, self.host.index)
     }
 
-    /// Reports if the port admits a stranger that it must reject. The broker's clock may jump back meanwhile, unless it `is_steady`.
+    /// Reports if the port admits a stranger that it must reject. `is_steady` says that the broker's clock cannot jump back meanwhile.
     pub async fn try_as(&self, stranger: Stranger, is_steady: bool) -> Option<Finding> {
         let broker_ms = clock::wall_ms() + ClockCtl::current().error_ms(self.host.key);
         let expired_ms = broker_ms - if is_steady { 2_000 } else { DAY_MS };
@@ -122,7 +122,12 @@ impl Visitor {
             let request = Bytes::from_static(if at_peer_port { RPC_PREFACE } else { API_VERSIONS });
             writer.write_all(&mut VecDeque::from([request])).await.ok()?;
             let mut answer = BytesMut::new();
-            while answer.len() < ANSWER_BYTES_MIN && reader.read_buf(&mut answer).await.ok()? > 0 {}
+            while answer.len() < ANSWER_BYTES_MIN {
+                let read = reader.read_buf(&mut answer).await.ok()?;
+                if read == 0 {
+                    break;
+                }
+            }
             Some(answer.len() >= ANSWER_BYTES_MIN)
         };
         on_own_host(async move { matches!(clock::timeout_at(deadline, ask).await, Ok(Some(true))) }).await
@@ -137,6 +142,7 @@ impl Visitor {
         let stall = async move {
             let (mut reader, mut writer) = Stream::connect(addr, until).await?.split();
             writer.write_all(&mut VecDeque::from([Bytes::from_static(&HELLO_BEGINS[..len])])).await?;
+            // Discards all bytes until the broker closes the connection.
             while reader.read_buf(&mut BytesMut::new()).await? > 0 {}
             std::io::Result::Ok(())
         };

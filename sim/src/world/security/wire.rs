@@ -50,7 +50,7 @@ impl Records {
 }
 
 impl Wire {
-    /// Reads the connections whose first bytes are sent once the world `is_secured`.
+    /// Reads the connections whose first bytes are sent while `is_secured` returns true.
     pub fn watch(&self, is_secured: impl Fn() -> bool + Send + 'static) {
         let found = self.0.clone();
         let world = world();

@@ -70,7 +70,9 @@ impl Survey<'_> {
                     ..finding
                 })?;
                 needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
-                needed.extend(tier.manifest.map(|id| manifest.prefix.manifest(id)));
+                if let Some(id) = tier.manifest {
+                    needed.insert(manifest.prefix.manifest(id));
+                }
             }
         }
 

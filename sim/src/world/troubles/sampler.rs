@@ -155,11 +155,11 @@ impl Sampler {
         let leader_link = sample.delay(&Subject::Link(partition.leader.map(host_index), None));
         let all_links = sample.delay(&Subject::Link(None, None));
         // An outage excuses nothing once the cluster has recovered.
-        let outages_count = log.aftermath.is_recovering || !log.corrupted.is_empty();
+        let is_outage_felt = log.aftermath.is_recovering || !log.corrupted.is_empty();
 
         let mut limit = self.latency;
         for delay in [delay, leader_link.max(all_links)] {
-            if delay != OUTAGE || outages_count {
+            if delay != OUTAGE || is_outage_felt {
                 limit = limit.saturating_add(delay);
             }
         }

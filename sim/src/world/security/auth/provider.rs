@@ -50,7 +50,7 @@ impl Provider {
         Self { plan, keys, hosts, history }
     }
 
-    /// Never returns.
+    /// Serves the keys over HTTP. Never returns.
     pub async fn serve(self, seed: u64) {
         let listener = Listener::bind(SocketAddr::new(IP, PORT)).await.expect("the host is new");
         let rng = Rng::traced(seed, "provider");
@@ -62,6 +62,7 @@ impl Provider {
                 self.clone().answer(stream, rng.clone()),
             );
             connections.spawn("request for keys", answer);
+            // Reaps the finished tasks, without waiting for the others.
             while let Ok(Some(_)) = clock::timeout_at(clock::now(), connections.join_next()).await {}
         }
     }
@@ -69,7 +70,12 @@ impl Provider {
     async fn answer(self, stream: Stream, rng: Rng) -> std::io::Result<()> {
         let (mut reader, mut writer) = stream.split();
         let mut request = BytesMut::new();
-        while !request.ends_with(b"\r\n\r\n") && reader.read_buf(&mut request).await? > 0 {}
+        while !request.ends_with(b"\r\n\r\n") {
+            let read = reader.read_buf(&mut request).await?;
+            if read == 0 {
+                break;
+            }
+        }
 
         let keys = self.key_set();
         let now = self.history.since(self.history.now());
