@@ -89,11 +89,11 @@ pub enum Invalid {
 /// The invalid records of a batch (KIP-467).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InvalidRecords {
-    /// How many there are.
+    /// The number of invalid records.
     pub count: usize,
-    /// The first of them.
+    /// The first few invalid records.
     pub named: Vec<RecordFault>,
-    /// Whether the timestamp of any is what is wrong.
+    /// Whether any record is invalid because of its timestamp.
     timestamps: bool,
 }
 

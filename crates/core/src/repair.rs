@@ -86,7 +86,7 @@ pub struct Restored {
 /// What a leader does about records that no other replica has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Loss {
-    /// Followers have not got them. Another one may lead without them, and this log then loses them.
+    /// The epoch from which the leader resigns, if followers never got the records. Another replica may then lead without them.
     pub resigns_in: Option<LeaderEpoch>,
     /// A follower's log starts here, after them. They were deleted, not lost: the checkpoint of the log start is missing or old.
     pub log_start: Option<Offset>,

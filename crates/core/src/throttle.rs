@@ -98,7 +98,8 @@ impl Limits {
 pub struct Rates([Option<u64>; 4]);
 
 impl Rates {
-    /// `file` has the settings of the leader's start. It stands in for the follower's too, which the leader cannot see.
+    /// The rates from `leader` to a follower. `file` has the leader's static settings. They stand in for the follower's too,
+    /// which the leader cannot see.
     pub fn between(image: &Image, file: &ConfigMap, leader: NodeId, follower: NodeId) -> Rates {
         let rate = |(node, name): (NodeId, &str)| -> Option<u64> {
             let layers = [image.broker_configs(node), Some(image.cluster_configs()), Some(file)];
@@ -147,7 +148,8 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Costs a pass over all topics, and over the partitions that move or whose topics have a list.
+    /// Counts the brokers that copy to `follower`. Costs a pass over all topics, and over the partitions that move or whose
+    /// topics list throttled replicas.
     pub fn of(image: &Image, follower: NodeId) -> Sources {
         let source = |partition: &Partition| {
             let is_behind = partition.replicas.contains(&follower) && !partition.is_electable(follower);

@@ -98,7 +98,7 @@ impl Acl {
         }
     }
 
-    /// Whether the ACL concerns this operation of a client at this address. A denial implies no other one.
+    /// Whether the ACL concerns this operation of a client at this address. Denying one operation denies no other.
     pub(super) fn concerns(&self, operation: Operation, address: IpAddr) -> bool {
         let is_implied = self.permission == Permission::Allow && self.operation.implies(operation);
         let is_address = |host: IpAddr| host.to_canonical() == address.to_canonical();
@@ -107,7 +107,7 @@ impl Acl {
     }
 }
 
-/// One line, whatever the texts contain.
+/// Prints the ACL as one line, whatever its texts contain.
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Acl { resource_type, pattern, operation, permission, .. } = self;

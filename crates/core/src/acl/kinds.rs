@@ -94,7 +94,7 @@ kinds! {
 }
 
 impl Operation {
-    /// Whether whoever is allowed this operation is allowed `other` too.
+    /// Whether permission for this operation includes permission for `other`.
     pub(super) fn implies(self, other: Operation) -> bool {
         use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
         matches!((self, other), (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs))

@@ -33,8 +33,8 @@ impl ConfigResourceType {
     }
 }
 
-/// The kinds that a request of this version asks for: those that it names, or all. Version 0 knows client metrics only.
-/// UNSUPPORTED_VERSION for one that it does not know.
+/// The kinds of resources that a request names, or else all. Version 0 knows client metrics only. Fails with UNSUPPORTED_VERSION
+/// for a kind that the version does not know.
 pub fn config_resource_types(version: i16, asked: &[i8]) -> Result<Vec<ConfigResourceType>, ErrorCode> {
     let known = match version {
         0 => &[ConfigResourceType::ClientMetrics][..],

@@ -13,7 +13,7 @@ pub type Assignment = BTreeMap<TopicId, BTreeSet<PartitionIndex>>;
 pub struct Member<'a> {
     pub id: &'a str,
     pub instance_id: Option<&'a str>,
-    /// The topics that it subscribes to, by name or by pattern.
+    /// The topics that the member subscribes to, by name or by pattern.
     pub topics: &'a BTreeSet<TopicId>,
     /// The member's former target. It may name partitions that are gone, or that are in another member's target too.
     pub target: &'a Assignment,
@@ -25,7 +25,7 @@ pub(super) struct Topic {
     pub partitions: u32,
     /// The classes that subscribe to it, in ascending order.
     pub classes: Vec<u32>,
-    /// The members of these classes.
+    /// The number of members that subscribe to the topic.
     pub subscribers: usize,
 }
 

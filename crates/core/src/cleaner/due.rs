@@ -42,7 +42,7 @@ pub struct LogFacts<'a> {
     pub stable: Offset,
     /// The cleaned offset: Kafka's first dirty offset.
     pub cleaned: Offset,
-    /// The end of the furthest pass that has begun. Above the cleaned offset, it tells of an unfinished one.
+    /// The end of the furthest pass that has begun. If it lies above the cleaned offset, that pass is unfinished.
     pub reach: Offset,
     /// The first tombstone or marker that the last pass has kept only because of the delete horizon.
     pub first_removable: Option<Offset>,
@@ -70,7 +70,7 @@ pub struct Survey {
     pub dirty_ratio: f64,
     /// Bytes above the cleaned offset that a pass may clean.
     pub dirty_bytes: u64,
-    /// Bytes above those: in the active segment, within the minimum lag, or not stable yet.
+    /// The bytes that no pass may clean yet: in the active segment, within the minimum lag, or not stable.
     pub uncleanable_bytes: u64,
     /// How long the oldest dirty record has waited beyond the maximum lag, in ms.
     pub delay_ms: i64,

@@ -7,7 +7,7 @@ use norn_protocol::types::Offset;
 
 use crate::Millis;
 
-/// The times that a log remembers. With more, close ones are merged, which only delays removals.
+/// The most entries of [`Passed`] that a log keeps. Beyond that, entries with close times are merged, which only delays removals.
 const PASSED_MAX: usize = 32;
 
 /// An offset that all replicas had cleaned up to, and the time in Unix ms at which this replica learned so. Lists of these rise.

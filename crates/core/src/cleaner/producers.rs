@@ -16,7 +16,7 @@ pub(super) struct LiveProducers(BTreeMap<ProducerId, LastBatches>);
 /// The base offsets of a producer's last batches; 0 stands for a batch that was not seen.
 #[derive(Default)]
 struct LastBatches {
-    /// The oldest first.
+    /// The base offsets of the last data batches, oldest first.
     data: [Offset; BATCHES_KEPT],
     marker: Offset,
 }

@@ -28,7 +28,7 @@ const CONFIGURED_GROUPS_MAX: usize = 100_000;
 
 /// The longest host name that there is (RFC 1035).
 const HOST_BYTES_MAX: usize = 255;
-/// The longest text of another kind that a broker registers, as a topic's name is.
+/// The length limit of the other texts in a registration. It equals that of a topic's name.
 const TEXT_BYTES_MAX: usize = 249;
 /// The most data directories of a broker.
 const DIRECTORIES_MAX: usize = 1_024;

@@ -264,7 +264,7 @@ fn without_ineligible(
         return None;
     }
 
-    // The last member cannot leave: rather the leader, if it serves while it shuts down.
+    // The last member cannot leave the ISR. So the leader sorts last, if it still serves while it shuts down.
     leaving.sort_by_key(|node| (serves(*node), *node == leader));
     let next = leaving.into_iter().fold(partition.clone(), |next, node| next.without(node));
     let has_successor = next.isr.iter().any(|node| eligible(*node));

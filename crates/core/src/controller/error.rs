@@ -82,7 +82,7 @@ pub enum ControllerError {
     TooManyUnanswered { node: NodeId, count: usize },
     #[error("the request names {items} topics or resources; the most is {ITEMS_MAX}")]
     TooManyItems { items: usize },
-    /// What one request changes is one entry of the metadata log.
+    /// The request's changes do not fit into one entry of the metadata log.
     #[error("the request changes too much at once: split it")]
     BatchTooLarge,
     /// The broker would run out of memory, and again at each start.
@@ -91,7 +91,7 @@ pub enum ControllerError {
          below feature level 5 needs a higher limit of open files (ulimit -n) instead."
     )]
     TooManyReplicas { node: NodeId, logs: usize, available: usize },
-    /// What only the setting allows.
+    /// A change of an internal topic that only `change.internal.topics.enable` allows.
     #[error("Topic {name} is internal: {what}. {INTERNAL_TOPICS_SETTING}=true on the broker allows it.")]
     InternalTopic { name: String, what: &'static str },
     #[error("This server does not host this topic-partition.")]

@@ -2,7 +2,7 @@
 
 use crate::metadata::{put_record, Batch, Image, Partition, Record};
 
-/// `image` does not have the record yet.
+/// Asserts the invariants of a record that `image` has not applied yet.
 pub(super) fn assert_sound(image: &Image, record: &Record) {
     let mut encoded = Batch::begin();
     put_record(record, &mut encoded);

@@ -26,7 +26,7 @@ use crate::quota::{Payer, QuotaChange};
 /// The most topics or resources that one request may name: its outcome is one record.
 pub const ITEMS_MAX: usize = 10_000;
 
-/// What happened.
+/// An input of the controller.
 #[derive(Debug)]
 #[allow(
     clippy::large_enum_variant,
@@ -64,7 +64,7 @@ pub enum SessionEvent {
     Probed { answered: bool },
 }
 
-/// What is to be done.
+/// An order to the controller's task.
 #[derive(Debug)]
 pub enum Action {
     /// Propose an entry, in this term only and after all that were ordered before.
@@ -205,8 +205,8 @@ pub enum Request {
     BeginShutdown {
         node: NodeId,
         broker_epoch: BrokerEpoch,
-        /// The broker serves no clients any more, and is to be fenced. A field and not a request of its own, since a controller of
-        /// Norn 0.2 ignores the one and rejects the other.
+        /// The broker serves no clients any more, and is to be fenced. This is a field, since a controller of Norn 0.2 ignores an
+        /// unknown field but rejects an unknown request.
         #[serde(default)]
         fence: bool,
     },
@@ -269,7 +269,7 @@ pub enum Request {
         partition_epoch: PartitionEpoch,
         isr: Vec<(NodeId, BrokerEpoch)>,
     },
-    /// Several of those, in one entry of the metadata log. Each succeeds or fails by itself.
+    /// Several changes of ISRs, in one entry of the metadata log. Each succeeds or fails by itself.
     AlterPartitions {
         changes: Vec<IsrChange>,
     },
@@ -280,7 +280,7 @@ pub enum Request {
         node: NodeId,
         broker_epoch: BrokerEpoch,
         leader_epoch: LeaderEpoch,
-        /// Whether its log can be written no more. If it only hangs, its leadership is better than none.
+        /// Whether the leader's log can no longer be written. A leader whose disk only hangs is better than none.
         is_offline: bool,
     },
     /// A replica's log that was offline is open again: it leads in a new epoch if the partition has no leader.
@@ -413,7 +413,7 @@ pub struct CreatedTopic {
     pub id: TopicId,
     pub partitions: i32,
     pub replication_factor: i16,
-    /// What is set on it, in canonical form.
+    /// The topic's own settings, in canonical form.
     pub configs: Vec<(String, String)>,
 }
 

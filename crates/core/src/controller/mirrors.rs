@@ -42,7 +42,7 @@ pub enum MirrorRequest {
         topic: TopicId,
         reason: String,
     },
-    /// Promotes those of the topics that are mirrored, whatever they lack.
+    /// Promotes the mirrored topics in the list, even if they lack records.
     Force {
         topics: Vec<Promotion>,
     },
@@ -78,7 +78,7 @@ pub struct Promotion {
 }
 
 impl Promotion {
-    /// `topic` is from an image that is older than `ends`.
+    /// The promotion of a topic at `ends`. `topic` must come from an image that is older than `ends`.
     pub fn of(topic: &Topic, ends: Vec<Offset>) -> Promotion {
         Promotion { topic: topic.id, ends, leader_epochs: leader_epochs(topic) }
     }
@@ -185,7 +185,7 @@ fn halt(draft: &mut Draft<'_>, id: TopicId, reason: &str) {
     change_origin(draft, id, |origin| origin.stage = MirrorStage::Halted { reason: one_line(reason) });
 }
 
-/// Does nothing unless the topic is being copied.
+/// Changes a topic's origin, if the topic is being copied.
 fn change_origin(draft: &mut Draft<'_>, id: TopicId, change: impl FnOnce(&mut Mirrored)) {
     if let Some(mut origin) = copying(draft.image(), id).map(|(_, origin)| origin.clone()) {
         change(&mut origin);

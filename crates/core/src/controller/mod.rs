@@ -74,7 +74,7 @@ pub struct ControllerConfig {
     pub num_partitions: i32,
     /// `default.replication.factor`
     pub default_replication_factor: i16,
-    /// Whether that default is lowered to the number of brokers, since it follows from voters that are none.
+    /// Whether the default replication factor is lowered to the number of brokers, since it counts voters that are not brokers.
     pub caps_default_replicas: bool,
     /// `change.internal.topics.enable`
     pub change_internal_topics: bool,
@@ -258,7 +258,7 @@ impl Leadership {
         };
         let response = meter.finish(decided.unwrap_or_else(|error| Response::Failed(error.into())));
 
-        // The sender takes a rejection for final. So a copy that this one has overtaken must get the same.
+        // The sender treats a rejection as final. So an earlier copy of the request that arrives late must be rejected too.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
         if is_validation || (draft.is_empty() && !may_have_overtaken) {
             self.answer(Answer { ticket, response, confirm: true }, actions);

@@ -56,7 +56,7 @@ pub(super) struct Meter<'a> {
 
 impl Meter<'_> {
     /// Decides one item, and charges the partitions that it adds or removes. As in Kafka, a strict request is rejected while the
-    /// bucket is in debt, and is delayed only then. Another one is always executed, and delayed afterwards.
+    /// bucket is in debt, and is delayed only then. A request that is not strict is always executed, and delayed afterwards.
     pub fn charge<T>(
         &mut self,
         draft: &mut Draft<'_>,

@@ -142,7 +142,7 @@ pub(super) fn elect_returned(image: &Image, partition: &Partition, node: NodeId)
     let is_leaving = |other: &NodeId| *other != node && !image.is_eligible(partition, *other);
     let leaving = partition.isr.iter().copied().filter(is_leaving);
     let next = leaving.fold(partition.clone(), |next, other| next.without(other));
-    // The others in the ISR could not lead, or one of them would.
+    // No other member of the ISR can lead, or it would have been elected already.
     Some(next.elect(|other| other == node))
 }
 
@@ -237,7 +237,7 @@ fn default_min_insync_replicas(image: &Image) -> usize {
         .unwrap_or(1)
 }
 
-/// What a broker applies to topics without a value. `registered` is what its own settings contain.
+/// The `min.insync.replicas` that a broker applies to topics without a value. `registered` is the value in its own settings.
 fn applied_by(image: &Image, node: NodeId, registered: u32) -> usize {
     let of_broker = image.broker_configs(node).and_then(min_insync_replicas_in);
     let dynamic = of_broker.or_else(|| min_insync_replicas_in(image.cluster_configs()));

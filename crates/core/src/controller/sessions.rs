@@ -62,7 +62,7 @@ struct Session {
     offline: BTreeSet<(TopicId, PartitionIndex)>,
 }
 
-/// What speaks for and against the death of a process.
+/// The evidence for and against the death of a broker's process.
 #[derive(Debug, Default)]
 struct Suspicion {
     /// Whether a dial was refused since the last frame.
@@ -207,7 +207,7 @@ impl Leadership {
                     session.suspicion = None;
                 }
             }
-            // The process that was registered is gone: its address is another's.
+            // The registered process is gone, since another process answers at its address.
             SessionEvent::Hello { .. } => self.end_session(config, node, epoch, actions),
             // The end was announced. A dial may never be refused: a container takes its address with it.
             SessionEvent::StreamEnded if shutting_down => self.end_session(config, node, epoch, actions),
@@ -268,7 +268,7 @@ impl Leadership {
         actions.push(Action::Dial { node, broker_epoch: epoch, pause });
     }
 
-    /// Fences the broker, after the incarnation has registered that waits to succeed it.
+    /// Ends a session: registers the incarnation that waits to succeed the broker, if any, and then fences the former one.
     fn end_session(
         &mut self,
         config: &ControllerConfig,
@@ -291,7 +291,7 @@ impl Leadership {
             return false;
         };
         let present = self.state.image().broker(*node).filter(|present| present.incarnation != *incarnation);
-        // What is rejected anyway need not wait.
+        // A registration with an outdated previous epoch is rejected anyway, and need not wait.
         let Some(present) = present.filter(|present| Some(present.epoch) == *previous_epoch) else {
             return false;
         };
@@ -300,7 +300,7 @@ impl Leadership {
         let incarnation = present.incarnation;
         let Some(session) = self.sessions.session_mut(node, broker_epoch) else { return false };
 
-        // The newest one counts; the sender of an earlier one may retry.
+        // Only the newest registration waits. The sender of an earlier one may retry.
         match session.successor.replace(asked.clone()) {
             Some(Asked { ticket, .. }) => actions.push(Action::NotController { ticket }),
             None => actions.push(Action::Probe { node, broker_epoch, incarnation }),

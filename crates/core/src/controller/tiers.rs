@@ -16,7 +16,7 @@ use crate::metadata::{
 };
 use crate::tier::{Claim, TierChange, TierCommit};
 
-/// A restored partition keeps epochs for its own elections.
+/// The highest leader epoch that a restore accepts. It leaves epochs for the partition's own elections.
 const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
 
 /// A request about tiered storage. One about the store does nothing if another has come first, so its sender reads the image.
@@ -138,7 +138,7 @@ pub(super) fn add_restored(records: &mut Vec<Record>, tiers: &[Tier]) -> Result<
     Ok(())
 }
 
-/// The records which say that this metadata is an old copy. That of the store comes last, since it tells that all others are there.
+/// The records that mark this metadata as an old copy. The store's record comes last, since it shows that all others are written.
 pub(crate) fn superseding_records(image: &Image) -> Vec<Record> {
     let mut records = vec![];
     for topic in image.topics().filter(|topic| topic.is_tiered()) {

@@ -34,9 +34,9 @@ pub struct CreatableTopic {
     pub name: String,
     /// The topic's id, chosen by the node that received the request, so that a retry creates the same topic.
     pub id: TopicId,
-    /// -1 for the default, or with assignments.
+    /// The number of partitions; -1 for the default, or with a manual assignment.
     pub partitions: i32,
-    /// -1 for the default, or with assignments.
+    /// The replicas of each partition; -1 for the default, or with a manual assignment.
     pub replication_factor: i16,
     /// A manual assignment of replicas; empty if the controller places them.
     pub assignments: Vec<(PartitionIndex, Vec<NodeId>)>,

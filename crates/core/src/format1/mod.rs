@@ -1,4 +1,4 @@
-//! Reads what Norn's first release stored, in data directories of format 1. Pure. Only the migration of such a directory uses it.
+//! Reads what Norn 0.1 stored, in data directories of format 1. Pure. Only the migration of such a directory uses it.
 //!
 //! Segments, indexes, checkpoint files, frames and the journal's group commits have the same bytes in both formats. These differ:
 //!
@@ -23,7 +23,7 @@ pub use metadata::{Metadata, Node};
 pub use producers::producer_snapshot;
 pub use wal::read_metadata;
 
-/// Why bytes are not what the first release wrote.
+/// Why bytes are not valid in the format of Norn 0.1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Corrupt(pub &'static str);

@@ -184,7 +184,7 @@ fn validate_join(request: &JoinRequest, config: &GroupConfig) -> Result<(), Erro
         return Err(ErrorCode::InvalidRequest);
     }
 
-    // The group's record, which has one of them for each member, could not be written.
+    // The group's record contains metadata of each member, and would be too large to write.
     if request.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > METADATA_BYTES_MAX {
         return Err(ErrorCode::InvalidRequest);
     }

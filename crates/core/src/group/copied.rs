@@ -13,7 +13,7 @@ use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
 use super::groups::{Group, Groups};
 use super::records::Record;
 
-/// An unchanged copy is written again after this part of the retention, so that only those expire that the source no longer has.
+/// How often an unchanged copy is written again within the retention. So an offset expires only if the source no longer has it.
 const RENEWALS_PER_RETENTION: u32 = 8;
 
 impl StepContext<'_> {

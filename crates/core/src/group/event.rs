@@ -237,7 +237,7 @@ pub struct CopyRequest {
 impl CopyRequest {
     /// The outcome for a partition whose offset a consumer of this cluster has committed.
     pub const COMMITTED_HERE: ErrorCode = ErrorCode::PolicyViolation;
-    /// The outcome for one whose copy has a higher mark.
+    /// The outcome for a partition whose stored copy has a higher mark.
     pub const OUTDATED: ErrorCode = ErrorCode::FencedLeaderEpoch;
 }
 

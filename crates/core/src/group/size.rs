@@ -11,7 +11,7 @@ use super::records::Record;
 /// The most that a batch adds to a key and a value: four varints, and a byte each for attributes, timestamp and headers.
 const RECORD_OVERHEAD: usize = 4 * 5 + 3;
 
-/// The size of a batch of these records, or a few bytes for each of them more.
+/// The size of a batch of these records, overestimated by up to a few bytes for each record.
 pub(super) fn batch_bytes(records: &[Record]) -> usize {
     let encoded = records.iter().map(Record::encode);
     let sizes =

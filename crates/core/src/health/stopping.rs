@@ -73,7 +73,7 @@ fn of_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
     Some(Obstacle { text, is_permanent })
 }
 
-/// Whether a shortage lasts even when all but one of `all` work; `None` if enough are `left`.
+/// Whether fewer than `needed` remain even when all but one of `all` work; `None` if `left` is enough.
 fn is_permanent(left: usize, needed: usize, all: usize) -> Option<bool> {
     (left < needed).then_some(left + 1 >= all)
 }

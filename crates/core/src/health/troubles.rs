@@ -10,7 +10,7 @@ use norn_protocol::types::NodeId;
 use super::Partitions;
 use crate::metadata::Image;
 
-/// Several elections of the quorum, or several attempts to connect.
+/// How long silence lasts before it is reported: several elections of the quorum, or several attempts to connect.
 const SILENT_FOR: Duration = Duration::from_secs(5);
 /// A broker is fenced for a moment at each start. One that has lost its network is fenced only after a timeout.
 const FENCED_FOR: Duration = Duration::from_secs(2);

@@ -58,7 +58,7 @@ fn is_above(text: &str, max: i64) -> bool {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Allowed {
     Any,
-    /// A number that is not less.
+    /// A number that is not less than this bound.
     AtLeast(i64),
     /// A number within both bounds.
     Between(i64, i64),
@@ -186,7 +186,7 @@ impl ConfigDef {
             (ConfigType::Double, Allowed::Any) => "a number".to_owned(),
             (ConfigType::Int | ConfigType::Short | ConfigType::Long, allowed) => {
                 match (allowed, self.kind.number_max()) {
-                    // Above what its type holds, the lower bound alone would not say what is wrong.
+                    // If the value exceeds its type, a message with only the lower bound would not explain the error.
                     (Allowed::AtLeast(least), Some(max)) if is_above(&value, max) => {
                         format!("a whole number, {least} to {max}")
                     }

@@ -87,13 +87,13 @@ impl ConfigLayers<'_> {
     }
 }
 
-/// The names that a broker may set it by. A broker's setting without synonyms goes by its own.
+/// The names under which a broker may have the setting: its synonyms, or else its own name.
 fn broker_names(def: &ConfigDef) -> impl Iterator<Item = (&'static str, i64)> + '_ {
     let own = def.synonyms.is_empty().then_some((def.name, 1));
     own.into_iter().chain(def.synonyms.iter().map(|synonym| (synonym.name, synonym.factor)))
 }
 
-/// A limit in another unit. What is not a number is left for the setting's own check to name.
+/// Converts a limit to another unit. A value that is no number stays unchanged, so that the setting's own check reports it.
 fn scaled(value: &str, factor: i64) -> String {
     match value.trim().parse::<i64>() {
         Ok(number) if factor != 1 && number > 0 => number.saturating_mul(factor).to_string(),

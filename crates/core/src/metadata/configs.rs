@@ -10,7 +10,7 @@ use super::config_def::ConfigMap;
 use super::record::Record;
 use super::size::{self, Resize};
 
-/// All these settings. A broker or group without any has no entry. Clones are cheap.
+/// The dynamic settings of all brokers and groups. A broker or group without any has no entry. Clones are cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct ConfigsImage {
     brokers: OrdMap<NodeId, Arc<ConfigMap>>,

@@ -40,7 +40,7 @@ pub struct Partition {
     pub elr: BTreeSet<NodeId>,
     /// The newest epoch whose leader may lack committed records; [`LeaderEpoch::NONE`] if each had all of them.
     pub last_unclean_epoch: LeaderEpoch,
-    /// The move in progress. `replicas` then has those of both its lists.
+    /// The move in progress. `replicas` then has both the original replicas and the target.
     pub reassignment: Option<Box<Reassignment>>,
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn partition_of(replicas: usize) -> usize {
     PARTITION + REPLICA * replicas
 }
 
-/// A new topic whose partitions count `partitions` in all.
+/// The size of a new topic whose partitions take `partitions` bytes in all.
 pub(crate) fn new_topic(name: &str, partitions: usize, configs: &[(String, String)]) -> usize {
     let configs = configs.iter().map(|(name, value)| setting(name, value)).sum::<usize>();
     ENTRY + 2 * name.len() + partitions + configs
@@ -72,12 +72,12 @@ pub(super) fn broker(broker: &Broker) -> usize {
     ENTRY + 18 * broker.directories.len() + listeners.chain(addresses).sum::<usize>() + rack
 }
 
-/// An entity with any client quotas.
+/// The size of an entity with its client quotas.
 pub(crate) fn quota(entity: &Entity) -> usize {
     ENTRY + entity.parts().filter_map(|(_, name)| name).map(str::len).sum::<usize>()
 }
 
-/// The settings of a group. Each of their records contains its id.
+/// The size of a group's settings. Each of their records contains the group's id.
 pub(crate) fn group(group: &str, configs: &ConfigMap) -> usize {
     configs.len() * (ENTRY + group.len()) + self::configs(configs)
 }

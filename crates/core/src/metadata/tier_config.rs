@@ -24,7 +24,7 @@ pub(crate) fn is_tiered(configs: &ConfigMap) -> bool {
 pub struct TierConfig {
     /// Whether new records are copied to the store.
     pub copies: bool,
-    /// What stays on the disks of those records that the store has.
+    /// The retention on local disks, for records that the store has too.
     pub local: Retention,
 }
 

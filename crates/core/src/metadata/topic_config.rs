@@ -52,9 +52,9 @@ pub struct TopicConfig {
     pub min_compaction_lag_ms: i64,
     pub min_insync_replicas: i32,
     pub preallocate: bool,
-    /// `None`: no limit.
+    /// `retention.bytes`; `None` is no limit.
     pub retention_bytes: Option<i64>,
-    /// `None`: no limit.
+    /// `retention.ms`; `None` is no limit.
     pub retention_ms: Option<i64>,
     /// The size limit of one segment file; `internal.segment.bytes` if that is set, as in Kafka's own tests.
     pub segment_bytes: i32,

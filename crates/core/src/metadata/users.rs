@@ -120,7 +120,7 @@ impl Users {
         self.created
     }
 
-    /// How many of those were deleted.
+    /// How many credentials the cluster has ever deleted.
     pub fn deleted(&self) -> u64 {
         self.created.saturating_sub(self.count() as u64)
     }

@@ -17,7 +17,8 @@ pub const MARKER_PRODUCER: ProducerId = ProducerId(i64::MAX);
 const BATCH_OFFSETS_MAX: i64 = 1 << 31;
 /// The most offsets that one conversion covers, so that a write creates few segments.
 const STEP_OFFSETS_MAX: i64 = 8 * BATCH_OFFSETS_MAX;
-/// A million records each second for two years. The gap below a higher offset would take too many segments.
+/// The highest offset that is copied: a million records each second for two years. The gap below a higher one would take too many
+/// segments.
 const OFFSET_MAX: Offset = Offset(1 << 46);
 /// A longer batch would not fit into a message to a follower.
 const BATCH_BYTES_MAX: usize = 100 << 20;
@@ -210,7 +211,7 @@ fn marker(original: &BatchHeader, coordinator_epoch: LeaderEpoch) -> Batch {
 
 /// The producers whose current transaction is aborted, as Java's consumer tracks them (`CompletedFetch`).
 struct AbortedProducers {
-    /// The transaction that begins next is the last.
+    /// The aborted transactions that have not begun yet. The next one is at the end.
     ahead: Vec<(ProducerId, Offset)>,
     current: BTreeSet<ProducerId>,
 }

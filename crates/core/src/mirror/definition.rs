@@ -8,7 +8,7 @@ use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
 use crate::metadata::{is_internal, Image, Mirror, MirrorOptions};
 
-/// Each mirror has its own tasks, connections and series of metrics.
+/// The most mirrors of a cluster. Each has its own tasks, connections and series of metrics.
 pub const MIRRORS_MAX: usize = 32;
 /// The first mirror moves the cluster's producer ids to a multiple of this, beyond those of any Kafka.
 pub const PRODUCER_ID_STEP: i64 = 1 << 40;

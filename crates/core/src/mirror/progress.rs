@@ -43,7 +43,7 @@ pub struct Reading {
     pub leaders: Vec<(NodeId, LeaderEpoch)>,
     /// The high watermarks, where the leaders have answered.
     pub ends: Vec<Option<Offset>>,
-    /// Sorted.
+    /// The committed offsets of groups, sorted.
     pub commits: Vec<Commit>,
 }
 
@@ -58,9 +58,9 @@ impl Commit {
 /// What the supervisor remembers of a topic.
 #[derive(Clone, Debug)]
 pub struct Tracker {
-    /// The last reading, and since when each was the same.
+    /// The last reading, and the time since which all readings have been equal to it.
     last: Option<(Reading, Instant)>,
-    /// The source's ends at a time. A busy topic never has the present ones, but it passes these.
+    /// The source's end offsets at one moment. A busy topic never reaches the current ends, but it passes these.
     target: Option<(Vec<Offset>, Millis)>,
     caught_up_at: Millis,
     may_lack_tombstones: bool,
@@ -104,8 +104,8 @@ impl Tracker {
         }
     }
 
-    /// What the metadata should say, for the next supervisor. They usually learn the time once in each `interval`.
-    /// Copied offsets expire by that time, so it advances only after a round that has renewed them.
+    /// The progress to store in the metadata for the next supervisor, usually once in each `interval`. Copied offsets expire by
+    /// the stored time, so it advances only after a round that has renewed them.
     pub fn note(&self, topic: &Topic, interval: Duration, has_renewed: bool) -> Option<TopicChange> {
         let origin = topic.origin()?;
         let may_lack_tombstones = self.may_lack_tombstones;

@@ -67,13 +67,13 @@ pub enum TopicChange {
 pub struct Comparison {
     /// The topics to create here.
     pub new: Vec<String>,
-    /// Being copied, and still the same at the source.
+    /// The topics that are being copied, and are still the same at the source.
     pub continued: Vec<String>,
     /// Being copied, and not in the listing as they were. Only [`halt_reason`] says whether they are gone.
     pub doubtful: Vec<String>,
-    /// Selected, but another topic has the name here.
+    /// The selected topics whose names other topics have here.
     pub taken: Vec<String>,
-    /// Selected, but not readable now.
+    /// The selected topics that cannot be read now.
     pub unreadable: Vec<String>,
 }
 

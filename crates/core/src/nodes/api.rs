@@ -12,7 +12,7 @@ use crate::metadata::{Balance, Departure};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
-    // With braces, since serde ignores the unknown fields of a variant without any.
+    // Lists the nodes. The braces are needed, since serde ignores unknown fields of a unit variant.
     List {},
     /// Gives a vote to a node that has joined.
     Add {

@@ -56,7 +56,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Takes time in proportion to all partitions. One whose size nobody has reported counts as empty.
+    /// The layout of an image. Takes time in proportion to all partitions. A partition without a reported size counts as empty.
     pub fn of(image: &Image, usage: &Usage) -> Layout {
         let host = |broker: &Broker| Host {
             role: match (image.is_leaving(broker.node), broker.is_active()) {

@@ -15,7 +15,7 @@ use crate::metadata::{Balance, Broker, Image, MoveWait};
 
 /// The moves for which one broker sends or copies records at a time.
 pub const MOVES_PER_BROKER: usize = 4;
-/// Bounds the moves under way, and with them the record that lists them. One decision considers as many of the plan.
+/// The most moves under way, which bounds the record that lists them. One decision considers at most this many planned moves.
 const MOVES_MAX: usize = 1_000;
 /// How long a move may wait for a broker before it is taken back. A restart should not discard what was copied.
 const BLOCKED_MAX: Duration = Duration::from_secs(15);
@@ -26,7 +26,7 @@ const REPLAN_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two plans on the same basis, after one that had no moves.
 const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
 
-/// What makes a plan void when it changes.
+/// The facts on which a plan rests. The plan is void once they change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Basis {
     brokers: Vec<(NodeId, BrokerState)>,
@@ -127,7 +127,7 @@ impl Mover {
         (!moves.is_empty()).then_some(NodeRequest::Move { moves })
     }
 
-    /// The moves that have been blocked for too long. One off a leaving broker counts only while another target could help.
+    /// The moves that have been blocked for too long. A move off a leaving broker counts only while another target could help.
     fn overdue(&mut self, image: &Image, now: Instant) -> Vec<PartitionId> {
         let blocked = image.planned_moves().filter(|((topic, _), partition)| {
             match image.move_wait(partition, image.min_insync_replicas_of(*topic)) {

@@ -16,8 +16,9 @@ impl ProducerTable {
         self.expire_below(Offset::ZERO, now, ttl_ms)
     }
 
-    /// As [`ProducerTable::expire`], and removes those too that end below another table's [`ProducerTable::active_from`]. Their
-    /// timestamps must agree, since the other table also lacks the producers of records that it has never seen.
+    /// As [`ProducerTable::expire`], but also removes the producers that end below another table's
+    /// [`ProducerTable::active_from`]. Their timestamps must have expired too, since the other table also lacks the producers of
+    /// records that it has never seen.
     pub fn expire_below(&mut self, active_from: Offset, now: Millis, ttl_ms: i64) -> usize {
         let before = self.producers.len();
         self.producers.retain(|id, entry| {

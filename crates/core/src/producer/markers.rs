@@ -29,12 +29,12 @@ pub enum Cause {
     /// The transaction's coordinator has decided, by the record at `prepare_offset` of its log. `leader_epoch` is
     /// the epoch of the marker's partition.
     Prepared { prepare_offset: Offset, leader_epoch: LeaderEpoch },
-    /// An operator, with WriteTxnMarkers.
+    /// An operator has decided, with WriteTxnMarkers.
     Operator,
     /// An operator has decided, under version 2 of the protocol, in which a marker raises the epoch. An open
     /// transaction with the marker's own epoch is then a later one (KIP-1228).
     OperatorWithEpochBump,
-    /// The leader, since its coordinator had ended the transaction when its latest batch was the one at `last`.
+    /// The leader has decided: the coordinator had already ended the transaction whose latest batch is at `last`.
     Hanging { last: Offset },
 }
 

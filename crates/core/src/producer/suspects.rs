@@ -69,7 +69,7 @@ impl Suspect {
 /// The suspects of a leader, in one leader epoch.
 #[derive(Debug, Default)]
 pub struct Suspects {
-    /// The records below this offset precede the last such loss.
+    /// The records below this offset precede the last unclean election, or loss of power without syncs.
     inherited_below: Offset,
     /// What the leader has learned of a producer's transaction, with the offset of its latest batch. `None`: it is still open.
     findings: BTreeMap<ProducerId, (Offset, Option<Suspicion>)>,

@@ -184,7 +184,7 @@ impl ProducerTable {
         self.transactions.forget_below(offset);
     }
 
-    /// The markers that follow the table's end may have been deleted or cleaned, and then so are the records before them.
+    /// Forgets the open transactions. Their markers may have been deleted or cleaned, and then their records are gone too.
     pub fn forget_open(&mut self) {
         self.transactions.forget_open();
     }

@@ -160,7 +160,7 @@ impl Transactions {
         }
     }
 
-    /// A later batch of an open transaction opens it again.
+    /// Forgets the open transactions. A later batch opens its transaction again.
     pub(super) fn forget_open(&mut self) {
         self.open.clear();
         self.firsts.clear();

@@ -60,7 +60,7 @@ impl Windows {
         match kind {
             // A small start, since a client that only sends is mostly measured from its first byte.
             QuotaKind::Produce | QuotaKind::Fetch => Terms { size, start: size / 2.0, savings_max, debt_max },
-            // Its pauses are short, so a larger debt would punish a client long after it has slowed down.
+            // Request quotas cause short pauses, so a larger debt would punish a client long after it has slowed down.
             QuotaKind::Request => {
                 Terms { size, start: size, savings_max, debt_max: savings_max.min(debt_max) }
             }
@@ -116,7 +116,7 @@ pub struct Turn {
     seconds: f64,
 }
 
-/// In whole milliseconds. Less is carried over to the next request.
+/// The delay for a debt, in whole milliseconds. The remainder is carried over to the next request.
 fn delay_of(debt_seconds: f64) -> Duration {
     Duration::from_millis((debt_seconds * 1000.0).max(0.0) as u64)
 }
@@ -209,8 +209,8 @@ impl Buckets {
         Turn { wait, pause, bucket: key, number: self.turns, ends: now + pause, seconds }
     }
 
-    /// Ends a turn, since its connection has gone on or is closed. Others do not inherit what it has not paid, except for as much as
-    /// Kafka remembers too: the windows of a bucket.
+    /// Ends a turn, since its connection has continued or is closed. Other connections inherit its unpaid debt only up to the
+    /// bucket's windows, which is as much as Kafka remembers.
     pub fn end_turn(&mut self, turn: &Turn, now: Duration) {
         let Some(bucket) = self.buckets.get_mut(&turn.bucket) else { return };
         let terms = self.windows.terms(turn.bucket.kind);
@@ -225,7 +225,7 @@ impl Buckets {
         if self.buckets.len() >= self.len_max && now >= self.next_sweep {
             self.next_sweep = now + SWEEP_INTERVAL;
             let windows = self.windows;
-            // Nobody gains by the loss of a full bucket.
+            // Only full buckets are dropped, so no client gains tokens by it.
             self.buckets.retain(|limit, bucket| {
                 let terms = windows.terms(limit.kind);
                 bucket.refill(&terms, now);

@@ -12,7 +12,7 @@ pub(super) const IP: &str = "ip";
 /// A user, a client id or an address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Name {
-    /// Each one without a quota of its own.
+    /// Each user, client id or address without a quota of its own.
     Default,
     Exact(String),
 }

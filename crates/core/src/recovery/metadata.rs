@@ -37,13 +37,13 @@ pub struct PartitionPlan {
 pub enum Outlook {
     /// A survivor had every committed record as of the last entry of the metadata log.
     InSync,
-    /// No survivor had, so acknowledged records may be lost.
+    /// No survivor is known to have every committed record, so acknowledged records may be lost.
     Behind,
     /// No survivor has a log. The partition stays offline until a replica returns, or until an unclean election.
     Offline,
 }
 
-/// The state after the copy's last entry and one more, which makes up for this many `recoveries`.
+/// The copy's state after one additional entry, which advances epochs and producer ids for this number of `recoveries`.
 pub(super) fn recovered(
     copy: &MetadataCopy,
     recoveries: u32,
@@ -62,7 +62,7 @@ pub(super) fn recovered(
 
     let mut records = cluster_records(image, recoveries);
     let mut plans = vec![];
-    // The cluster needs each survivor now, and one that is about to leave could not start.
+    // Cancel the removals of survivors: the cluster needs them all, and a node that is about to leave could not start.
     let mut changes = image.node_changes().clone();
     changes.departures.retain(|node, stage| *stage == Departure::Removed || !survivors.contains_key(node));
     records.push(Record::NodeChanges(changes));

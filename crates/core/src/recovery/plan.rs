@@ -151,7 +151,7 @@ fn by_node(reports: &[Report]) -> Result<BTreeMap<NodeId, &Report>, PlanError> {
     Ok(survivors)
 }
 
-/// The log that would win an election, be it a learner's. It has every entry that any survivor knows to be committed.
+/// The log that would win an election, even if it is a learner's. It has every entry that any survivor knows to be committed.
 fn newest_copy<'a>(
     survivors: &BTreeMap<NodeId, &'a Report>,
 ) -> Result<Option<(NodeId, &'a MetadataCopy)>, PlanError> {

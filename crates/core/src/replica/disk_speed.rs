@@ -10,7 +10,7 @@ use super::message::{Action, Settings};
 use super::peer::DiskReport;
 use crate::metadata::FlushMode;
 
-/// A healthy hard disk needs so long. No shorter time is slow, however fast the other disks are.
+/// The shortest disk time that can count as slow, however fast the other disks are. A healthy hard disk needs this long.
 const SLOW_FROM: Duration = Duration::from_millis(20);
 /// The least number of flushes that a verdict rests on.
 const FLUSHES_MIN: u64 = 5;

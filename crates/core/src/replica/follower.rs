@@ -338,7 +338,7 @@ fn truncate(
         return Err(OfflineReason::CommittedRecordsMissing { leader_epoch, end, high_watermark });
     }
 
-    // Where the leader has lost records that this log deleted long ago, nothing of it remains.
+    // If the leader has lost records that this log has already deleted, the whole log is reset.
     if is_anew || end < log.start {
         log.restart(end, now);
         actions.push(Action::Restart { start: end, lost });

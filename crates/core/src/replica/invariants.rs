@@ -8,7 +8,7 @@ use super::peer::Body;
 use super::state::Replica;
 
 impl Replica {
-    /// The step has begun with the bounds `before`, and has ordered `actions`.
+    /// Asserts the invariants of a step that began with the bounds `before`, and has ordered `actions`.
     pub(super) fn assert_step(&self, before: Bounds, led_in: Option<LeaderEpoch>, actions: &[Action]) {
         let log = &self.shared.log;
         assert!(log.start <= log.high_watermark, "log start <= high watermark: {log:?}");

@@ -10,7 +10,7 @@ use super::shared::Shared;
 use super::successors::Successors;
 use crate::metadata::{Partition, KNOWN_MEMBER};
 
-/// A replica with a slow disk stays in the ISR rather than leave fewer, whatever `min.insync.replicas` permits.
+/// The fewest other members that must remain for a slow replica to leave the ISR, whatever `min.insync.replicas` permits.
 const REPLICAS_BESIDE_SLOW_MIN: usize = 2;
 
 /// The ISR that the leader wants.

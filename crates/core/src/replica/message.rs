@@ -67,7 +67,7 @@ impl Settings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpenedLog {
     pub start: Offset,
-    /// Everything before it is durable.
+    /// The log end offset. All records before it are durable.
     pub end: Offset,
     /// The high watermark that was stored last. The real one may be higher.
     pub high_watermark: Offset,
@@ -85,7 +85,7 @@ pub enum AlterOutcome {
     Unknown,
 }
 
-/// What happened.
+/// An input of the replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// The image has this state of the partition, and this broker's own registration. An older state than before is ignored.

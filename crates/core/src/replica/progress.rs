@@ -63,7 +63,7 @@ pub(super) struct Progress {
     /// The last instant at which the follower had everything that the leader had at that instant. `None` since it reported that
     /// its disk does not respond.
     caught_up_at: Option<Instant>,
-    /// Whether the follower's acknowledgements show that, and not only its leader's start.
+    /// Whether `caught_up_at` comes from the follower's acknowledgements, and not only from the leader's start.
     has_caught_up: bool,
     /// A later instant, and the leader's log end then: when the follower reaches it, it was caught up at that instant.
     target: (Instant, Offset),

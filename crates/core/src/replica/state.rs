@@ -125,7 +125,7 @@ impl Replica {
         })
     }
 
-    /// The leader, once this follower's log is a prefix of the leader's, and has deleted what that has.
+    /// The leader, once this follower's log is a prefix of the leader's and has deleted the records that the leader has deleted.
     pub fn followed(&self) -> Option<Followed> {
         let Role::Follower(follower) = &self.role else { return None };
         follower.followed.filter(|leader| self.shared.log.start >= leader.log_start)

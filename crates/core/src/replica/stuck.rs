@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, Offset};
 
-/// Ten of the leader's retries, and as long as a disk may take by default before it counts as stalled.
+/// The time without progress after which a follower is stuck: ten of the leader's retries, and the default timeout of a stalled
+/// disk.
 pub const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The followers of one partition that lack records.

@@ -17,8 +17,8 @@ use crate::{
     share_state::{DeliveryState, Progress, StateBatch, BATCHES_MAX},
 };
 
-/// The rest of a batch may exceed `share.partition.max.record.locks`, but never this. Each offset in flight needs at most two stored
-/// batches: its own, and one for the finished offsets behind it.
+/// The most offsets in flight, even if the rest of a batch exceeds `share.partition.max.record.locks`. Each needs at most two
+/// stored batches: its own, and one for the finished offsets behind it.
 pub const IN_FLIGHT_MAX: usize = BATCHES_MAX / 2;
 
 /// The owner of locks: one share session on one partition.

@@ -75,8 +75,8 @@ impl Writes {
         }
     }
 
-    /// Whether a member may get records for which it has `asked` at that time, and for whose admission the write `needed` was
-    /// required. If not, a write that allows it is in flight or required.
+    /// Whether a member may get the records that it requested at the time `asked`. `needed` is the write that its admission has
+    /// required. If not, a write that allows the delivery is in flight or required.
     pub fn permits_delivery(&mut self, needed: WriteNumber, asked: Instant) -> bool {
         let proves = |write: Option<Write>| write.is_some_and(|write| write.proves(needed, asked));
         self.is_required |= !proves(self.committed) && !proves(self.in_flight);

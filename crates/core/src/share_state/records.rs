@@ -30,7 +30,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Positions in a topic that was deleted and created again have no order.
+    /// Whether this fence precedes `other`. Positions in a topic that was deleted and created again have no order.
     pub(super) fn is_before(self, other: Fence) -> bool {
         self.log == other.log && (self.epoch, self.offset) < (other.epoch, other.offset)
     }

@@ -18,7 +18,8 @@ const STAND_IN_CHECKS: u32 = 2;
 /// The number of renewals that shows that the original runs. One or two may be puts that have outlived it.
 const RENEWALS_OF_LIVING: u32 = 3;
 
-/// A counter in the upper half, and a random number in the lower, by which two copies with the same counter differ.
+/// A cluster's lease on the store. The upper half is a counter. The lower half is random, so that two clones with the same
+/// counter differ.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Claim(pub u64);
 
@@ -70,7 +71,7 @@ pub struct ClaimWatch {
 }
 
 impl ClaimWatch {
-    /// `names` were listed before `store` was read from the current metadata.
+    /// Decides the next step. `names` must have been listed before `store` was read from the current metadata.
     pub fn step(&mut self, store: &TierStore, names: &[String]) -> ClaimStep {
         let higher =
             names.iter().filter_map(|name| Claim::of_name(name)).max().filter(|claim| *claim > store.claim);

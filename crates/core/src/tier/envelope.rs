@@ -72,7 +72,7 @@ pub(super) fn put_list<T>(
     }
 }
 
-/// The list grows with the items that are there, whatever its count claims.
+/// Reads a list. It grows only with the items that are present, whatever its count claims.
 pub(super) fn get_list<T>(
     fields: &mut &[u8],
     mut get: impl FnMut(&mut &[u8]) -> Result<T, FormatError>,

@@ -25,9 +25,9 @@ pub struct Chunk {
     pub next: Offset,
     pub position: u64,
     pub len: u32,
-    /// Unix ms; -1 if no record has a timestamp.
+    /// The largest timestamp in Unix ms; -1 if no record has one.
     pub max_timestamp: i64,
-    /// Unlike those of the batches, it also covers their offsets and leader epochs.
+    /// The chunk's CRC. Unlike the CRCs of its batches, it also covers their offsets and leader epochs.
     pub crc: u32,
 }
 
@@ -59,7 +59,7 @@ impl Chunk {
 pub struct Footer {
     /// The chunks in the order of their offsets. An offset of the object that no chunk has is lost.
     pub chunks: Vec<Chunk>,
-    /// All that overlap the object, also if their markers are in a later one.
+    /// The aborted transactions that overlap the object, even if their markers are in a later object.
     pub aborted: Aborted,
 }
 

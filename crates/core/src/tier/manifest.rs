@@ -32,7 +32,7 @@ pub struct ObjectEntry {
     /// The bytes of its batches, which the footer follows.
     pub bytes: u64,
     pub footer_bytes: u32,
-    /// Unix ms; -1 if no record has a timestamp.
+    /// The largest timestamp in Unix ms; -1 if no record has one.
     pub max_timestamp: i64,
     /// When it was written (Unix ms), if a record has no timestamp; for lost records, the time of their segment; otherwise 0.
     pub copied_ms: i64,
@@ -87,7 +87,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// One without objects. Its writer fills in the id and the topic.
+    /// A manifest without objects. Its writer fills in the id and the topic.
     pub fn new(prefix: Prefix, start: Offset) -> Manifest {
         Manifest {
             prefix,

@@ -100,7 +100,8 @@ impl ObjectBuilder {
         self.next = self.next.max(next);
     }
 
-    /// `aborted` are the partition's transactions. The object must end at or below its last stable offset.
+    /// Completes the object, which must end at or below the last stable offset. `aborted` has the partition's aborted
+    /// transactions.
     pub fn finish(self, id: ObjectId, aborted: &Aborted) -> BuiltObject {
         let bytes = self.bytes();
         let ObjectBuilder { first, next, mut parts, chunks, epochs, .. } = self;

@@ -59,7 +59,8 @@ impl Retention {
 }
 
 impl Tier {
-    /// The oldest object, and all others as one. What expires of these would also expire by the manifest.
+    /// One span for the oldest object, and one for all others. Records that expire by these spans would also expire by the
+    /// manifest.
     pub fn spans(&self) -> Vec<Span> {
         let rest = Span {
             next: self.end,

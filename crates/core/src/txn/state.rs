@@ -155,7 +155,7 @@ impl Transaction {
         }
     }
 
-    /// Follows from the prepared state alone, so each coordinator that writes the markers gets the same result.
+    /// Completes a prepared transaction. The result follows from the prepared state alone, so it is the same at each coordinator.
     pub(super) fn complete(&mut self, wall: Millis) {
         assert!(self.state.is_prepared(), "only a prepared transaction has markers");
         let is_commit = self.state == State::PrepareCommit;

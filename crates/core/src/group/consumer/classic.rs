@@ -88,7 +88,7 @@ impl ConsumerGroup {
         self.advance(ctx);
     }
 
-    /// All classic members must share a protocol, so that the group can become a classic one.
+    /// Whether the request shares a protocol with all classic members. The group needs one to become a classic group.
     fn supports(&self, request: &JoinRequest) -> bool {
         let head = self.state.head();
         &*request.protocol_type == CONSUMER_PROTOCOL
@@ -98,7 +98,7 @@ impl ConsumerGroup {
                 .any(|protocol| head.protocols.count(&protocol.name) == head.classic_members)
     }
 
-    /// Returns the static member that the request replaces.
+    /// Checks that a classic member may join. Returns the static member that it replaces.
     fn admit_classic(&self, request: &JoinRequest, ctx: &StepContext) -> Result<Option<Arc<str>>, ErrorCode> {
         let head = self.state.head();
         let config = &ctx.config.consumer;

@@ -29,7 +29,7 @@ impl ConsumerGroup {
         }
 
         let member = state.members.get(&request.member_id).ok_or(ErrorCode::UnknownMemberId)?;
-        // The version that knows that error is the first with member epochs.
+        // OffsetCommit 9 introduces both GROUP_ID_NOT_FOUND and member epochs.
         if !in_transaction && !member.is_classic() && !request.knows_group_id_not_found {
             return Err(ErrorCode::UnsupportedVersion);
         }

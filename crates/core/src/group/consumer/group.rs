@@ -299,7 +299,7 @@ impl ConsumerGroup {
         self.state.stage(Some(member), Record::of_consumer_group(&self.id, records));
     }
 
-    /// Answers a member, after its target is computed if it `may_wait`.
+    /// Answers a member. With `may_wait`, the answer waits until the member's target is computed.
     pub(super) fn answer_or_hold(
         &mut self,
         id: &Arc<str>,
@@ -307,7 +307,7 @@ impl ConsumerGroup {
         may_wait: bool,
         ctx: &mut StepContext,
     ) {
-        // What the earlier request claims is outdated, and its response is not read.
+        // The member's earlier request claims outdated partitions, and nobody reads its response.
         self.held.reject(id, ErrorCode::CoordinatorNotAvailable, ctx.actions);
         let head = self.state.head();
         if let Some(member) = head.members.get(id) {

@@ -54,7 +54,7 @@ struct HeldRequest {
 pub(super) struct HeldRequests(BTreeMap<Arc<str>, HeldRequest>);
 
 impl HeldRequests {
-    /// Returns the end of the wait.
+    /// Holds a member's request, and returns the deadline of its wait.
     pub(super) fn hold(&mut self, member: Arc<str>, asked: Asked, epoch: i32, now: Instant) -> Instant {
         let until = now + HOLD_MAX;
         self.0.insert(member, HeldRequest { asked, epoch, until });

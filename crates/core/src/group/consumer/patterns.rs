@@ -128,7 +128,7 @@ impl Patterns {
     }
 }
 
-/// Matches patterns until the slice `is_over`, but against one name at least. It runs outside a step. A stored pattern that does
+/// Matches patterns until `is_over` returns true, but against one name at least. Runs outside a step. A stored pattern that does
 /// not compile matches nothing.
 ///
 /// Each slice compiles its patterns again, since one that has matched may keep megabytes.

@@ -75,7 +75,7 @@ impl Planner {
         }
     }
 
-    /// Does what the head needs next.
+    /// Takes the next step towards a current target for the staged state.
     pub(super) fn plan(&mut self, state: &mut Staged<State>, ctx: &mut StepContext) {
         if self.is_paused {
             return;

@@ -48,7 +48,7 @@ pub struct GroupEpoch {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TargetEpoch {
     pub epoch: i32,
-    /// 0 if unknown.
+    /// The time of the assignment; 0 if it is unknown.
     pub assigned_at: Millis,
 }
 

@@ -99,7 +99,7 @@ fn former_pairs(
     pairs
 }
 
-/// Pairs of a member and a partition, by their positions. Of the kind that there are more of, each is in one pair.
+/// Pairs members with partitions, by their positions. Each item of the more numerous kind is in exactly one pair.
 fn pair(members: usize, partitions: usize, mut former: Vec<(usize, usize)>) -> Vec<(usize, usize)> {
     if members > partitions {
         return spread(members, partitions, &former).into_iter().enumerate().collect();

@@ -37,7 +37,7 @@ pub struct MemberMetadata {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberAssignment {
     pub epoch: i32,
-    /// The member still sends this one if it has missed the response.
+    /// The epoch that the member still sends if it has missed the response.
     pub previous_epoch: i32,
     pub partitions: Arc<Assignment>,
 }

@@ -92,7 +92,7 @@ impl Replay for ShareState {
     }
 }
 
-/// The records of the log for these of one group.
+/// Wraps the records of one share group as records of the log.
 pub(super) fn records_of(group: &Arc<str>, records: impl IntoIterator<Item = ShareRecord>) -> Vec<Record> {
     records.into_iter().map(|record| Record::Share { group: group.clone(), record }).collect()
 }

@@ -40,7 +40,7 @@ pub enum RecordError {
 }
 
 impl Batch {
-    /// Format, then the records.
+    /// Encodes the format number, and then the records.
     pub fn encode(&self) -> Bytes {
         let mut out = Batch::begin();
         for record in &self.records {
@@ -125,7 +125,7 @@ where
     }
     let fields =
         F::decode(body).map_err(|error| RecordError::Malformed { kind, reason: error.to_string() })?;
-    // What this build would not write, it does not fully understand.
+    // If encoding the fields again gives other bytes, this build has not understood all of them.
     if fields.encode_to_vec() != body {
         return Err(RecordError::UnknownFields { kind });
     }

@@ -100,7 +100,7 @@ pub enum Record {
     SnapshotFooter { records: u64 },
 }
 
-/// Whose settings.
+/// The resource to which a setting belongs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ConfigResource {
     Topic(TopicId),
