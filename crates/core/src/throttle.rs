@@ -43,7 +43,7 @@ impl ThrottledReplicas {
             Some((PartitionIndex(index.trim().parse().ok()?), NodeId(node.trim().parse().ok()?)))
         };
         let listed: BTreeSet<_> = entries.iter().filter_map(pair).collect();
-        let listed = (!listed.is_empty()).then(|| Arc::new(listed));
+        let listed = if listed.is_empty() { None } else { Some(Arc::new(listed)) };
         ThrottledReplicas { is_all: entries.contains(&"*"), listed }
     }
 

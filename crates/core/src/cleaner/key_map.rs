@@ -76,7 +76,8 @@ impl KeyMap {
                 return Ok(at);
             }
             let home = self.home(d);
-            if stored == 0 || distance > if home <= at { at - home } else { at + self.slots.len() - home } {
+            let occupant_distance = if home <= at { at - home } else { at + self.slots.len() - home };
+            if stored == 0 || distance > occupant_distance {
                 return Err(at);
             }
             at = self.after(at);

@@ -381,8 +381,12 @@ fn changes(
             ConfigOp::Append => {
                 let mut entries = entries(def, inherited, "APPEND")?;
                 let mut known: BTreeSet<String> = entries.iter().cloned().collect();
-                let new = list(value).into_iter().filter(|entry| known.insert((*entry).to_owned()));
-                entries.extend(new.map(str::to_owned));
+                for entry in list(value) {
+                    let is_new = known.insert(entry.to_owned());
+                    if is_new {
+                        entries.push(entry.to_owned());
+                    }
+                }
                 ConfigChange { name, value: Some(entries.join(",")) }
             }
             ConfigOp::Subtract => {

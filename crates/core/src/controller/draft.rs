@@ -95,7 +95,7 @@ impl<'a> Draft<'a> {
 
     /// The batches to propose, in order.
     pub fn finish(self) -> Vec<Bytes> {
-        let last = (!self.last.is_empty()).then_some(self.last);
+        let last = if self.last.is_empty() { None } else { Some(self.last) };
         self.batches.into_iter().chain(last).map(Bytes::from).collect()
     }
 }

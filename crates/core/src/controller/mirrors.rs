@@ -99,7 +99,10 @@ pub(super) fn decide(
         MirrorRequest::Create { mirror, replace } => create(draft, *mirror, replace)?,
         MirrorRequest::Delete { name } => delete(draft, name)?,
         MirrorRequest::Halt { topic, reason } => halt(draft, topic, &reason),
-        MirrorRequest::Force { topics } => promote(draft, topics, true)?,
+        MirrorRequest::Force { topics } => {
+            let is_forced = true;
+            promote(draft, topics, is_forced)?;
+        }
         MirrorRequest::Supervised { mirror, epoch, step } => {
             let found =
                 draft.image().mirrors().find(|known| known.id == mirror && known.epoch == epoch).cloned();
@@ -110,11 +113,14 @@ pub(super) fn decide(
                 }
                 MirrorStep::Claim(_) => return Err(MirrorError::Fenced.into()),
                 MirrorStep::Topics(changes) => {
-                    let change = |change| change_topic(config, draft, meter, &mirror.name, change);
-                    return Ok(Response::Items(changes.into_iter().map(change).collect()));
+                    let decide = |change| change_topic(config, draft, meter, &mirror.name, change);
+                    return Ok(Response::Items(changes.into_iter().map(decide).collect()));
                 }
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
-                MirrorStep::Promote(topics) => promote(draft, topics, false)?,
+                MirrorStep::Promote(topics) => {
+                    let is_forced = false;
+                    promote(draft, topics, is_forced)?;
+                }
             }
         }
     }
@@ -205,8 +211,9 @@ fn change_topic(
             let configs = configs.into_iter().map(|(name, value)| (name, Some(value))).collect();
             let topic =
                 CreatableTopic { name, id, partitions, replication_factor: -1, assignments: vec![], configs };
+            let protect_internal = true;
             let Response::Topics(mut created) =
-                topics::create_topics(config, draft, meter, None, &[topic], true)
+                topics::create_topics(config, draft, meter, None, &[topic], protect_internal)
             else {
                 unreachable!("a creation has a result for each topic")
             };

@@ -132,7 +132,8 @@ pub(super) fn record_of_move(
     let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
     bounds::check_replicas(image, added.len())?;
     check_capacity(image, None, &[added])?;
-    let next = present.moving_to(&target, |node| placement.place_replica(node, false));
+    let is_preferred = false;
+    let next = present.moving_to(&target, |node| placement.place_replica(node, is_preferred));
     let (topic, index) = id;
     Ok(Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic))))
 }

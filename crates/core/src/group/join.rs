@@ -109,7 +109,8 @@ impl ClassicGroup {
         };
         if keeps_generation {
             self.keep_session(&request.member_id, ctx);
-            let response = self.join_response(&request.member_id, false);
+            let skip_assignment = false;
+            let response = self.join_response(&request.member_id, skip_assignment);
             ctx.reply(slot, Response::Join(response));
         } else {
             self.await_rebalance(slot, request, ctx);
@@ -232,12 +233,18 @@ impl ClassicGroup {
         ctx.set_session(&self.id, &replaced.new_id, session_timeout);
         if let Some(pending) = pending {
             let response = if pending.knows_skip_assignment {
-                self.join_response(&replaced.new_id, true)
+                let skip_assignment = true;
+                self.join_response(&replaced.new_id, skip_assignment)
             } else {
                 // An older client would compute an assignment if the response named it as the leader, and a Stable
                 // group does not accept one.
                 let leader = replaced.leader.unwrap_or_else(no_member);
-                JoinResponse { leader, members: Vec::new(), ..self.join_response(&replaced.new_id, false) }
+                let skip_assignment = false;
+                JoinResponse {
+                    leader,
+                    members: Vec::new(),
+                    ..self.join_response(&replaced.new_id, skip_assignment)
+                }
             };
             ctx.reply(pending.slot, Response::Join(response));
         }

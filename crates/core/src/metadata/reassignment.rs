@@ -100,7 +100,8 @@ impl Partition {
         let needed = min_insync_replicas.max(in_sync(self.original())).clamp(1, target.len());
         match in_sync(target) {
             present if present < needed => Some(MoveWait::InSync { present, needed }),
-            _ => (!target.contains(&leader)).then_some(MoveWait::Handover),
+            _ if target.contains(&leader) => None,
+            _ => Some(MoveWait::Handover),
         }
     }
 

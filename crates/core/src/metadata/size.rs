@@ -17,6 +17,8 @@ const PARTITION: usize = 64;
 const REPLICA: usize = 26;
 /// A port, and the lengths of a name and a host.
 const ADDRESS: usize = 16;
+/// The id of one of a broker's data directories.
+const DIRECTORY: usize = 18;
 /// The lengths of a setting's name and value.
 const SETTING: usize = 16;
 
@@ -69,7 +71,8 @@ pub(super) fn broker(broker: &Broker) -> usize {
         broker.endpoints.iter().map(|(name, endpoint)| ADDRESS + name.len() + endpoint.host.len());
     let addresses =
         broker.replication.iter().chain(&broker.rpc).map(|endpoint| ADDRESS + endpoint.host.len());
-    ENTRY + 18 * broker.directories.len() + listeners.chain(addresses).sum::<usize>() + rack
+    let endpoints: usize = listeners.chain(addresses).sum();
+    ENTRY + DIRECTORY * broker.directories.len() + endpoints + rack
 }
 
 /// The size of an entity with its client quotas.

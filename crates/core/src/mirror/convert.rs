@@ -286,7 +286,8 @@ impl Output {
         let open = &mut self.open;
         if open.batches == 0 {
             open.first = self.next.end;
-            open.bytes.reserve(self.capacity.min(batch.bytes.len() * RUN_BATCHES).max(batch.bytes.len()));
+            let expected_bytes = self.capacity.min(batch.bytes.len() * RUN_BATCHES);
+            open.bytes.reserve(expected_bytes.max(batch.bytes.len()));
         }
         open.batches += 1;
         if batch.header.is_control() {

@@ -154,11 +154,8 @@ impl Tracker {
         }
 
         // Equal ends do not prove equal records. A fetch from the source's present leader does.
-        match copied
-            .iter()
-            .flatten()
-            .position(|partition| partition.since_fetch.is_none_or(|time| time > unchanged))
-        {
+        let is_uncompared = |partition: &Copied| partition.since_fetch.is_none_or(|time| time > unchanged);
+        match copied.iter().flatten().position(is_uncompared) {
             Some(index) => {
                 Err(format!("partition {index} has not been compared with the source's leader yet"))
             }

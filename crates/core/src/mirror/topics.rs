@@ -162,8 +162,12 @@ pub fn changes(
     let mut configs = configs.cloned().unwrap_or_default();
     configs.retain(|name, value| topic.configs.get(name) != Some(value));
 
-    let configure = (!configs.is_empty()).then_some(TopicChange::Configure { id: topic.id, configs });
-    let grow = (partitions > topic.partition_count())
-        .then_some(TopicChange::Grow { id: topic.id, total: partitions });
-    configure.into_iter().chain(grow).collect()
+    let mut needed = vec![];
+    if !configs.is_empty() {
+        needed.push(TopicChange::Configure { id: topic.id, configs });
+    }
+    if partitions > topic.partition_count() {
+        needed.push(TopicChange::Grow { id: topic.id, total: partitions });
+    }
+    needed
 }

@@ -124,7 +124,10 @@ impl Mover {
             return planned.basis.balance.map(|balances| NodeRequest::EndBalance { balances });
         }
         let moves = take_ready(&mut planned.queue, image);
-        (!moves.is_empty()).then_some(NodeRequest::Move { moves })
+        if moves.is_empty() {
+            return None;
+        }
+        Some(NodeRequest::Move { moves })
     }
 
     /// The moves that have been blocked for too long. A move off a leaving broker counts only while another target could help.

@@ -67,7 +67,8 @@ pub fn describe_plan_for(
     let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
     let warnings = down
         .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no others", broker.node));
-    let moves = plan(layout, true).moves.into_iter().filter_map(status).collect();
+    let balance = true;
+    let moves = plan(layout, balance).moves.into_iter().filter_map(status).collect();
     Answer { warnings: warnings.collect(), moves, ..describe(image, roster, usage, listener) }
 }
 

@@ -69,7 +69,11 @@ impl QuotaChange {
         let is_address = matches!(entity, Entity::Ip(_));
         let mut edits: Vec<(QuotaKind, Option<Rate>)> = vec![];
         for (key, value) in ops {
-            let kind = QuotaKind::of_key(key).filter(|kind| (*kind == QuotaKind::Connection) == is_address);
+            let fits_entity = |kind: &QuotaKind| match kind {
+                QuotaKind::Connection => is_address,
+                _ => !is_address,
+            };
+            let kind = QuotaKind::of_key(key).filter(fits_entity);
             match (kind, value) {
                 (None, None) => {}
                 (None, Some(_)) => return Err(QuotaError::UnknownKey(quoted(key))),

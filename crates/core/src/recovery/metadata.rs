@@ -54,9 +54,9 @@ pub(super) fn recovered(
     let mut ends: BTreeMap<(TopicId, PartitionIndex), Vec<(NodeId, LogEnd)>> = BTreeMap::new();
     for report in survivors.values() {
         for log in &report.logs {
-            ends.entry((log.topic_id, log.partition))
-                .or_default()
-                .extend(log.end.map(|end| (report.node, end)));
+            if let Some(end) = log.end {
+                ends.entry((log.topic_id, log.partition)).or_default().push((report.node, end));
+            }
         }
     }
 
@@ -107,10 +107,10 @@ fn cluster_records(image: &Image, recoveries: i64) -> Vec<Record> {
 
 /// The best of the replicas' logs, and the nodes that have it.
 fn best(ends: &[(NodeId, LogEnd)]) -> (Option<LogEnd>, BTreeSet<NodeId>) {
-    let greatest = |is_empty: bool| {
-        ends.iter().map(|(_, end)| *end).filter(|end| (end.epoch == LeaderEpoch::NONE) == is_empty).max()
-    };
-    let best = match (greatest(false), greatest(true)) {
+    let logs = ends.iter().map(|(_, end)| *end);
+    let best_filled = logs.clone().filter(|end| end.epoch != LeaderEpoch::NONE).max();
+    let best_empty = logs.filter(|end| end.epoch == LeaderEpoch::NONE).max();
+    let best = match (best_filled, best_empty) {
         // An empty log has no epoch to compare, but all before its end was committed, and then deleted.
         (Some(filled), Some(empty)) if empty.offset > filled.offset => Some(empty),
         (filled, empty) => filled.or(empty),

@@ -77,7 +77,8 @@ impl Plan {
 
         // Some survivors may have executed an earlier plan whose founder has not.
         let prepared_for = reports.iter().map(Report::recovery).max().unwrap_or(0);
-        let recovery = copy.recovery.max(heard_of).saturating_add(1).max(prepared_for);
+        let last_known = copy.recovery.max(heard_of);
+        let recovery = last_known.saturating_add(1).max(prepared_for);
         let (state, partitions) = recovered(copy, recovery - copy.recovery, &survivors)
             .map_err(|source| PlanError::Metadata { node, source })?;
         let mut plan = Plan::joining(recovery, &survivors, Some(state.image()));

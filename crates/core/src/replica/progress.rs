@@ -296,7 +296,7 @@ impl Progress {
         self.log_start = self.log_start.max(log_start);
 
         let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
-        self.retry_at = (!is_complete).then_some(now + RETRY);
+        self.retry_at = if is_complete { None } else { Some(now + RETRY) };
         self.update_caught_up(log.end, now);
     }
 

@@ -120,7 +120,8 @@ impl SharePartition {
         let mut end = start.min(unchanged_below);
         let mut available = Runs::new();
         for batch in batches {
-            let offsets = batch.first.max(end)..batch.last.plus(1).min(unchanged_below);
+            let valid_end = batch.last.plus(1).min(unchanged_below);
+            let offsets = batch.first.max(end)..valid_end;
             if offsets.is_empty() {
                 continue;
             }
@@ -219,7 +220,10 @@ impl SharePartition {
             records += self.capacity(settings);
             ranges.push(self.end..readable_end);
         }
-        (!ranges.is_empty()).then_some(Plan { ranges, records_max: records.min(records_max) })
+        if ranges.is_empty() {
+            return None;
+        }
+        Some(Plan { ranges, records_max: records.min(records_max) })
     }
 
     /// As [`claim`](Self::claim), for a response that has only this partition.

@@ -289,7 +289,8 @@ impl Coordinator {
             })
             .collect();
         if records.is_empty() {
-            return self.sweep.resume(now, false);
+            let has_progressed = false;
+            return self.sweep.resume(now, has_progressed);
         }
         self.busy.extend(records.iter().map(|record| record.key.clone()));
         self.sweep.is_waiting = true;

@@ -40,7 +40,9 @@ impl StepContext<'_> {
     pub fn append(&mut self, records: Vec<Record>, appender: Option<Appender>) {
         let token = AppendToken(self.appends.next_token);
         self.appends.next_token += 1;
-        self.appends.pending.extend(appender.map(|appender| (token, appender)));
+        if let Some(appender) = appender {
+            self.appends.pending.insert(token, appender);
+        }
         self.actions.push(Action::Append { token, records });
     }
 

@@ -99,7 +99,9 @@ pub(super) fn time_out(txn: &mut Transaction, facts: Facts) -> Verdict {
     if !raise_for_markers(txn, Some(producer), facts) {
         return Verdict::NeedsId;
     }
-    prepare(txn, producer.epoch, false, false, facts.wall);
+    let is_commit = false;
+    let is_version_2 = false;
+    prepare(txn, producer.epoch, is_commit, is_version_2, facts.wall);
     Verdict::Changed
 }
 
@@ -132,7 +134,9 @@ fn init(
         if !raise_for_markers(txn, expected, facts) {
             return Ok(Verdict::NeedsId);
         }
-        prepare(txn, owner.epoch, false, false, facts.wall);
+        let is_commit = false;
+        let is_version_2 = false;
+        prepare(txn, owner.epoch, is_commit, is_version_2, facts.wall);
         return Ok(Verdict::AbortsFirst);
     }
 
@@ -173,7 +177,8 @@ fn end_version_1(
 ) -> Result<Verdict, ErrorCode> {
     check_owner(txn, producer)?;
     if txn.state == State::Ongoing {
-        prepare(txn, producer.epoch, is_commit, false, wall);
+        let is_version_2 = false;
+        prepare(txn, producer.epoch, is_commit, is_version_2, wall);
         Ok(Verdict::Changed)
     } else if txn.state.is_commit() != Some(is_commit) {
         Err(ErrorCode::InvalidTxnState)
@@ -216,7 +221,8 @@ fn end_version_2(
     if !has_begun {
         txn.started_at = facts.wall;
     }
-    prepare(txn, producer.epoch, is_commit, true, facts.wall);
+    let is_version_2 = true;
+    prepare(txn, producer.epoch, is_commit, is_version_2, facts.wall);
     Ok(Verdict::Changed)
 }
 

@@ -69,7 +69,8 @@ impl ConsumerGroup {
         ctx.timers.cancel(&self.rebalance_timer(&id));
 
         let asked = Asked { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
-        self.answer_or_hold(&id, asked, true, ctx);
+        let may_wait = true;
+        self.answer_or_hold(&id, asked, may_wait, ctx);
         self.advance(ctx);
     }
 

@@ -63,7 +63,9 @@ impl HeldRequests {
 
     /// Rejects the member's request, if it has one.
     pub(super) fn reject(&mut self, member: &Arc<str>, error: ErrorCode, actions: &mut Vec<Action>) {
-        actions.extend(self.0.remove(member).map(|held| held.asked.rejected(member, error)));
+        if let Some(held) = self.0.remove(member) {
+            actions.push(held.asked.rejected(member, error));
+        }
     }
 
     pub(super) fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {

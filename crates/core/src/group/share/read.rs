@@ -27,8 +27,10 @@ impl Coordinator {
     pub fn describe_share_group(&self, group_id: &str) -> Result<DescribedShareGroup, Refusal> {
         let group = match self.groups.get(group_id) {
             Some(Group::Share(group)) if group.committed().exists() => group,
-            Some(Group::Share(_)) | None => return Err(not_found(group_id, false)),
-            Some(_) => return Err(not_found(group_id, true)),
+            other => {
+                let is_taken = matches!(other, Some(Group::Classic(_) | Group::Consumer(_)));
+                return Err(not_found(group_id, is_taken));
+            }
         };
         let members = group.committed().members.iter().map(|(id, member)| DescribedShareMember {
             id: id.clone(),

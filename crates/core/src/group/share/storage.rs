@@ -156,7 +156,7 @@ impl Storage {
     fn begin(&mut self, client: Option<Client>, plan: Plan, staged: &mut Staged<ShareState>) {
         let Plan { intent, changes, failures } = plan;
         let intent = Arc::new(intent);
-        let creation = (!staged.head().exists()).then_some(ShareRecord::Epoch(Some((1, 0))));
+        let creation = if staged.head().exists() { None } else { Some(ShareRecord::Epoch(Some((1, 0)))) };
         let records = creation.into_iter().chain([ShareRecord::Stored(Some(intent.clone()))]);
         staged.stage(None, records_of(&self.group, records));
         self.running = Some(Operation { client, intent, changes, failures, call: None });

@@ -113,7 +113,7 @@ impl PartitionFields {
             partition_epoch: PartitionEpoch(self.partition_epoch),
             elr: ascending(self.elr)?,
             last_unclean_epoch: self.last_unclean_epoch.map_or(LeaderEpoch::NONE, LeaderEpoch),
-            reassignment: (!moving.target.is_empty()).then(|| Box::new(moving)),
+            reassignment: if moving.target.is_empty() { None } else { Some(Box::new(moving)) },
         };
         Ok((topic(&self.topic)?, PartitionIndex(self.index), partition))
     }
