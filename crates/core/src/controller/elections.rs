@@ -23,7 +23,7 @@ const UNCLEAN_INTERVAL: Duration = Duration::from_secs(300);
 /// When unclean elections are due.
 #[derive(Debug, Default)]
 pub(super) struct UncleanElections {
-    /// The registrations that were alive at the last unclean election. Epochs reveal a broker that restarts between two ticks.
+    /// The registrations that were alive when elections were last due. A broker may restart between two ticks.
     alive: Vec<BrokerEpoch>,
     ticks_left: u32,
 }

@@ -16,7 +16,7 @@ use crate::metadata::{
 };
 use crate::tier::{Claim, TierChange, TierCommit};
 
-/// The highest leader epoch that a restore accepts. It leaves epochs for the partition's own elections.
+/// A restore accepts only leader epochs below this. That leaves epochs for the partition's own elections.
 const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
 
 /// A request about tiered storage. One about the store does nothing if another has come first, so its sender reads the image.
