@@ -31,7 +31,7 @@ impl Backoff {
         std::mem::replace(&mut self.next, doubled)
     }
 
-    /// Waits before the next attempt to do this, for a random time between half of the pause and all of it.
+    /// Waits for a random time between half of the next pause and all of it. `attempt` names what is tried afterwards.
     pub async fn pause(&mut self, attempt: &str) {
         let pause = self.next_pause();
         if pause > Duration::ZERO {

@@ -155,7 +155,8 @@ impl EffectiveConfig {
         }
     }
 
-    /// Names those of these settings that have no effect, unless that is logged already. The brokers' own belong to no topic.
+    /// A warning about the settings that have no effect, unless it is logged already. The brokers' own settings belong to no
+    /// topic.
     fn new_warning<'a>(
         &self,
         topic: TopicId,

@@ -33,14 +33,14 @@ use crate::{
 
 /// How long a leader waits for its followers before a preferred election. Its producers with `acks=1` wait meanwhile.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader on another node may take to answer, beyond that.
+/// How long a leader on another node may take to answer, in addition to `DRAIN_TIMEOUT`.
 const CALL_MARGIN: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for followers that make no progress. After half of it, members of an ISR that are behind others leave it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for followers that advance. With its other steps, that fits the grace period of the files in
 /// `deploy/`.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(35);
-/// How long the controller may take to elect. Far less than a drained leader expects the election.
+/// How long the controller may take to elect. This is far less than `ELECTED_WITHIN`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a drained leader expects the election: as long as the quorum may take to commit it.
 const ELECTED_WITHIN: Duration = Duration::from_secs(60);
@@ -61,9 +61,9 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
         .collect();
     let mut deadline = began + SHUTDOWN_TIMEOUT;
     while let Some((_, drained, _)) = drains.last_mut() {
-        let drained = clock::timeout_at(deadline, drained);
+        let draining = clock::timeout_at(deadline, drained);
         // The channel closes if the partition's task has ended.
-        if task::wait(|| "followers to get all acknowledged records".into(), drained).await.is_ok() {
+        if task::wait(|| "followers to get all acknowledged records".into(), draining).await.is_ok() {
             drains.pop();
             continue;
         }

@@ -52,7 +52,7 @@ pub enum CoordinatorObservation {
     /// The coordinator begins to load a partition of this topic, or begins again.
     Loads(&'static str),
     Reads(Logged),
-    /// No change is pending. The next value is its core, which an observation cannot own.
+    /// No change is pending. The coordinator's core follows as a separate observed value, since an observation cannot own it.
     Idle,
 }
 
@@ -100,7 +100,7 @@ pub enum ReplicaObservation {
     State(ReplicaState),
     /// The replica acknowledges a request with `acks=all`, whose records begin at this offset.
     Acknowledged(Offset),
-    /// The same with `acks=1`.
+    /// The replica acknowledges a request with `acks=1`, whose records begin at this offset.
     AcknowledgedByLeader(Offset),
     /// The log begins at this offset.
     LogStart(Offset),

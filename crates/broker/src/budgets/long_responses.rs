@@ -77,7 +77,10 @@ impl Reservation {
 
     /// Lets the next response grow. `None` if this one holds no memory.
     pub fn complete(self) -> Option<Reservation> {
-        (!self.permits.is_empty()).then_some(Reservation { turn: None, ..self })
+        if self.permits.is_empty() {
+            return None;
+        }
+        Some(Reservation { turn: None, ..self })
     }
 
     /// Ends when a write that begins now has taken too long, and another response waits for memory.

@@ -62,7 +62,8 @@ impl Budgets {
         let dirs: Vec<String> = dirs.into_iter().collect();
         // Each directory has its own share. Otherwise, records for a hanging disk would eventually use all of the memory.
         let share = total / 2 / dirs.len().max(1) as u64;
-        let share = if request_bytes.is_none() { share.max(DATA_BYTES_MIN.min(total / 2)) } else { share };
+        let share_min = DATA_BYTES_MIN.min(total / 2);
+        let share = if request_bytes.is_none() { share.max(share_min) } else { share };
         let data =
             |dir: String| (dir.clone(), Budget::new(format!("the memory for records of {dir}"), share));
         let conversions = |dir: &String| Conversions {

@@ -137,12 +137,12 @@ impl Cleaner {
     /// Forgets all logs. `is_level_missed`: a compacted one is not cleaned because of the feature level.
     fn pause(&mut self, is_level_missed: bool) {
         (self.due, self.failed) = Default::default();
-        self.node
-            .setup
-            .metrics
-            .cleaner
-            .update(self.id, |status| (status.logs, status.ran_at) = Default::default());
-        if is_level_missed && !std::mem::replace(&mut self.has_named_level, true) {
+        self.node.setup.metrics.cleaner.update(self.id, |status| {
+            status.logs.clear();
+            status.ran_at = None;
+        });
+        if is_level_missed && !self.has_named_level {
+            self.has_named_level = true;
             let image = self.node.setup.controller.image();
             if let Err(too_low) = image.require_level(FeatureLevel::EXACTLY_ONCE, "Compaction") {
                 info!("{too_low}");

@@ -19,9 +19,10 @@ use super::{
 };
 use crate::partition::{CleanerRequest, Partition, PassStart, View, INTERNAL_ACTIVE_BYTES};
 
-/// How long a partition may take for a request. Its disk hangs then, and the pass ends.
+/// How long a partition may take for a request. After this time its disk counts as hanging, and the pass ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The memory for keys of a pass over an internal topic at most. It runs beside the pass that has the directory's share.
+/// The most memory for the key map of a pass over an internal topic. It comes on top of the directory's share, which another
+/// pass uses.
 const INTERNAL_MAP_BYTES: usize = 16 << 20;
 
 /// A log at one moment, and what is to be done about it.

@@ -18,7 +18,7 @@ use actor::Cleaner;
 pub(crate) use node::CleanerSetup;
 use node::Node;
 
-/// Starts a cleaner for each inbox: of each data directory, that for ordinary topics and that for internal ones.
+/// Starts a cleaner for each inbox. Each data directory has one inbox for ordinary topics and one for internal topics.
 pub(crate) fn start(setup: CleanerSetup, inboxes: Vec<[CleanerInbox; 2]>) -> Vec<Handle<()>> {
     let node = Arc::new(Node::new(setup, inboxes.len()));
     let mut tasks = vec![];

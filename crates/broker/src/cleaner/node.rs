@@ -55,7 +55,7 @@ impl Node {
         self.setup.metrics.cleaner.io_bytes.inc_by(bytes);
         let total = self.bucket().spend(bytes);
         loop {
-            // Bytes without a limit are no debt if one is set later.
+            // Bytes that pass while there is no limit must not count against a later limit.
             let Some(rate) = self.settings().bytes_per_s else { return self.bucket().forgive() };
             if self.bucket().has_paid(total, rate, clock::now()) {
                 return;

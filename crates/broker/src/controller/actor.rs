@@ -218,8 +218,8 @@ impl ControllerActor {
     /// from the applied state. Returns false if the quorum rejects the batch.
     async fn begin_term(&mut self, term: u64) -> bool {
         let empty = Batch { records: vec![Record::NoOp] }.encode();
-        let committed = self.quorum.propose(empty, clock::now() + PROPOSAL_TIMEOUT);
-        let outcome = task::wait(|| "the first batch of a controller's term".into(), committed).await;
+        let proposing = self.quorum.propose(empty, clock::now() + PROPOSAL_TIMEOUT);
+        let outcome = task::wait(|| "the first batch of a controller's term".into(), proposing).await;
         if let Err(error) = outcome {
             debug!(term, "not the controller: {error}");
             return false;
@@ -230,7 +230,9 @@ impl ControllerActor {
         info!(term, applied = state.image().applied(), "this node is the controller");
         norn_env::observe!(crate::Observation::ControllerElected { term, applied: state.image().applied() });
         self.next_committed = 0;
-        while self.reports.try_recv().is_ok() {}
+        while self.reports.try_recv().is_ok() {
+            // Reports from before this term are discarded.
+        }
 
         // The sessions' time-outs count from now.
         self.next_tick = clock::now();

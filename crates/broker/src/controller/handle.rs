@@ -95,7 +95,8 @@ impl Controller {
                     continue;
                 }
             }
-            // Its registration may have ended already. A delayed one would then look like the first.
+            // A stopping node's registration may have ended already. A delayed attempt would then look like its first
+            // registration.
             if image.borrow().is_stopping(node) {
                 return Err(RequestError::Failed(NodeError::Leaving { node }.into()));
             }
@@ -162,7 +163,7 @@ impl Controller {
         self.inner.quorum.members().borrow().clone()
     }
 
-    /// A receiver of those members, now and later.
+    /// A receiver of the quorum's members, now and later.
     pub(crate) fn member_updates(&self) -> watch::Receiver<Members> {
         self.inner.quorum.members()
     }
@@ -192,7 +193,8 @@ impl Controller {
         remote.metadata_log_ends(nodes.into_iter(), clock::now() + LOG_ENDS_TIMEOUT).await
     }
 
-    /// The way to call any node. The modules that own the calls find their addressees in the image, and so have this handle.
+    /// The client for calls to any node. It is kept here, since callers already need this handle to find their addressees in
+    /// the image.
     pub fn calls(&self) -> &Calls {
         &self.inner.calls
     }
@@ -212,7 +214,7 @@ impl Controller {
         self.inner.broker_epoch
     }
 
-    /// Whether that registration is still the present one, as far as this node knows.
+    /// Whether this process still has the broker's current registration, as far as this node knows.
     pub fn is_registered(&self) -> bool {
         self.image().broker(self.inner.node).is_some_and(|broker| broker.epoch == self.inner.broker_epoch)
     }
@@ -255,7 +257,7 @@ impl Controller {
         batch.await.get(position).copied().unwrap_or(AlterOutcome::Unknown)
     }
 
-    /// Returns no outcomes if the controller has not decided.
+    /// Sends a batch of tier commits. Returns no outcomes if the controller has not decided.
     async fn commit_tiers(self, commits: Vec<TierCommit>) -> Arc<[AlterOutcome]> {
         let response =
             self.request(Request::Tier(TierRequest::Commit(commits)), clock::now() + DECISION_TIMEOUT).await;

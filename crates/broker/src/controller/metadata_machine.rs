@@ -44,7 +44,8 @@ impl MetadataMachine {
         (machine, PublishedMetadata { image: watched_image, state })
     }
 
-    /// At a higher level, other nodes write and send what this one would misread.
+    /// Fails if the cluster's feature level is above this build's. Other nodes would then write and send data that this one
+    /// misreads.
     fn check_level(&self) -> Result<(), Fatal> {
         let level = self.state.image().feature_level();
         let max = self.level_max;

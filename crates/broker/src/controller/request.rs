@@ -111,7 +111,7 @@ pub(super) struct Submission {
 
 /// Pause before a request is sent again because this node was not the controller.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// How long clients may wait for new leaders, instead of learning of those that have just ended.
+/// How long a client's request waits for new leaders, so that the response does not name a broker that has just ended.
 const ELECTIONS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long clients still see a broker whose process has ended. librdkafka drops the connection to a broker that is not listed,
 /// and then may miss for a second that its partitions are led elsewhere.
@@ -123,7 +123,7 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct RequestSender {
     pub(super) queue: mpsc::Sender<Submission>,
-    /// News of brokers' processes. Their own queue prevents that requests delay them.
+    /// Reports about brokers' processes. They have their own queue, so that requests cannot delay them.
     pub(super) reports: mpsc::Sender<PeerReport>,
     /// `None` if this node is its whole cluster.
     pub(super) remote: Option<Remote>,

@@ -65,7 +65,7 @@ impl StoredMetadata {
         self.log.committed
     }
 
-    /// The members of the quorum after that entry.
+    /// The members of the quorum after the last committed entry.
     pub fn members(&self) -> &Members {
         &self.log.members
     }

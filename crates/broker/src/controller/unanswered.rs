@@ -18,9 +18,9 @@ pub(super) struct Unanswered {
 /// The requests from the oldest unanswered one on.
 #[derive(Default)]
 struct Window {
-    /// The counter of the first one, or of the next request if there is none.
+    /// The counter of the first request in the window, or of the next request if the window is empty.
     lowest: u64,
-    /// Whether each has its answer.
+    /// For each request, whether it is answered, and its permit.
     requests: VecDeque<(bool, Permit)>,
 }
 

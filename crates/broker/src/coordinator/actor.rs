@@ -139,7 +139,9 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
                 None => break CoordinatorEnd::Shutdown,
             },
             _ = clock::sleep_until(deadline.unwrap_or_else(clock::now)), if deadline.is_some() && !is_due => {}
-            _ = moved.changed() => { moved.take(); }
+            _ = moved.changed() => {
+                moved.take();
+            }
         }
     };
     actor.end(&end).await;
@@ -353,7 +355,9 @@ impl<M: Machine> Actor<M> {
         M::observe(&self.seat, GroupObservation::Ended);
         // Dropping the queued requests closes their reply channels, so their handlers report at once that there is no
         // coordinator.
-        while self.setup.queue.try_recv().is_ok() {}
+        while let Ok(request) = self.setup.queue.try_recv() {
+            drop(request);
+        }
 
         let Setup { partition, epoch, controller, .. } = &self.setup;
         if !matches!(end, CoordinatorEnd::Shutdown) {

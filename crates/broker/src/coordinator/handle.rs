@@ -20,7 +20,7 @@ use crate::{
     status::Board,
 };
 
-/// How long a commit waits for a coordinator that starts, and how often it looks.
+/// How long a commit waits for a starting coordinator, and the pause between two checks.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 const LOAD_PAUSE: Duration = Duration::from_millis(20);
 

@@ -24,7 +24,7 @@ const READ_BYTES: u64 = 1 << 20;
 
 /// Pause before corrupt records are read again, which another replica may have.
 const REPAIR_PAUSE: Duration = Duration::from_millis(20);
-/// The same pause if no running replica has them.
+/// Pause before corrupt records are read again, if no running replica has them.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the partition may take to respond to the announcement. Then another coordinator is started.
@@ -149,7 +149,7 @@ async fn pass_corrupt<M: Machine>(
     loader: &mut M::Loader,
 ) -> Result<Offset, ErrorCode> {
     let found = view.log.corrupt_range(offset).await.map_err(|cause| storage_error::<M>(&cause))?;
-    // Otherwise they were replaced in the meantime.
+    // If no corrupt range is found, the records were repaired in the meantime.
     if let Some(range) = found {
         let first = range.first;
         let next = range.next;

@@ -103,7 +103,7 @@ pub(crate) enum Effect<M: Machine> {
         records: usize,
         batch: Result<Batch, ErrorCode>,
     },
-    /// The same for offsets of a transaction, or its marker. A repeated marker counts as rejected with
+    /// As `Append`, for the offsets of a transaction or for its marker. A repeated marker counts as rejected with
     /// DUPLICATE_SEQUENCE_NUMBER.
     AppendInTransaction {
         token: AppendToken,

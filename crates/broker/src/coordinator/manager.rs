@@ -31,7 +31,7 @@ const QUEUE_LEN: usize = 1024;
 
 /// The delay before a new coordinator replaces one that has ended.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
-/// The delay if it could not read its partition.
+/// The delay before a new coordinator replaces one that could not read its partition.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Owns the coordinators' tasks, which end when it is dropped.

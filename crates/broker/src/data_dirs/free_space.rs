@@ -79,7 +79,7 @@ impl FreeSpace {
                 if is_low && free < reserve_bytes / 4 {
                     let _ = reserve::free(disk).await;
                 }
-                // Not only after a change: the metadata log may have used the reserve.
+                // The reserve is checked after each measurement, since the metadata log may have used it.
                 if reserve_bytes > 0 && free >= min.saturating_add(reserve_bytes) {
                     let _ = reserve::keep(disk, reserve_bytes).await;
                 }

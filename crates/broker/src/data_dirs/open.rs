@@ -73,10 +73,10 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
 /// Closes the directories of a start that ends before it has opened a log. So they keep their clean-shutdown markers, even if
 /// one of the other directories hangs.
 pub(crate) async fn close_unused(dirs: &[LogDir]) {
-    let closed = join_all(dirs.iter().map(LogDir::close));
+    let closing = join_all(dirs.iter().map(LogDir::close));
     let _result = task::wait(
         || "the data directories to close".into(),
-        clock::timeout_at(clock::now() + CLOSE_TIMEOUT, closed),
+        clock::timeout_at(clock::now() + CLOSE_TIMEOUT, closing),
     )
     .await;
 }

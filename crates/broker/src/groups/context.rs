@@ -13,7 +13,8 @@ use crate::{controller::Controller, metrics::Metrics};
 
 /// Assignors that run at once on a broker: a large group does not stop the others, and many groups take few threads.
 const ASSIGNORS_MAX: u64 = 4;
-/// Slices of patterns that run at once, for first slices and for later ones each. So slow patterns leave the other cores alone.
+/// The slices of pattern matching that run at once. First slices and later slices each have this limit, so slow patterns use
+/// few cores.
 const SLICES_MAX: u64 = 1;
 /// A slice ends with the first name after this time. Permits are fair, and a group has one job at a time, so groups take turns.
 const SLICE: Duration = Duration::from_millis(20);

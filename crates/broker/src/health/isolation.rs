@@ -24,7 +24,7 @@ impl Isolation {
         self.ended.is_some()
     }
 
-    /// Tells the partitions of a change, and those that were opened since of an isolation that lasts.
+    /// Notifies all partitions when the isolation changes. While it lasts, also notifies newly opened partitions.
     pub fn set(&mut self, ended: Option<BTreeSet<NodeId>>, table: &Arc<PartitionTable>) {
         let has_new_partitions = self.lasts() && self.table.as_ptr() != Arc::as_ptr(table);
         if self.ended.as_deref() != ended.as_ref() || has_new_partitions {
@@ -55,7 +55,9 @@ impl Isolation {
                     leaders.push((partition.topic_id(), PartitionIndex(index), node));
                 }
             }
-            (isolated, (!leaders.is_empty()).then(|| Arc::new(image.redirected(leaders))))
+            let redirected =
+                if leaders.is_empty() { None } else { Some(Arc::new(image.redirected(leaders))) };
+            (isolated, redirected)
         })
     }
 }

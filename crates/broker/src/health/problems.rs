@@ -61,14 +61,14 @@ impl Problems {
         }
     }
 
-    /// What only this node knows. It omits fenced brokers, which the metadata name.
+    /// The problems that only this node knows. Omits fenced brokers, which the metadata name.
     pub fn of_node(&self) -> Vec<String> {
         let report = self.board.report();
         let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
         [self.of_components(), own.map(|trouble| trouble.text.clone()).collect(), self.of_clients()].concat()
     }
 
-    /// What each node reads from the metadata.
+    /// The problems that every node can read from the metadata.
     pub fn of_cluster(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let leaderless = Some(image.partition_totals().leaderless).filter(|count| *count > 0);

@@ -58,7 +58,7 @@ pub(super) async fn answer_all(
     }
 }
 
-/// Asks the other nodes anew: a rolling restart has stopped one of them a moment ago.
+/// Finds the obstacles to stopping. Asks the other nodes each time, since a rolling restart may just have stopped one of them.
 async fn examine(controller: &Controller, config: &EffectiveConfig) -> Vec<Obstacle> {
     let answers = controller.metadata_log_ends().await;
     let Ok(image) = controller.current_image(clock::now() + CONFIRM_TIMEOUT).await else {

@@ -34,7 +34,8 @@ const TICK: Duration = Duration::from_millis(500);
 /// How often the quorum is asked, and how long one answer may take.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A shorter timeout would end between two probes, or during an election of the quorum.
+/// The least time without a quorum before the node counts as isolated. A shorter one would end between two probes, or during an
+/// election.
 const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
 
 /// What the task watches.
@@ -198,8 +199,10 @@ impl Watched {
         let (isolated, redirected) = isolation.effects(&table, &image);
         let unready = if is_isolated && (isolated.count > 0 || !reachability.has_replication()) {
             Some("isolated from the cluster")
+        } else if !image.is_alive(node) {
+            Some("fenced by the controller")
         } else {
-            (!image.is_alive(node)).then_some("fenced by the controller")
+            None
         };
         let members = self.controller.members();
         let voters = members.voters().filter_map(|raft_id| members.node_id(raft_id));

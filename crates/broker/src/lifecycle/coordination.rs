@@ -27,7 +27,8 @@ pub(super) struct Coordination {
     pub producer_ids: Arc<ProducerIds>,
 }
 
-/// The component runs the managers of all kinds. `stopping` is signaled when the broker stops serving clients.
+/// Starts one component that runs the managers of all kinds of coordinators. `stopping` is signaled when the broker stops
+/// serving clients.
 pub(super) fn start(
     config: &Config,
     partitions: &Partitions,
@@ -86,7 +87,7 @@ fn group_config(config: &Config) -> GroupConfig {
         offsets_retention: offsets.retention,
         retention_check_interval: offsets.retention_check_interval,
         append_timeout: offsets.commit_timeout,
-        // Each coordinator takes it from its partition.
+        // Each coordinator takes the actual limit from its partition.
         batch_bytes_max: usize::MAX,
         cleanup: CleanupLimits::default(),
         defaults: protocols.defaults,

@@ -133,7 +133,7 @@ async fn register(
 /// About the memory of an idle replica. The controller rejects partitions that cannot fit in a broker.
 const REPLICA_BYTES: u64 = 16 << 10;
 
-/// `endpoint` is the one port for everything between nodes.
+/// The registration of this node. `endpoint` is the one port for all traffic between nodes.
 fn registration(
     config: &Config,
     incarnation: Uuid,

@@ -50,5 +50,9 @@ pub(super) fn assemble(
 /// Supervises mirrors and answers the calls about them, until the result is dropped.
 pub(super) fn start(mirrors: &Arc<Mirrors>) -> Handle<()> {
     let service = mirrors.controller.calls().serve::<MirrorCall>(mirrors.clone());
-    task::spawn("supervisors of mirrors", supervise(mirrors.clone()).map(|()| drop(service)))
+    let supervising = supervise(mirrors.clone());
+    task::spawn("supervisors of mirrors", async move {
+        supervising.await;
+        drop(service);
+    })
 }

@@ -38,7 +38,8 @@ use crate::{
     security::tls::PeerTransport,
 };
 
-/// How many times more entries are between two snapshots than are kept before one, for followers that lag a little.
+/// The ratio of the entries between two snapshots to the entries that are kept before a snapshot, for followers that lag a
+/// little.
 const SNAPSHOT_TO_TAIL: u64 = 10;
 
 /// The timeout of each attempt to read the latest metadata.
@@ -139,7 +140,7 @@ impl QuorumStart<'_> {
             (Err(BrokerError::Quorum(error)), Some(settings)) if error.is_loss() => (error, settings),
             (started, _) => return started,
         };
-        // A loss that only the leader could tell has closed the port.
+        // If only the leader could detect the loss, the first attempt has already taken and closed the port.
         let port = port.map_or_else(|| ports::bind_port(&mut settings.listener.clone()), Ok)?;
         let own = Identity::of_this_build(
             config.node_id as u64,

@@ -168,8 +168,8 @@ async fn close_dir(dir: &LogDir, deadline: Instant) -> Result<(), String> {
         return Ok(());
     }
     let root = dir.disk().root().display();
-    let closed = clock::timeout_at(deadline, dir.close());
-    match task::wait(|| format!("the data directory {root} to close"), closed).await {
+    let closing = clock::timeout_at(deadline, dir.close());
+    match task::wait(|| format!("the data directory {root} to close"), closing).await {
         Ok(Ok(closed)) => {
             if !closed.has_marker {
                 warn!("{root} is closed without a clean-shutdown marker: the next start recovers its logs");

@@ -87,12 +87,14 @@ pub fn start_with_loggers(
     async move {
         let (broker, listening) =
             start_in_order(config, Progress { step: progress, shutdown }, loggers).await?;
-        let Err(error) = listening else { return Ok(broker) };
-        // All logs are open by now. The next start need not recover them.
-        if let Err(unclean) = broker.close().await {
-            error!("{unclean}");
+        if let Err(error) = listening {
+            // All logs are open by now. The next start need not recover them.
+            if let Err(unclean) = broker.close().await {
+                error!("{unclean}");
+            }
+            return Err(error);
         }
-        Err(error)
+        Ok(broker)
     }
     .boxed()
 }
@@ -136,8 +138,8 @@ async fn start_in_order(
     let replication = broker_peers.map(|peers| {
         start_replication(&peers.context, &controller, links, dirs.dirs.len(), threads, &partitions)
     });
-    let opened = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
-    progress.step_or_stop(StartStep::OpenPartitions, opened).await;
+    let opening = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
+    progress.step_or_stop(StartStep::OpenPartitions, opening).await;
 
     let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
@@ -159,9 +161,13 @@ async fn start_in_order(
         begin_serving(&ctx, &membership, &progress, began).await;
     }
     let oversight = start_oversight(&ctx, &membership, &partitions, &dirs);
-    // Transactions are served to other brokers as long as to clients.
-    let servers = server::run_all(servers, ctx).map(|()| drop(service));
-    let servers = Component::new("listeners", stop_serving, servers);
+    // Other brokers' calls about transactions are answered until the listeners for clients have ended.
+    let serving = server::run_all(servers, ctx);
+    let serving = async move {
+        serving.await;
+        drop(service);
+    };
+    let servers = Component::new("listeners", stop_serving, serving);
     let Partitions { manager: partitions, metrics, .. } = partitions;
     let broker = Broker {
         listeners,
@@ -185,7 +191,7 @@ async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progre
     norn_env::observe!(crate::Observation::Listening(ctx.controller.broker_epoch()));
     membership.can_serve.send_replace(true);
     progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
-    // A client that is served also finds the broker ready.
+    // Readiness is published before connections are accepted, so a client that is served also finds the broker ready.
     progress.step.send_replace(StartStep::Done);
     norn_env::sometimes!("broker started");
     let node = ctx.controller.node();
@@ -243,8 +249,8 @@ async fn start_partitions(
 
     // The next start continues what a shutdown signal interrupts.
     let image = controller.image();
-    let cleaned_up = manager.clean_up(&image, logs.unidentified);
-    progress.step_or_stop(StartStep::OpenPartitions, cleaned_up).await;
+    let cleaning_up = manager.clean_up(&image, logs.unidentified);
+    progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;
     let setup = CleanerSetup {
         controller: controller.clone(),
         partitions: table.clone(),
@@ -257,10 +263,10 @@ async fn start_partitions(
         TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
     let tiers = Arc::new(tiers);
     let tier_admin = Arc::new(TierAdmin::new(tiers.clone()));
-    let tiers = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers)));
+    let tier_task = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers)));
     let run = async move {
-        let _tiers = tiers;
-        // Each pass ends with the task of its partition.
+        let _tier_task = tier_task;
+        // The cleaners need no shutdown signal: a compaction pass ends with the task of its partition.
         let _cleaners = cleaner::start(setup, cleaners);
         manager.run().await
     };
@@ -346,7 +352,9 @@ fn start_oversight(
     };
     let blocked = nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.board.clone());
     let mut tasks = vec![health, task::spawn("hanging transactions", hanging.run())];
-    tasks.extend(interval.map(balance));
+    if let Some(interval) = interval {
+        tasks.push(balance(interval));
+    }
     tasks.push(task::spawn("blocked removals", blocked));
     tasks.push(task::spawn("changes of nodes", nodes::supervise(controller.clone(), ctx.meter.clone())));
 
@@ -374,8 +382,8 @@ fn start_oversight(
 async fn wait_until_unfenced(controller: &Controller, replicas: &Replicas) {
     let mut images = controller.images();
     let node = controller.node();
-    let unfenced = images.wait_for(|image| image.is_alive(node));
-    let unfenced = task::wait(|| "the controller to unfence this broker".into(), unfenced).await;
+    let unfencing = images.wait_for(|image| image.is_alive(node));
+    let unfenced = task::wait(|| "the controller to unfence this broker".into(), unfencing).await;
     // An error means that the quorum has ended, which `Broker::run` reports.
     let Ok(image) = unfenced.map(|image| image.clone()) else { return };
     wait_until_led(&image, node, &replicas.table()).await;

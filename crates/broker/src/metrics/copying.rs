@@ -17,7 +17,7 @@ pub(crate) struct CopyMetrics {
     pub errors: Family<MirrorLabel, Counter>,
     pub failing: Family<MirrorLabel, Gauge>,
     pub lag: Family<MirrorLabel, Gauge>,
-    /// Never locked across an await.
+    /// The current problem of each mirror. Never locked across an await.
     troubles: Mutex<BTreeMap<MirrorLabel, String>>,
 }
 

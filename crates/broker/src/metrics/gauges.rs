@@ -7,7 +7,7 @@ use prometheus_client::{
     metrics::{gauge::ConstGauge, MetricType},
 };
 
-/// Each gauge has a name, a help text and a value, and no labels.
+/// Encodes gauges without labels, each from its name, help text and value.
 pub(crate) fn encode_gauges(
     encoder: &mut DescriptorEncoder,
     gauges: impl IntoIterator<Item = (&'static str, &'static str, impl EncodeGaugeValue)>,

@@ -445,7 +445,9 @@ impl PartitionCount {
 
 impl Drop for PartitionCount {
     fn drop(&mut self) {
-        self.set(false, false);
+        let leads = false;
+        let is_offline = false;
+        self.set(leads, is_offline);
         self.set_replication(None);
         self.metrics.partitions.dec();
     }

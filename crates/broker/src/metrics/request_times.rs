@@ -22,7 +22,7 @@ pub(super) struct RequestTimes(Arc<Counts>);
 #[derive(Debug, Default)]
 struct Counts {
     buckets: [AtomicU64; BOUNDS.len()],
-    /// Nanoseconds would overflow within days on a node with many waiting fetches.
+    /// The sum in microseconds. Nanoseconds would overflow within days on a node with many waiting fetches.
     sum_us: AtomicU64,
 }
 

@@ -29,7 +29,10 @@ impl ShareCoordinatorMetrics {
 
     /// The line for the broker's health.
     pub fn trouble(&self) -> Option<String> {
-        let count = Some(self.corrupt.get()).filter(|count| *count > 0)?;
+        let count = self.corrupt.get();
+        if count <= 0 {
+            return None;
+        }
         Some(format!(
             "{count} partitions of __share_group_state have lost records, so share groups may get accepted records again: see the log"
         ))

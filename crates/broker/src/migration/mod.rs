@@ -1,4 +1,4 @@
-//! Migrates the data directories of Norn's first release (format 1) when a broker starts, before any of them is opened.
+//! Migrates the data directories of version 0.1 (format 1) when a broker starts, before any of them is opened.
 //!
 //! All directories are read before the first is changed, and all are staged before the first is committed; [`OlderDir`] has these
 //! steps. Only the metadata need to know of several directories. So one whose disk is away now is migrated when it returns.

@@ -14,7 +14,7 @@ use norn_env::{
 use super::{roster, Meter};
 use crate::{controller::Controller, status::Board};
 
-/// Each check costs a report from every broker, and a plan.
+/// The time between two checks. Each costs a report from every broker, and a plan.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>, board: Arc<Board>) {

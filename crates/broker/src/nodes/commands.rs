@@ -48,7 +48,7 @@ pub(crate) async fn execute(
         Command::CancelBalance {} => record(controller, NodeRequest::CancelBalance, deadline).await?,
     }
 
-    // Before the reports, for which a node that has just removed itself may not live.
+    // The image is read before the usage reports: a node that has just removed itself may end while it waits for them.
     let image = controller.image();
     let roster = roster(controller);
     let usage = meter.usage(controller).await;

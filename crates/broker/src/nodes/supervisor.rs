@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use super::{roster, Meter};
 use crate::{controller::Controller, handover};
 
-/// The longest pause between two looks at the work, for what changes without a new image: time, space and members.
+/// The longest pause between two checks. Time, free space and members change without a new image.
 const TICK: Duration = Duration::from_millis(200);
 /// How long one step may take. The quorum needs some seconds to tell that a change is unsafe.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,11 +119,12 @@ async fn end_nodes(controller: &Controller) {
         let due = || nodes::next_steps(&controller.image(), &roster(controller));
         let mut failed = vec![];
         for step in due() {
-            // The steps before it may have taken long.
+            // Earlier steps may have taken long, so this step may no longer be due.
             if due().contains(&step) {
                 let node = step.0;
-                let failure = take_step(controller, node, step.1).await.err();
-                failed.extend(failure.map(|failure| format!("the removal of node {node} waits: {failure}")));
+                if let Err(failure) = take_step(controller, node, step.1).await {
+                    failed.push(format!("the removal of node {node} waits: {failure}"));
+                }
             }
         }
         failures.retry_after(failed).await;

@@ -40,13 +40,14 @@ use super::{
 /// The Produce requests in one write. Bounds how long the first of them waits for the last.
 const REQUESTS_PER_WRITE: usize = 256;
 
-/// A follower adds no Append to a write of this length, since it acknowledges nothing until the write has ended.
+/// A follower stops adding Appends to a write at this size, since it acknowledges nothing until the write has ended.
 const RECEIVED_BYTES_PER_WRITE: usize = 256 << 10;
 
 /// The producer states in one reply. Callers request the rest in further messages, between which the task appends.
 const PRODUCERS_PER_REPLY: usize = 1024;
 
-/// A partition that has waited this long for others to close saves the two syncs of a producer snapshot, if it has written little.
+/// After waiting this long for other partitions to close, a partition that has written little skips its producer snapshot. That
+/// saves two syncs.
 const HURRY_AFTER: Duration = Duration::from_secs(3);
 
 /// What a partition's task is started with.
@@ -295,7 +296,7 @@ impl Actor {
     fn begin_stop(&mut self, reason: StopReason) -> Instant {
         self.queue.close();
         let deadline = self.state.availability.begin_stop(reason);
-        // That ends the waits of fetchers and of the partition's coordinator.
+        // The new view ends the waits of fetchers and of the partition's coordinator.
         self.state.publisher.invalidate();
         self.state.publish();
         deadline

@@ -38,7 +38,7 @@ impl Write {
     }
 }
 
-/// What the other components know that decides on a batch.
+/// The state of other components that decides whether a batch is admitted.
 pub(super) struct Conditions<'a> {
     pub context: &'a PartitionContext,
     pub replica: &'a Replica,

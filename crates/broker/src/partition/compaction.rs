@@ -1,4 +1,4 @@
-//! A partition's side of compaction: what it shows to its cleaner, and when it wakes that.
+//! A partition's side of compaction: what it shows to its cleaner, and when it wakes the cleaner.
 
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{
@@ -118,7 +118,8 @@ impl Compaction {
         self.leaving.is_some()
     }
 
-    /// Waits for that decision. Pending forever without a request. Cancel-safe.
+    /// Waits until the controller has decided on the request to leave ISR and ELR. Pending forever without a request.
+    /// Cancel-safe.
     pub async fn left(&mut self) {
         match &mut self.leaving {
             Some(request) => request.await,

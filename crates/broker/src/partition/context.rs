@@ -19,7 +19,8 @@ pub(super) struct PartitionContext {
     pub node: NodeId,
     pub config: TopicConfig,
     pub limits: ReplicaLimits,
-    /// Whether the topic was mirrored when the log was opened. No topic becomes so later, so the others never read the image for it.
+    /// Whether the topic was mirrored when the log was opened. No topic becomes mirrored later, so other topics need not check
+    /// the image.
     pub was_mirrored: bool,
     pub controller: Controller,
     pub board: Arc<Board>,

@@ -22,7 +22,7 @@ use tokio::sync::{oneshot, Notify};
 
 use super::{message::CoordinatorIncarnation, standing::StandingMessages};
 
-/// Messages of other replicas at most. They are few, unless the task hangs.
+/// The most messages of other replicas that the mailbox keeps. There are few, unless the task hangs.
 const RECEIVED_MAX: usize = 256;
 
 /// Why a partition's task stops, which determines what it does with its log.

@@ -83,7 +83,8 @@ impl Leadership {
         }
         let Some(epoch) = replica.leads_in() else { return };
         let Some(delay) = norn_env::fail_point!("leader resigns") else { return };
-        self.resign(context, epoch, false);
+        let is_offline = false;
+        self.resign(context, epoch, is_offline);
         self.resigning = self.resigning.take().map(|request| clock::sleep(delay).then(|()| request).boxed());
     }
 

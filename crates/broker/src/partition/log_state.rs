@@ -117,7 +117,7 @@ impl LogState {
     /// The log was truncated to `end`.
     pub fn truncated(&mut self, end: Offset) {
         self.sync_submitted = self.sync_submitted.min(end);
-        // What was reported during the truncation is of the log before it.
+        // Updates that arrived during the truncation refer to the log as it was before.
         let updates = &mut self.updates;
         updates.flushed = updates.flushed.map(|flushed| flushed.min(end));
         updates.high_watermark = updates.high_watermark.map(|to| to.min(end));

@@ -24,11 +24,11 @@ pub(crate) async fn wait_until_all_open(
     mut partitions: watch::Receiver<Arc<PartitionTable>>,
 ) {
     // A topic that is deleted meanwhile changes both the image and the table.
-    let opened = partitions.wait_for(|table| {
+    let opening = partitions.wait_for(|table| {
         table.open_count() + table.offline_count() >= images.borrow().replicas_on(node).all
     });
-    let opened = clock::timeout_at(clock::now() + TIMEOUT, opened);
-    if task::wait(|| "the partitions to open".into(), opened).await.is_err() {
+    let opening = clock::timeout_at(clock::now() + TIMEOUT, opening);
+    if task::wait(|| "the partitions to open".into(), opening).await.is_err() {
         warn!(
             "some partitions are still being opened after {TIMEOUT:?}; the broker starts to serve the others"
         );
@@ -37,8 +37,8 @@ pub(crate) async fn wait_until_all_open(
 
 /// Waits until this node leads all partitions whose leader it is in the image. Does not wait for offline ones.
 pub(crate) async fn wait_until_led(image: &Image, node: NodeId, partitions: &PartitionTable) {
-    let led = clock::timeout_at(clock::now() + TIMEOUT, all_lead(image, node, partitions));
-    if task::wait(|| "the partitions to lead".into(), led).await.is_err() {
+    let leading = clock::timeout_at(clock::now() + TIMEOUT, all_lead(image, node, partitions));
+    if task::wait(|| "the partitions to lead".into(), leading).await.is_err() {
         warn!("some partitions do not lead yet after {TIMEOUT:?}; the broker starts to serve the others");
     }
 }

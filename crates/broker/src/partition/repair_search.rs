@@ -21,7 +21,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much longer a search waits for a replica that has the records, and first compacts them.
 const CLEANING_TIMEOUT: Duration = Duration::from_secs(300);
-/// Records that take longer to validate than other tasks should wait.
+/// Above this size, validating records takes longer than other tasks should wait.
 const VALIDATED_AT_ONCE: usize = 1 << 20;
 
 /// How a search ended.

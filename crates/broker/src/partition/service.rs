@@ -124,7 +124,7 @@ async fn read(partition: &Partition, offset: Offset, cleaned: Offset) -> Option<
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     match read_batches(&records, prev).await {
         Ok(Some((batches, _))) => Some(answer(batches)),
-        // The log had them, and was truncated meanwhile.
+        // The log had the records, and was truncated meanwhile.
         Ok(None) if offset >= view.log.start => None,
         Ok(None) => Some(answer(Bytes::new())),
         Err(cause) => {

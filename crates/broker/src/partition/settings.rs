@@ -48,8 +48,8 @@ pub(super) struct ReplicaLimits {
 }
 
 impl ReplicaLimits {
-    /// How long a new high watermark waits for records to carry it. The consumers that are sent to followers would wait as long
-    /// as their high watermark does.
+    /// How long a new high watermark waits for records to carry it to the followers. Consumers that read from followers would
+    /// wait just as long.
     pub fn high_watermark_delay(&self) -> Duration {
         if self.is_rack_aware {
             Duration::ZERO

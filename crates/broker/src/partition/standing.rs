@@ -14,14 +14,14 @@ use tokio::sync::oneshot;
 
 use crate::status::Board;
 
-/// Handovers that wait for one partition at most. Further ones fail.
+/// The most handovers that wait for one partition. Further ones fail.
 const DRAINS_MAX: usize = 16;
 
 /// Asks a leader to hand over.
 #[derive(Debug)]
 pub(super) struct Drain {
     pub handover: Handover,
-    /// The epoch whose leader is meant. For a shutdown any is.
+    /// The epoch of the leader that is to hand over. A shutdown applies to any epoch.
     pub epoch: LeaderEpoch,
     /// Gets an answer once all possible successors have the acknowledged records, and closes if that epoch is over.
     pub reply: oneshot::Sender<()>,

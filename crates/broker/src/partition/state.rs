@@ -401,7 +401,8 @@ impl PartitionState {
             Some(Consequence::Roll) => self.log.order(LogOrder::Roll),
             Some(Consequence::Lost(Loss { resigns_in, log_start })) => {
                 if let Some(epoch) = resigns_in {
-                    self.leadership.resign(&self.context, epoch, false);
+                    let is_offline = false;
+                    self.leadership.resign(&self.context, epoch, is_offline);
                 }
                 if let Some(start) = log_start {
                     self.log.order(LogOrder::DeleteRecords { start });

@@ -14,7 +14,7 @@ use norn_protocol::{
 
 use super::{context::PartitionContext, pending_acks::DeletionReply};
 
-/// The DeleteRecords requests of one partition that wait for the controller at most.
+/// The most DeleteRecords requests of one partition that wait for the controller.
 const COMMITS_MAX: usize = 64;
 
 /// A partition's tier, and the pending commits to it.
@@ -50,7 +50,7 @@ impl Tiering {
         self.tier.as_ref().is_some_and(|tier| tier.is_outdated)
     }
 
-    /// Takes the tier of a newer image. The controller's answer to a deletion may have overtaken that.
+    /// Applies the tier of a newer image. The controller's answer to a deletion may have arrived before that image.
     pub fn follow(&mut self, next: Option<Tier>) {
         self.tier = match (self.tier, next) {
             (Some(known), Some(next)) if known.generation == next.generation => {
@@ -76,7 +76,8 @@ impl Tiering {
         let bounds = replica.bounds();
         // A request may have overtaken the tier that allows it.
         let wanted = self.wanted.take_if(|(of, start)| *of == epoch && *start <= tier.end);
-        let start = wanted.map_or(tier.start, |(_, start)| start.max(tier.start)).min(bounds.end);
+        let start = wanted.map_or(tier.start, |(_, start)| start.max(tier.start));
+        let start = start.min(bounds.end);
         (start > bounds.start).then_some(start)
     }
 

@@ -57,7 +57,7 @@ pub(crate) struct View {
     pub tier: Option<Tier>,
     /// The last stable offset: all transactions that begin below it have a committed marker.
     pub last_stable: Offset,
-    /// Whether a repair has lowered that offset. Clients must not take it for the end of the partition then.
+    /// Whether a repair has lowered the last stable offset. Clients must not take it for the end of the partition then.
     pub is_stable_lowered: bool,
     pub aborted: Aborted,
     /// The records whose transactions have an unknown outcome, since their markers may be among corrupt batches.

@@ -106,10 +106,16 @@ async fn admit(
 async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> io::Result<()> {
     let peer = stream.peer_addr();
     let (mut reader, mut writer) = stream.split();
-    let admitted = admit(&mut reader, &mut writer, peer, context);
-    let (first, _open) = slot.guard(admitted).await.map_err(io::Error::other)??;
+    let admitting = admit(&mut reader, &mut writer, peer, context);
+    let admitted = slot.guard(admitting).await.map_err(io::Error::other)?;
+    let (first, _open) = admitted?;
     // Without a certificate, anybody can have sent these bytes. So the connection stays pending until its first frame or call.
-    let slot = (!writer.is_tls()).then_some(slot);
+    let slot = if writer.is_tls() {
+        drop(slot);
+        None
+    } else {
+        Some(slot)
+    };
     let purpose =
         Purpose::of(&first).ok_or_else(|| io::Error::other("it is of no node of a Norn cluster"))?;
     if purpose == Purpose::Rpc {
@@ -119,7 +125,8 @@ async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> i
 
     let (mut source, sink) = frames(reader, writer);
     if let Some(slot) = slot {
-        slot.guard(source.await_first(&slot)).await.map_err(io::Error::other)??;
+        let arrived = slot.guard(source.await_first(&slot)).await.map_err(io::Error::other)?;
+        arrived?;
     }
     match purpose {
         Purpose::Snapshot => snapshot::receive(source, sink, context).await,

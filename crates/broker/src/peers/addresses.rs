@@ -20,7 +20,8 @@ pub(super) struct Addresses {
     stated: BTreeMap<u64, Endpoint>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
-    /// The nodes here have seen another process run with this one's data directory. They forget that when they restart.
+    /// The addresses of nodes that have seen another process run with this node's data directory. They forget that when they
+    /// restart.
     refused_as_copy: Vec<Endpoint>,
     /// The newest members in this node's log or in a Hello.
     members: Members,
@@ -139,7 +140,7 @@ impl Addresses {
         previous != Some(endpoint)
     }
 
-    /// Notes the outcome of a question that this node, which says `own`, has sent to `node`.
+    /// Records the outcome of a question to `node`. `own` is this node's Hello.
     pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
         match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
             Some(answer) => {

@@ -15,7 +15,8 @@ use crate::security::{pending::LoginSlot, tls::PeerTransport};
 
 /// The largest frame without records: a message of Raft with one of the longest commands is far below it.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
-/// How long the peer may take to accept any bytes, apart from the time for those before them. Then the connection is closed.
+/// How long the peer may take to accept more bytes, in addition to the time for bytes already sent. Then the connection is
+/// closed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that is sure to work, in bytes per second of one connection.
 const RATE_MIN: u64 = 16 << 10;
@@ -210,7 +211,8 @@ impl FrameSink {
                     self.flush().await?;
                     let own_time = Duration::from_secs(range.len() as u64 / RATE_MIN);
                     let deadline = clock::now() + WRITE_TIMEOUT + self.drain_time() + own_time;
-                    clock::timeout_at(deadline, self.half.send_cached(&range)).await??;
+                    let sent = clock::timeout_at(deadline, self.half.send_cached(&range)).await?;
+                    sent?;
                 }
             }
         }

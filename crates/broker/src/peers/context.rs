@@ -33,9 +33,9 @@ use crate::{
     security::tls::PeerTransport,
 };
 
-/// Greetings that wait for an answer at most.
+/// The most greetings that wait for an answer.
 const GREETINGS_MAX: usize = 64;
-/// Messages that wait for the quorum at most. Then their connections are not read.
+/// The most messages that wait for the quorum. At this limit their connections are not read.
 const INCOMING_MAX: usize = 256;
 /// The length of the queue for reports to the controller. A full queue already contains recent reports.
 pub(crate) const REPORTS_MAX: usize = 256;

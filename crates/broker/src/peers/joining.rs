@@ -66,7 +66,7 @@ pub(crate) enum Joined {
     LogMissing,
     /// The node does not take part, for this reason.
     Refused(QuorumError),
-    /// A node that the settings name knows another process with this data directory, and says this.
+    /// A node that the settings name knows another process with this data directory. The text is its reason.
     Copy(String),
 }
 
@@ -153,7 +153,8 @@ impl Joining {
         let asked = match target {
             Target::Voter(node) => node,
             Target::Server(_) if hello.as_ref()?.from.incarnation == own.from.incarnation => {
-                // It founds no cluster: the name may also lead to other nodes, as that of a load balancer does.
+                // This node founds no cluster just because it has answered itself: the name may also lead to other nodes, as
+                // that of a load balancer does.
                 self.own_server = Some(endpoint);
                 return None;
             }

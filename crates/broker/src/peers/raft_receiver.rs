@@ -15,7 +15,7 @@ use super::{
     greeting::{Answer, Greeting},
 };
 
-/// A sender pings far more often. After this time it has lost the connection without this end being told.
+/// After this silence the connection counts as lost. A sender pings far more often.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// While a long frame arrives, the last confirmation is repeated this often, so that the sender sees the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

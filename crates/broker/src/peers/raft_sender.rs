@@ -173,7 +173,7 @@ impl Confirmations {
         self.deadline.get_or_insert_with(|| clock::now() + self.timeout);
     }
 
-    /// Returns the question that is answered.
+    /// Handles a confirmation. Returns the number of the question that it answers, if any.
     fn received(&mut self, confirmation: &[u8]) -> io::Result<Option<u64>> {
         let count = confirmation.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
         self.confirmed = u64::from_be_bytes(count);
@@ -234,7 +234,7 @@ async fn carry(
                         Outgoing::Message(message) => confirmations.send(message.encode(), &mut sink),
                         Outgoing::Snapshot(message, send) => {
                             let sent = snapshot::send(member.clone(), message, send, context.clone());
-                            // Raft sends one at a time, so that an earlier one is of no use any more.
+                            // Raft sends one snapshot at a time, so an earlier transfer is no longer needed.
                             sending = Some(task::spawn(format!("snapshot to node {}", member.node), sent));
                         }
                     }

@@ -23,7 +23,7 @@ use super::{
 const CHUNK_BYTES: u64 = 256 << 10;
 /// How long the receiver may take from the last byte to its confirmation, and the sender from one byte to the next.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the sender of a snapshot that was not stored waits for that news. It sends the same again at once.
+/// The delay before a sender learns that its snapshot was not stored, since it sends the snapshot again at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(

@@ -153,7 +153,7 @@ impl PeerContext {
         (found, member.node, endpoint)
     }
 
-    /// Lets the process that says this stand for its member. With `reached_at`, it has answered there.
+    /// Admits the sender of `hello` as its member's process. `reached_at` is the address at which it has answered, if any.
     pub(super) fn admit(&self, hello: &Hello, reached_at: Option<Endpoint>) {
         let member = hello.member();
         let addresses = self.addresses.borrow();

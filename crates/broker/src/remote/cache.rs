@@ -37,7 +37,8 @@ const RUNNING_MAX: usize = 32;
 const QUEUED_MAX: usize = 1024;
 /// The number of waiting loads of chunks at which reading ahead pauses.
 const QUEUED_FOR_READ_AHEAD_MAX: usize = 4;
-/// How often queued loads are tried again. Time alone ends a protection, and pays for the byte rate.
+/// How often queued loads are tried again. No event signals that an entry's protection has ended, or that the byte rate allows
+/// a load.
 const QUEUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time between two lines in the log.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -208,7 +209,11 @@ impl Shared {
         }
 
         // Spent chunks serve only a reader that follows another closely, so they do not fill the cache.
-        while self.memory.is_half_used() && table.evict_spent() {}
+        while self.memory.is_half_used() {
+            if !table.evict_spent() {
+                break;
+            }
+        }
         while !self.memory.admits(bytes) {
             if !table.evict(now) {
                 self.memory.shortage.announce();
@@ -242,7 +247,11 @@ impl Shared {
             }
         }
         // A manifest may be longer than its guess.
-        while !self.memory.admits(0) && state.table.evict(now) {}
+        while !self.memory.admits(0) {
+            if !state.table.evict(now) {
+                break;
+            }
+        }
     }
 
     fn fail(&self, state: &mut State, topic: &str, key: Key, error: &LoadError) {

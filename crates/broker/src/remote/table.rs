@@ -216,7 +216,8 @@ impl<V: Clone> Table<V> {
             State::Loading { waiters, .. } if waiters.iter().any(|(set, _)| set.strong_count() > 0) => {
                 Some(now)
             }
-            // Its reader may have left for good. If the protection began only now, its queued loads would fill the cache again and again.
+            // The protection counts from the request, since the reader may have left. Otherwise its queued loads would fill the
+            // cache again and again.
             State::Loading { asked_at, .. } => *asked_at,
             _ => None,
         };

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use norn_env::clock::{Duration, Instant};
 
-/// A slow reader may need three requests to get back to its chunk, by way of the manifest and the footer.
+/// How long an eviction is remembered. A slow reader may need three requests to get back to its chunk, by way of the manifest
+/// and the footer.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 /// The most keys that are remembered. They take about 3 MB, and stand for 16 GiB of chunks.
 const KEYS_MAX: usize = 16 << 10;

@@ -21,7 +21,7 @@ use super::links::ToReplica;
 const PARTS_MAX: usize = 8;
 /// Unacknowledged parts of all partitions of all connections to a broker, which drops what exceeds its memory for records.
 const ALL_PARTS_MAX: usize = 32;
-/// Many lanes do not divide that further, since one partition could no longer keep its connection busy.
+/// The least share of `ALL_PARTS_MAX` for one lane. With less, a single partition could not keep its connection busy.
 const LANE_PARTS_MIN: usize = 4;
 
 /// After this time without an acknowledgement the leader has ended the exchange: otherwise it would have opened it again by now.
@@ -225,7 +225,9 @@ impl Backlogs {
     pub fn acknowledged(&mut self, partition: PartitionId, flushed: Offset) {
         let Some(backlog) = self.backlogs.get_mut(&partition) else { return };
         let before = backlog.unacknowledged.len();
-        while backlog.unacknowledged.pop_front_if(|end| *end <= flushed).is_some() {}
+        while backlog.unacknowledged.front().is_some_and(|end| *end <= flushed) {
+            backlog.unacknowledged.pop_front();
+        }
         self.unacknowledged -= before - backlog.unacknowledged.len();
         backlog.progress_at = clock::now();
         if before >= PARTS_MAX && backlog.unacknowledged.len() < PARTS_MAX {

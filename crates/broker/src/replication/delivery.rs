@@ -90,7 +90,8 @@ pub(super) async fn pass_all(
 
         let received = match task::compute(frame.len() > LONG_BYTES, || decode(frame)) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                if !std::mem::replace(&mut has_warned, true) {
+                if !has_warned {
+                    has_warned = true;
                     warn!(
                         "another broker sent {error}, whose replication may not advance: upgrade this node"
                     );

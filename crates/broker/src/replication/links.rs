@@ -286,8 +286,8 @@ impl Link {
         self.partition_count.store(watchers.partitions.len(), Relaxed);
     }
 
-    /// The broker has opened a connection. It replaces an earlier one of that lane, or all if their number was another. Returns its
-    /// queue.
+    /// Records a connection from the broker, and returns its queue. It replaces the lane's earlier connection, or all
+    /// connections if the number of lanes has changed.
     pub fn accepted(&self, lane: Lane) -> mpsc::Receiver<ToReplica> {
         let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
         let mut queues = self.queues_mut();

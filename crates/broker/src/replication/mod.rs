@@ -58,7 +58,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a broker may take to accept a connection and to identify itself.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Records that take longer to verify or copy than other tasks should wait.
+/// Above this size, verifying or copying records takes longer than other tasks should wait.
 const LONG_BYTES: usize = 8 << 20;
 
 /// Whether a batch continues an Append from `first` on that has records up to `end`. Its first batch may begin earlier: a log may
@@ -96,8 +96,8 @@ pub(crate) struct Connections {
 }
 
 impl Identity {
-    /// Whether the image has the registration of the process that says this. A copy of the cluster gives the same epochs to other
-    /// processes.
+    /// Whether the image has the registration of the process with this identity. A copy of the cluster gives the same epochs to
+    /// other processes.
     fn is_registered(&self, image: &Image) -> bool {
         image.broker(self.node).is_some_and(|broker| {
             broker.epoch == self.broker_epoch && self.incarnation.is_none_or(|own| own == broker.incarnation)
@@ -113,10 +113,10 @@ impl Connections {
         let epoch = peer.broker_epoch;
         let mut images = self.images.clone();
         let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|broker| broker.epoch >= epoch);
-        let registered =
+        let checking =
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
-        let registered = clock::timeout_at(deadline, registered);
-        let registered = task::wait(|| format!("the registration of node {node}"), registered).await;
+        let checking = clock::timeout_at(deadline, checking);
+        let registered = task::wait(|| format!("the registration of node {node}"), checking).await;
         if !matches!(registered, Ok(true)) || (peer.incarnation.is_none() && self.named.contains(node, epoch))
         {
             return Err(io::Error::other(format!(

@@ -10,7 +10,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::NodeId;
 
-/// How long a follower counts as throttled after its last records were. Their acknowledgement may take so long.
+/// How long a follower counts as throttled after a limit last applied to its records. Their acknowledgement may take this long.
 const HELD_FOR: Duration = Duration::from_secs(1);
 
 /// What a leader and the sender of its Appends know of one follower's throttle.
@@ -66,7 +66,7 @@ fn bucket_id(limit: Limit, follower: NodeId) -> BucketId {
 pub(crate) struct Buckets(Arc<Mutex<BTreeMap<BucketId, Bucket>>>);
 
 impl Buckets {
-    // Runs an operation on the bucket of a limit. Locked only for one operation on a bucket.
+    // Runs an operation on the bucket of a limit, under the lock.
     pub(super) fn with<T>(
         &self,
         limit: Limit,

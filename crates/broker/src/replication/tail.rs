@@ -87,7 +87,9 @@ impl TailMemory {
 
 impl Default for TailMemory {
     fn default() -> Self {
-        TailMemory::new(1, false)
+        let scale = 1;
+        let has_tls = false;
+        TailMemory::new(scale, has_tls)
     }
 }
 
@@ -144,7 +146,12 @@ impl Tail {
 
     /// Drops the chunks before `unsent`. With `None` no follower waits for any, as after the end of the leader's epoch.
     pub fn trim(&mut self, unsent: Option<Offset>) {
-        while self.0.pop_front_if(|chunk| unsent.is_none_or(|unsent| chunk.start < unsent)).is_some() {}
+        while let Some(chunk) = self.0.front() {
+            if unsent.is_some_and(|unsent| chunk.start >= unsent) {
+                break;
+            }
+            self.0.pop_front();
+        }
         if self.0.is_empty() {
             // An idle partition keeps no memory.
             self.0 = VecDeque::new();
@@ -173,10 +180,15 @@ pub(super) fn next_pieces(
             break;
         }
         pieces.push(Piece::Bytes(chunk.bytes.clone()));
-        pieces.extend(rest.flatten().map(Piece::Cached));
+        if let Some(range) = rest.flatten() {
+            pieces.push(Piece::Cached(range));
+        }
         last = chunk.last;
     }
-    (!pieces.is_empty()).then_some((pieces, last))
+    if pieces.is_empty() {
+        return None;
+    }
+    Some((pieces, last))
 }
 
 #[cfg(test)]

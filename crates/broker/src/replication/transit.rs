@@ -17,7 +17,7 @@ use super::{
     IDLE_INTERVAL,
 };
 
-/// Writes that are told apart: one that follows the previous so closely counts as a part of it.
+/// A write that follows the previous one within this time counts as a part of it.
 const RESOLUTION: Duration = Duration::from_millis(50);
 /// Writes without a receipt that are kept. Later ones count as a part of the last.
 const WRITES_MAX: usize = 4096;
@@ -72,7 +72,14 @@ impl Transit {
         let mut state = self.state();
         let oldest = state.writes.front().map(|(at, _)| *at);
         let before = state.writes.len();
-        while state.writes.pop_front_if(|(_, last)| messages.wrapping_sub(*last) as i32 >= 0).is_some() {}
+        while let Some(&(_, last)) = state.writes.front() {
+            // The numbers wrap, so the sign of their difference orders them.
+            let has_arrived = messages.wrapping_sub(last) as i32 >= 0;
+            if !has_arrived {
+                break;
+            }
+            state.writes.pop_front();
+        }
         let confirms_write = state.writes.len() < before;
         let arrived_from = if confirms_write { oldest.unwrap_or(now) } else { now };
         state.last_transit = Some(now.saturating_duration_since(arrived_from));

@@ -82,7 +82,7 @@ impl Calls {
         self.call_with_permit(node, request, deadline).await.map(|(response, _)| response)
     }
 
-    /// As [`Self::call`], for a caller that has no use for the error, and none for a late answer of this node.
+    /// As [`Self::call`], but discards the error, and enforces the deadline also for a call to this node.
     pub async fn ask<M: Method>(&self, node: NodeId, request: M, deadline: Instant) -> Option<M::Response> {
         let answer = clock::timeout_at(deadline, self.call(node, request, deadline)).await.ok()?;
         answer.inspect_err(|status| debug!(%node, "no answer to {}: {status}", M::PATH)).ok()

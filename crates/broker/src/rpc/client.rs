@@ -38,11 +38,12 @@ use crate::{peers::PeerContext, security::tls::PeerTransport, Observation};
 
 /// How long a connection may take to open.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A quiet connection sends a ping after this time. If no byte has arrived for the second, it is closed, which ends its calls.
+/// A quiet connection sends a ping after this time. A connection that stays silent for too long is closed, which ends its
+/// calls.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Bytes of an answer that the other node may send before they are read. Few, since the updates are all that it hears while it sends a
-/// long answer over a slow link.
+/// The bytes of an answer that the other node may send before they are read. The window is small, since that node hears only
+/// window updates while it sends a long answer over a slow link.
 const ANSWER_WINDOW: u32 = 256 << 10;
 /// How long records may take to arrive over a connection that never falls silent.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -103,7 +104,7 @@ impl Clients {
         if let Some(opening) = channels.get(&node).filter(|opening| is_open(opening) != Some(false)) {
             return opening.clone();
         }
-        // In a task, since the call that has begun it may end before the others.
+        // The connection opens in a task, since the first call may end while others still wait for it.
         let connect =
             Channel::connect(self.peers.transport.clone(), endpoint.clone(), clock::now() + CONNECT_TIMEOUT);
         let connect = task::spawn(format!("connect for calls to node {node}"), connect);
@@ -127,10 +128,11 @@ impl Clients {
         }
 
         let opening = self.opening(node, endpoint);
-        let opened = clock::timeout_at(deadline, Shared::clone(&opening));
+        let connecting = clock::timeout_at(deadline, Shared::clone(&opening));
         let opened =
-            task::wait(|| format!("a connection to node {node}"), opened).on_nodes(|| vec![node.0]).await;
-        let channel = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))??;
+            task::wait(|| format!("a connection to node {node}"), connecting).on_nodes(|| vec![node.0]).await;
+        let opened = opened.map_err(|elapsed| Status::unavailable(elapsed.to_string()))?;
+        let channel = opened?;
         // Settings allow batches of any length. The other node keeps the deadline itself.
         let (bytes_max, answered_by) = if M::HAS_RECORDS {
             (usize::MAX, deadline + TRANSFER_TIMEOUT)

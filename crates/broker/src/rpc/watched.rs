@@ -25,7 +25,7 @@ pub(super) struct Watched {
     io: Io,
     silence_max: Duration,
     heard_at: Instant,
-    /// Ends no later than the silence is too long. It is not set anew for each read.
+    /// Fires at the end of the allowed silence, or earlier, since it is not reset for each read.
     alarm: BoxFuture<'static, ()>,
 }
 

@@ -322,7 +322,8 @@ impl Actor {
             Stored::Written(written) => {
                 let State::Loaded { records, version, is_written_back } = &mut self.state else { return };
                 *version = written;
-                if !std::mem::replace(is_written_back, true) {
+                if !*is_written_back {
+                    *is_written_back = true;
                     let leader_epoch = self.led.epoch;
                     let start = records.start();
                     self.led.observe(ShareObservation::Loaded { leader_epoch, start });

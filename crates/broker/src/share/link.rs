@@ -36,15 +36,15 @@ impl Link {
     pub async fn acquire(&self, want: Want, deadline: Instant) -> Result<Offer, LinkError> {
         let (reply, mut offer) = oneshot::channel();
         self.send(Message::Acquire(Acquire { holder: self.holder, want, reply }), deadline).await?;
-        let offered = clock::timeout_at(deadline, &mut offer);
-        match task::wait(|| "the records of a share-partition".into(), offered).await {
+        let offering = clock::timeout_at(deadline, &mut offer);
+        match task::wait(|| "the records of a share-partition".into(), offering).await {
             Ok(Ok(offer)) => offer.map_err(LinkError::Failed),
             Ok(Err(_)) => Err(LinkError::Closed),
             Err(_) => Err(LinkError::Failed(ErrorCode::KafkaStorageError)),
         }
     }
 
-    /// Sends acknowledgements. The receiver gets success once the acknowledgements are stored.
+    /// Sends acknowledgements. The receiver gets success once they are stored.
     pub async fn acknowledge(
         &self,
         acks: Acks,

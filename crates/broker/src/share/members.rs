@@ -60,11 +60,13 @@ impl Members {
         Some((member.admission, member.postponed_at.map_or(now, |at| at.max(received))))
     }
 
-    /// The member's request waits for a write since that time, or for none.
+    /// Records since when the member's request waits for a write; `None` if it does not wait.
     pub fn set_postponed(&mut self, holder: Holder, since: Option<Instant>) {
         if let Some(member) = self.members.get_mut(&holder) {
             member.postponed_at = since;
-            self.postponed.extend(since.map(|_| holder));
+            if since.is_some() {
+                self.postponed.insert(holder);
+            }
         }
     }
 

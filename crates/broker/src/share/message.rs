@@ -61,7 +61,7 @@ pub(crate) struct Want {
     /// The client's wish for the length of acquired ranges.
     pub batch_size: usize,
     pub bytes_max: u64,
-    /// Fewer bytes are not acquired, if they are all that the partition has.
+    /// No records are acquired if the partition has fewer bytes than this.
     pub bytes_min: u64,
     /// Whether the response has no records yet. Its first batch may exceed `bytes_max` (KIP-74).
     pub at_least_one_batch: bool,

@@ -146,10 +146,12 @@ impl Reader {
         }
 
         let missing = (self.plan.records_max - found.records) as u64;
-        let len = missing.saturating_mul(self.bytes_per_record).min(self.want.bytes_max).max(*scanned);
+        let estimate = missing.saturating_mul(self.bytes_per_record);
+        let len = estimate.min(self.want.bytes_max).max(*scanned);
         let len = (len + READ_BYTES_MIN).min(READ_BYTES_MAX);
         let limit = view.committed_limit(offset).await.map_err(|cause| self.failed(cause))?;
-        let located = view.log.locate(offset, len, limit, true).await;
+        let at_least_one_batch = true;
+        let located = view.log.locate(offset, len, limit, at_least_one_batch).await;
         let Some(range) = located.map_err(|cause| self.failed(cause))? else { return Ok(None) };
         let budget = self.led.context.budgets.fetch_conversion(partition.dir());
         let _memory = budget.ok_or(ErrorCode::KafkaStorageError)?.acquire(range.len as usize).await;
@@ -272,7 +274,7 @@ impl Reader {
         }
     }
 
-    /// The errors are those of a Fetch. Corrupt records are never skipped.
+    /// Maps a read error to the error code that a Fetch would get. Corrupt records are never skipped.
     fn failed(&self, cause: ReadError) -> ErrorCode {
         let code = match &cause {
             ReadError::OutOfRange { .. } | ReadError::Truncated => return ErrorCode::NotLeaderOrFollower,

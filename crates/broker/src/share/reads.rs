@@ -1,4 +1,5 @@
-//! The requests for records of one share-partition. One is read for at a time, so that no two members read the same batches.
+//! The requests for records of one share-partition. They are served one at a time, so that no two members read the same
+//! batches.
 
 use std::{collections::VecDeque, sync::Arc};
 

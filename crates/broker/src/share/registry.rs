@@ -135,7 +135,8 @@ impl Shares {
         }
 
         let Some(slot) = self.task_slots.try_acquire(1) else {
-            if !std::mem::replace(&mut tasks.has_warned, true) {
+            if !tasks.has_warned {
+                tasks.has_warned = true;
                 warn!("share groups use {SHARE_PARTITIONS_MAX} partitions here, and get no records of more: add brokers");
             }
             return Err(LinkError::Failed(ErrorCode::UnknownServerError));

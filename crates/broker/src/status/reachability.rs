@@ -22,7 +22,7 @@ pub(crate) struct Reachability(Arc<Mutex<BTreeMap<Key, Option<Failure>>>>);
 struct Failure {
     error: String,
     is_refused: bool,
-    /// Whether the last open connection went silent. That of a process that ends is closed.
+    /// Whether the last open connection went silent. When a process ends, its connections close instead.
     was_silent: bool,
 }
 

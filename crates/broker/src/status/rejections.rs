@@ -14,9 +14,10 @@ const SHOWN_FOR: Duration = Duration::from_secs(10);
 pub(crate) enum Rejected {
     /// A connection beyond a setting.
     Connection,
-    /// A connection that could not be accepted. The problem ends with the next one that can.
+    /// A connection that could not be accepted. The problem ends when another connection is accepted.
     Accept,
-    /// A topic that is created on demand, while this number of brokers were active. The problem ends with a further one.
+    /// A topic that could not be created on demand with this number of active brokers. The problem ends when another broker is
+    /// active.
     Topic { brokers: usize },
 }
 

@@ -33,7 +33,7 @@ const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The time for the questions and aborts of one partition.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(10);
-/// A transaction is late once it has been open for this much longer than any may, as in Kafka.
+/// A transaction is late once it has been open this much longer than `transaction.max.timeout.ms`, as in Kafka.
 const LATE_AFTER: Duration = Duration::from_secs(300);
 
 /// Ends a transaction in a partition of this broker, without the transaction's coordinator.
@@ -132,7 +132,8 @@ impl HangingTransactions {
 
                 let is_late = age >= self.max_timeout + LATE_AFTER;
                 late += i64::from(is_late);
-                if is_late && !std::mem::replace(&mut sighting.is_reported, true) {
+                if is_late && !sighting.is_reported {
+                    sighting.is_reported = true;
                     warn!(
                         topic = %partition.topic(), partition = partition.index(), %first,
                         "a transaction is open for longer than transaction.max.timeout.ms, and read_committed consumers wait for it: \

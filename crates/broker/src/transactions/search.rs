@@ -15,8 +15,9 @@ use crate::{
     rpc::{FindOpen, Question},
 };
 
-/// What the producer's coordinator knows of its transactions in the partition. That none has the producer is the answer only if
-/// each has proved that it still led after this call began. With `abort_epoch`, it first aborts an ongoing transaction of that epoch.
+/// Asks what the producer's coordinator knows of its transactions in the partition. The producer counts as unknown only if each
+/// coordinator has proved that it still led after this call began. With `abort_epoch`, the coordinator first aborts an ongoing
+/// transaction of that epoch.
 pub(super) async fn testimony(
     controller: &Controller,
     producer_id: ProducerId,

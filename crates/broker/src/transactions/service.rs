@@ -90,7 +90,8 @@ impl TxnCoordinators {
         submitted.owner().await.map(|_| coordinator_epoch)
     }
 
-    /// The testimony of the coordinator that has the producer. Only a denial needs all of them.
+    /// The testimony of the coordinator that has the producer. The producer counts as unknown only if all coordinators have
+    /// answered.
     async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<Testimony, ErrorCode> {
         let producer_id = ProducerId(asked.producer_id);
         let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
@@ -133,7 +134,8 @@ impl TxnCoordinators {
         let searched = partition.clone();
         let proof = move |slot| Event::FindOpen { slot, producer_id: ProducerId::NONE, partition: searched };
         let response = coordinator.submit(deadline, proof).await?;
-        await_response(response, deadline).await??;
+        let proved = await_response(response, deadline).await?;
+        proved?;
 
         let read = move |state: &TxnMachine| state.core.testimony(producer_id, &partition);
         let response = coordinator.query(deadline, read).await?;

@@ -16,7 +16,7 @@ pub(crate) enum PassError {
     Full,
     #[error("the records at offset {offset} are corrupt")]
     Corrupt { offset: Offset },
-    /// A batch has a valid CRC, so that no repair changes it.
+    /// A batch cannot be decoded. Its CRC is valid, so no repair changes it.
     #[error("the batch at offset {offset} cannot be cleaned: {source}")]
     Records { offset: Offset, source: RecordError },
     #[error("{path}: {source}")]

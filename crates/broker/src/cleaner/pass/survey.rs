@@ -30,7 +30,8 @@ pub(crate) async fn survey(target: &Target, now: Millis) -> Survey {
             base: segment.base(),
             next: segment.next_offset(),
             bytes: segment.size(),
-            // Records without a timestamp look younger on a replica that has copied them later. Another one has found these old enough.
+            // Records without a timestamp look younger on a replica that copied them later. Below `wanted`, another replica has
+            // already found them old enough.
             max_timestamp: Millis(if segment.next_offset() <= *wanted {
                 segment.max_timestamp()
             } else {

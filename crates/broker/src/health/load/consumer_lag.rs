@@ -136,7 +136,8 @@ async fn read_offsets(
         let query = coordinator
             .query(deadline, move |groups| groups.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image));
         let response = query.await?;
-        let (part, last) = await_response(response, deadline).await??;
+        let answer = await_response(response, deadline).await?;
+        let (part, last) = answer?;
         offsets.extend(part);
         if last.is_none() {
             return Ok(true);

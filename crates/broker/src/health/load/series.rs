@@ -9,7 +9,7 @@ use prometheus_client::{
 
 use crate::budgets::label_value;
 
-/// The label of the series that adds up all without one of their own. No topic can have this name.
+/// The label of the series that sums all values without a series of their own. No topic can have this name.
 pub(super) const OTHER: &str = "(other)";
 
 /// The `max` largest values, and the sum of the others.

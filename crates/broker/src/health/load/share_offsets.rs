@@ -21,7 +21,8 @@ const GROUPS_AT_ONCE: usize = 1024;
 /// The partitions that take about a millisecond here.
 const PARTITIONS_AT_ONCE: usize = 2000;
 
-/// Returns at most `most` offsets, and whether those are all. Partitions whose leaders have yet to choose one do not count.
+/// Returns at most `most` start offsets, and whether those are all. Omits partitions whose leaders have not chosen a start
+/// offset yet.
 pub(super) async fn read(
     groups: &Coordinators,
     controller: &Controller,
@@ -72,7 +73,8 @@ async fn list(
             )
         };
         let response = coordinator.query(deadline, read).await?;
-        let (groups, last) = await_response(response, deadline).await??;
+        let answer = await_response(response, deadline).await?;
+        let (groups, last) = answer?;
         for (stored, group) in groups {
             for (&topic_id, partitions) in &stored.initialized {
                 if requests.len() + partitions.len() > most {

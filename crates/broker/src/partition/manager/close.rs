@@ -38,7 +38,7 @@ impl PartitionManager {
         self.reconcile_image(image.clone());
         let node = self.setup.node;
         let is_deleted = |log: &LogId| assigned_to(&image, log.partition_id(), node).is_none();
-        // No other log that is still being opened was written to.
+        // The other logs that are still being opened have not been written to.
         let opening = std::mem::take(&mut self.opening).into_iter();
         self.opening = opening.filter(|opening| is_deleted(&opening.log)).collect();
         self.background.clear();

@@ -48,7 +48,9 @@ pub(super) struct OfflinePartitions {
 
 impl OfflinePartitions {
     pub fn insert(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause, mut count: PartitionCount) {
-        count.set(false, true);
+        let leads = false;
+        let is_offline = true;
+        count.set(leads, is_offline);
         if cause == OfflineCause::DiskFull {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }
@@ -66,8 +68,12 @@ impl OfflinePartitions {
 
     /// Notes that an offline replica resigns as leader of `epoch`. Returns false if it has before, or is not offline.
     pub fn resign(&mut self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        let offline = self.offline.get_mut(&id).filter(|offline| offline.resigned < Some(epoch));
-        offline.map(|offline| offline.resigned.insert(epoch)).is_some()
+        let Some(offline) = self.offline.get_mut(&id) else { return false };
+        if offline.resigned.is_some_and(|resigned| resigned >= epoch) {
+            return false;
+        }
+        offline.resigned = Some(epoch);
+        true
     }
 
     pub fn reopen_at(&self) -> Option<Instant> {

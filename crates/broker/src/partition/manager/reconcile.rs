@@ -33,7 +33,7 @@ impl PartitionManager {
                 self.table.edit().remove(&log);
                 let was_opened = !self.to_open.contains(id);
                 self.reconcile(id);
-                // No task of this process ends and has the log deleted.
+                // A log is normally deleted when its task ends. A log that was never opened has no task.
                 if !was_opened {
                     if let Some(dir) = self.logs_on_disk.get(&log).copied() {
                         self.begin_deletion(log, dir);
@@ -156,7 +156,7 @@ impl PartitionManager {
             return;
         }
 
-        // In this order: a smaller ISR may be too small for a new `min.insync.replicas`.
+        // Settings are sent before the assignment: a smaller ISR may be too small for a new `min.insync.replicas`.
         if open.config != config {
             open.partition.control.configure(config.clone());
             open.config = config;
@@ -196,8 +196,10 @@ impl PartitionManager {
         if self.offline.resign(id, epoch) {
             let controller = self.setup.controller.clone();
             let (topic, index) = id;
-            let resigned = async move { controller.resign_leadership(topic, index.0, epoch, true).await };
-            self.background.push(resigned.map(|_| ()).boxed());
+            let is_offline = true;
+            let resigning =
+                async move { controller.resign_leadership(topic, index.0, epoch, is_offline).await };
+            self.background.push(resigning.boxed());
         }
     }
 
@@ -219,7 +221,9 @@ impl PartitionManager {
     pub(super) fn log_renamed(&mut self, outcome: RenamedLog) {
         let (log, dir, renamed) = outcome;
         self.release_name(&log);
-        self.background.extend(renamed.map(|name| self.deletions.removal(dir, name)));
+        if let Some(name) = renamed {
+            self.background.push(self.deletions.removal(dir, name));
+        }
     }
 
     /// The effective settings of a topic on this broker.

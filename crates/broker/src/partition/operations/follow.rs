@@ -40,7 +40,8 @@ pub(in crate::partition) async fn append_received(
         return;
     }
     if !state.context.free_space.admits_brokers() {
-        // The rest is for the metadata log and for what frees space. The partition goes on with its other replicas.
+        // The remaining space is for the metadata log and for work that frees space. The partition goes on with its other
+        // replicas.
         let operation = "leave space for metadata beside";
         let path = state.context.id.to_string();
         let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };

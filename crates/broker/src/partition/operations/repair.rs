@@ -70,7 +70,7 @@ async fn prepare_replay(
     serve_during(state, log.discard_snapshots_after(first)).await.unwrap_or(Ok(()))
 }
 
-/// Rebuilds the producers' states after such repairs, and goes on with the searches.
+/// Rebuilds the producers' states after repairs of batches that they lacked, and continues the searches.
 pub(super) async fn finish_replay(
     log: &mut PartitionLog,
     state: &mut PartitionState,

@@ -38,7 +38,8 @@ pub(in crate::partition) async fn delete_records(
     }
 }
 
-/// The log start of a tiered partition is in the metadata. The logs follow once it is committed, and the store later.
+/// Handles DeleteRecords for a tiered partition, whose log start is in the metadata. The logs follow once it is committed, and
+/// the store later.
 fn delete_tiered(state: &mut PartitionState, before: Offset, reply: DeletionReply) {
     let mut bounds = state.replica.bounds();
     bounds.start = state.tiering.log_start(bounds.start);

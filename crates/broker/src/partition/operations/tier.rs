@@ -30,7 +30,7 @@ pub(super) async fn discard(
     state: &mut PartitionState,
     start: Offset,
 ) -> Result<(), LogError> {
-    // A full disk must not prevent what frees it.
+    // A full disk must not prevent this deletion, which frees space.
     let may_store = state.context.free_space.admits_brokers() && !state.repairs.blocks_producers();
     if may_store && !log.has_snapshot_from(start) {
         let stored = log.store_producer_snapshot(state.producer_snapshot());
@@ -69,7 +69,7 @@ pub(super) async fn seed_producers(
     let epoch = received.message.id.leader_epoch;
     let continues = matches!(&received.message.body, Body::Append(append) if append.prev.end == log.end());
     if !continues || !is_following(state, epoch) {
-        // The replica takes no records of it.
+        // The replica takes no records from this Append.
         return !continues;
     }
 

@@ -18,7 +18,7 @@ impl Method for TxnCall {
     const PERMITS: Option<(&str, u64)> = Some(("verifications at other nodes", 512));
     type Response = TxnAnswer;
 
-    /// Verifications may wait for markers, so those must not wait for verifications.
+    /// Verifications may wait for markers, so markers must not wait for the permits of verifications.
     fn takes_permit(&self) -> bool {
         matches!(self.question, Some(Question::Verify(_)))
     }

@@ -90,8 +90,8 @@ impl ShareStates {
                 // A coordinator takes only as many changes as one append holds.
                 continue;
             }
-            let paused = clock::sleep_until(deadline.min(clock::now() + backoff.next_pause()));
-            task::wait(|| "the next attempt to reach a share coordinator".into(), paused).await;
+            let pause = clock::sleep_until(deadline.min(clock::now() + backoff.next_pause()));
+            task::wait(|| "the next attempt to reach a share coordinator".into(), pause).await;
         }
         outcomes
     }
