@@ -113,8 +113,8 @@ pub(super) fn decide(
                 }
                 MirrorStep::Claim(_) => return Err(MirrorError::Fenced.into()),
                 MirrorStep::Topics(changes) => {
-                    let decide = |change| change_topic(config, draft, meter, &mirror.name, change);
-                    return Ok(Response::Items(changes.into_iter().map(decide).collect()));
+                    let apply = |change| change_topic(config, draft, meter, &mirror.name, change);
+                    return Ok(Response::Items(changes.into_iter().map(apply).collect()));
                 }
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
                 MirrorStep::Promote(topics) => {
