@@ -121,7 +121,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
         latencies_max: [LATENCY_MAX; 2],
         healed,
         isolations,
-        // Both times are rounded down.
+        // `began_ms` and the time of the history are each rounded down by up to 1 ms.
         clock_max_ms: Some(began_ms + 2),
         has_early_high_watermark: args.kafka,
         single_broker: args.brokers.len() == 1,
@@ -136,7 +136,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     let run = Run { seed: args.seed, end: history.now(), context };
     Ok(HistoryFile {
         run,
-        events: history.with(<[_]>::to_vec),
+        events: history.with(|events| events.to_vec()),
         faults: faults.iter().map(line).collect(),
         log: vec![],
     })
@@ -161,16 +161,21 @@ fn plan(args: &Args) -> Plan {
         // Kafka refuses a batch that is larger than a segment.
         if args.kafka {
             if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes") {
-                *bytes = bytes.parse().unwrap_or(0).max(KAFKA_SEGMENT_BYTES_MIN).to_string();
+                let drawn: u32 = bytes.parse().unwrap_or(0);
+                *bytes = drawn.max(KAFKA_SEGMENT_BYTES_MIN).to_string();
             }
         }
     }
     if let Some(session_ms) = args.group_session_ms {
-        plan.add_groups(&Stream::detached(args.seed, "tape/groups"), session_ms.into()).has_copiers = true;
+        let groups_rng = Stream::detached(args.seed, "tape/groups");
+        let groups = plan.add_groups(&groups_rng, session_ms.into());
+        groups.has_copiers = true;
     }
     plan.forwards_twice = args.kafka;
     keep_default_bounds(&mut plan);
-    plan.clients.retain(|client| !args.kafka || client.role != Role::Contender);
+    if args.kafka {
+        plan.clients.retain(|client| client.role != Role::Contender);
+    }
 
     // Real seconds are expensive, so clients pause less, and leave a silent broker sooner.
     for client in &mut plan.clients {
@@ -183,7 +188,8 @@ fn plan(args: &Args) -> Plan {
     }
 }
 
-/// Gives share groups settings that brokers allow by default. With the highest delivery limit, lost responses hardly use it up.
+/// Gives share groups settings that brokers allow by default. The delivery limit is the highest allowed, so that lost responses
+/// rarely exhaust it.
 fn keep_default_bounds(plan: &mut Plan) {
     for client in &mut plan.clients {
         if let Role::Share(SharePlan { group, .. }) = &mut client.role {

@@ -225,7 +225,7 @@ fn damage(
             }
         }
     }
-    if (harm, scope) == (Harm::Remove, Scope::Directory) {
+    if harm == Harm::Remove && scope == Scope::Directory {
         disks.remove_empty_dir(host.key, dir);
     }
     disks.sync_all(host.key);

@@ -186,7 +186,7 @@ impl World {
             gauges::record(&Tape::idle(1).clients, &self.brokers, &history, &mut former_files);
             clock::sleep(Duration::from_secs(2)).await;
         }
-        for event in history.with(<[_]>::to_vec) {
+        for event in history.with(|events| events.to_vec()) {
             assert!(!matches!(event, Event::Gauge { value, limit, .. } if value > limit), "{event:?}");
         }
     }

@@ -85,7 +85,8 @@ impl Problems {
     pub(super) fn of_clients(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
         let mut reasons = self.board.rejections.recent(&image);
-        if let count @ 1.. = self.metrics.under_min_isr_partitions() {
+        let count = self.metrics.under_min_isr_partitions();
+        if count > 0 {
             reasons.push(format!(
                 "{count} partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected"
             ));

@@ -100,7 +100,9 @@ async fn quorum_lost(quorum: &Quorum) {
     // An error says that the quorum has ended.
     while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
         let elected = status.wait_for(|status| status.leader.is_some());
-        if !matches!(clock::timeout_at(clock::now() + LEADERLESS_MAX, elected).await, Ok(Ok(_))) {
+        let deadline = clock::now() + LEADERLESS_MAX;
+        let has_leader = matches!(clock::timeout_at(deadline, elected).await, Ok(Ok(_)));
+        if !has_leader {
             return;
         }
     }

@@ -43,7 +43,9 @@ pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), Migr
 async fn write(quorum: &Quorum, mut records: &[Record]) -> Result<(), String> {
     let mut status = quorum.status();
     let elected = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
-    if !matches!(clock::timeout_at(clock::now() + STEP_TIMEOUT, elected).await, Ok(true)) {
+    let deadline = clock::now() + STEP_TIMEOUT;
+    let has_leader = matches!(clock::timeout_at(deadline, elected).await, Ok(true));
+    if !has_leader {
         return Err("the new metadata log has no leader".to_owned());
     }
 

@@ -100,7 +100,10 @@ pub(super) struct Actor {
 /// Runs until the partition stops. The setup is boxed, since the task's future would keep its space for good.
 pub(super) async fn run(setup: Box<ActorSetup>) -> PartitionExit {
     // The block frees the box now, and not when the task ends.
-    let mut actor = Actor::new(*{ setup });
+    let mut actor = {
+        let boxed = setup;
+        Actor::new(*boxed)
+    };
     loop {
         let Some(reason) = actor.handle_next().await else { continue };
         let deadline = actor.begin_stop(reason);
@@ -114,7 +117,8 @@ pub(super) async fn run(setup: Box<ActorSetup>) -> PartitionExit {
             StopReason::Shutdown => actor.dir.permit_close().await,
         };
         let waited = clock::now() - began;
-        let closed = Box::pin(clock::timeout_at(deadline + waited, actor.close(waited > HURRY_AFTER))).await;
+        let is_late = waited > HURRY_AFTER;
+        let closed = Box::pin(clock::timeout_at(deadline + waited, actor.close(is_late))).await;
         return PartitionExit::Closed(closed.unwrap_or_else(|_| {
             Err(CloseError::Failed(format!("its disk did not respond within {STOP_TIMEOUT:?}")))
         }));
@@ -165,7 +169,7 @@ impl Actor {
             return Some(reason);
         }
 
-        // The assignment arrived while the log was truncated or repaired. Nothing else may happen for minutes.
+        // An assignment was deferred during a truncation or a repair. It must not wait for the next event, which may take minutes.
         if self.state.leadership.has_deferred() {
             return None;
         }
@@ -197,6 +201,7 @@ impl Actor {
                 return None;
             }
         };
+        // `produce` and `follow` return the message that ended their batch. Without one, this event is done.
         let next = match message {
             Some(Message::Produce(first)) => Box::pin(self.produce(first)).await?,
             Some(Message::Append(first)) => Box::pin(self.follow(first)).await?,

@@ -77,6 +77,7 @@ pub(super) struct PartitionState {
     has_suspects: bool,
     /// Orders of the replica, kept as a field to reuse its memory.
     actions: Vec<Action>,
+    /// Reports the partition's pending work.
     pub shown: PendingWork,
 }
 
@@ -188,7 +189,7 @@ impl PartitionState {
         self.execute_actions();
     }
 
-    /// Has a DeleteRecords request wait until all replicas in sync have deleted the records before `start`.
+    /// Delays the reply to a DeleteRecords request until all replicas in sync have deleted the records before `start`.
     pub fn await_log_start(&mut self, start: Offset, reply: DeletionReply) {
         let slot = self.acks.await_deletion(reply);
         let deadline = clock::now() + DELETION_TIMEOUT;
@@ -364,7 +365,7 @@ impl PartitionState {
         self.search_replicas();
     }
 
-    /// Ends a pause, since the missing records may have been truncated or deleted.
+    /// Ends the pause between two searches of a repair, since the missing records may have been truncated or deleted.
     pub fn search_missing_now(&mut self) {
         if self.repairs.is_pausing() {
             self.repairs.stop();

@@ -117,7 +117,7 @@ pub(super) async fn read_first(reader: &mut ReadHalf) -> io::Result<BytesMut> {
 }
 
 impl FrameSource {
-    /// Waits until the first frame has arrived, within the memory of `slot`. It remains the next one.
+    /// Waits until the first frame has arrived, without consuming it. A large frame first reserves its memory from `slot`.
     pub(super) async fn await_first(&mut self, slot: &LoginSlot) -> io::Result<()> {
         let mut memory = None;
         loop {
@@ -199,8 +199,8 @@ impl FrameSink {
         self.pushed += u64::from(len);
     }
 
-    /// Adds a frame of `head` and `pieces`, without copying them. Sends all up to the last piece that is in a file. The connection
-    /// has to end after an error, or if the future is dropped.
+    /// Adds a frame of `head` and `pieces`, without copying them. A piece in a file is sent at once, after the bytes queued before it.
+    /// The connection has to end after an error, or if the future is dropped.
     pub async fn push_pieces(&mut self, head: Bytes, pieces: Vec<Piece>) -> io::Result<()> {
         self.begin_frame(head.len() + pieces.iter().map(Piece::len).sum::<usize>());
         self.queue.push_back(head);
@@ -237,7 +237,8 @@ impl FrameSink {
             let before = unsent(&self.queue);
             let deadline = clock::now() + WRITE_TIMEOUT + self.drain_time();
             match clock::timeout_at(deadline, self.half.write_all(&mut self.queue)).await {
-                Err(_) if unsent(&self.queue) != before => {}
+                // The peer has accepted some bytes, so it gets a new deadline.
+                Err(_elapsed) if unsent(&self.queue) != before => {}
                 written => return written?,
             }
         }

@@ -46,7 +46,7 @@ pub enum NodeRequest {
     },
     Balance,
     CancelBalance,
-    /// The balance of this number has nothing left to move.
+    /// A balance has nothing left to move. `balances` identifies it: the count of balances begun, including this one.
     EndBalance {
         balances: u64,
     },
@@ -152,7 +152,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
             }
         }
         NodeRequest::EndBalance { balances } => {
-            if (changes.balance, changes.balances) == (Balance::Running, balances) {
+            if changes.balance == Balance::Running && changes.balances == balances {
                 changes.balance = Balance::Idle;
             }
         }
@@ -188,7 +188,8 @@ fn remove_empty(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Resul
     if image.broker(node).is_none() && !image.is_leaving(node) {
         return Err(NodeError::Unknown { node });
     }
-    if let replicas @ 1.. = image.replicas_on(node).all {
+    let replicas = image.replicas_on(node).all;
+    if replicas > 0 {
         return Err(NodeError::HasReplicas { node, replicas });
     }
     remove(image, changes, node)?;
@@ -235,7 +236,8 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
         let balances = changes.balance == Balance::Running && present.reassignment.is_none();
         if present.target() == from && (evacuates || balances) {
             let asked = PartitionMove { topic, partition: index, target: Some(to.clone()) };
-            let record = record_of_move(image, &mut placement, &asked, to.len() > from.len())?;
+            let may_change_factor = to.len() > from.len();
+            let record = record_of_move(image, &mut placement, &asked, may_change_factor)?;
             draft.write(record.as_slice())?;
             changes.moves.insert((topic, index), to);
         }
@@ -250,8 +252,9 @@ fn take_back(draft: &mut Draft<'_>, is_chosen: impl Fn(PartitionId, &Partition) 
     let mut placement = Placement::of(&image);
     for ((topic, index), _) in image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition)) {
         let cancel = PartitionMove { topic, partition: index, target: None };
+        let may_change_factor = true;
         // A move that cannot be cancelled is safe to complete.
-        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, true) {
+        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, may_change_factor) {
             draft.write_splitting(&record);
         }
     }

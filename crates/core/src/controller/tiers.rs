@@ -65,7 +65,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
             })]
         }
         (TierRequest::Claim { present, next, takes_over }, Some(store))
-            if (store.claim, store.is_superseded) == (present, takes_over) && next > present =>
+            if store.claim == present && store.is_superseded == takes_over && next > present =>
         {
             let is_inherited = store.is_inherited || takes_over;
             vec![Record::TierStore(TierStore { claim: next, is_superseded: false, is_inherited, ..store })]

@@ -66,7 +66,7 @@ impl Topic {
         is_tiered(&self.configs)
     }
 
-    /// Whether the topic is tiered, or still has objects from that time.
+    /// Whether the topic is tiered, or still has objects from when it was tiered.
     pub fn uses_store(&self) -> bool {
         self.is_tiered() || self.tiers.values().any(|tier| tier.is_trimmed)
     }
@@ -126,7 +126,7 @@ impl TopicsImage {
 
     /// Another topic whose metrics would have the same name.
     pub fn colliding(&self, name: &str) -> Option<&TopicName> {
-        if !has_collisions(name) {
+        if !can_collide(name) {
             return None;
         }
         let other = self.collisions.get(&collision_key(name))?;
@@ -153,7 +153,7 @@ impl TopicsImage {
         };
         let bytes = size::topic(&topic);
         self.ids.insert(name.clone(), id);
-        if has_collisions(name) {
+        if can_collide(name) {
             self.collisions.insert(collision_key(name), name.clone());
         }
         self.by_id.insert(id, Arc::new(topic));
@@ -164,7 +164,7 @@ impl TopicsImage {
         let topic = self.by_id.remove(&id).ok_or("there is no such topic")?;
         self.summary.count_replicas(id, topic.partitions(), -1);
         self.ids.remove(&topic.name);
-        if has_collisions(&topic.name) {
+        if can_collide(&topic.name) {
             self.collisions.remove(&collision_key(&topic.name));
         }
         Ok(Resize::removed(size::topic(&topic)))
@@ -184,7 +184,8 @@ impl TopicsImage {
 
     pub fn set_tier(&mut self, id: TopicId, index: PartitionIndex, tier: Tier) -> Applied {
         let topic = self.topic_mut(id).filter(|topic| topic.partitions.contains_key(&index));
-        let before = topic.ok_or("there is no such partition")?.tiers.insert(index, Arc::new(tier));
+        let topic = topic.ok_or("there is no such partition")?;
+        let before = topic.tiers.insert(index, Arc::new(tier));
         Ok(Resize::added(if before.is_none() { TIER_BYTES } else { 0 }))
     }
 
@@ -238,12 +239,14 @@ impl TopicsImage {
         let partition = self.partition_mut(topic, index).ok_or("there is no such partition")?;
         let before = partition.directory_on(node);
         *partition = Arc::new(partition.moved_to(node, directory).ok_or("there is no such replica")?);
-        let changes = before.map(|before| (before, -1)).into_iter().chain([(directory, 1)]);
-        self.summary.count_in_directories(changes);
+        if let Some(before) = before {
+            self.summary.count_in_directories([(before, -1)]);
+        }
+        self.summary.count_in_directories([(directory, 1)]);
         Ok(Resize::default())
     }
 
-    /// Names another leader without a new epoch, and without counting it. No record may be applied afterwards.
+    /// Replaces a partition's leader, but leaves its epoch and the summary unchanged. No record may be applied afterwards.
     pub fn redirect(&mut self, topic: TopicId, index: PartitionIndex, leader: NodeId) {
         if let Some(known) = self.partition_mut(topic, index) {
             *known = Arc::new(Partition { leader: Some(leader), ..Partition::clone(known) });
@@ -268,6 +271,6 @@ impl TopicsImage {
     }
 }
 
-fn has_collisions(name: &str) -> bool {
+fn can_collide(name: &str) -> bool {
     name.contains(['.', '_'])
 }

@@ -221,7 +221,8 @@ impl Backend {
                     !matches!(error, Error::NotFound { .. })
                         || cloud::explain(error, &this.location).kind() == StoreErrorKind::Settings
                 };
-                if let Some(error) = outcome.err().filter(is_failure) {
+                let Err(error) = outcome else { continue };
+                if is_failure(&error) {
                     return Err(Failure::Store(error));
                 }
             }

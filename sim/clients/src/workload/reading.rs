@@ -470,7 +470,8 @@ pub async fn read_to(
             }
         }
         while self::behind(reading, ends).is_some() {
-            if !matches!(reading.poll(actor, limits).await, Ok(Polled { stale: false, .. })) {
+            let is_current = matches!(reading.poll(actor, limits).await, Ok(Polled { stale: false, .. }));
+            if !is_current {
                 for (topic, _) in reading.partitions.keys() {
                     actor.cluster.forget(topic);
                 }

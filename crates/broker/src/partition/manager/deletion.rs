@@ -103,7 +103,8 @@ impl LogDeleter {
         let _permit = self.removal.acquire(1).await;
         // A start may find a log among the leftovers that it has just renamed itself.
         let is_gone = |cause: &LogError| matches!(cause, LogError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
-        if let Some(cause) = self.dir.remove_deleted(name).await.err().filter(|cause| !is_gone(cause)) {
+        let Err(cause) = self.dir.remove_deleted(name).await else { return };
+        if !is_gone(&cause) {
             let root = self.dir.disk().root().display();
             warn!("{root}/{name}, the log of a deleted topic, could not be removed; the next start tries again: {cause}");
         }

@@ -95,11 +95,15 @@ async fn open_in_first(
     loop {
         let (index, dir) = dirs.next().expect("there is a data directory to open a log in");
         let opened = open_or_replace(&dir, replica, id, config).await;
-        let Some(cause) = opened.as_ref().err().filter(|cause| has_choice && cause.is_full()) else {
-            return (index, opened);
+        let cause = match &opened {
+            Err(cause) if has_choice && cause.is_full() => cause,
+            _ => return (index, opened),
         };
-        // The next attempt may succeed in another directory, also after the last one has failed. A start would then find two logs.
-        if !matches!(dir.discard_empty(id).await, Ok(true)) || dirs.peek().is_none() {
+
+        // The failed log is discarded even in the last directory. A later attempt may succeed in another one, and the next start
+        // would then find two logs.
+        let is_discarded = matches!(dir.discard_empty(id).await, Ok(true));
+        if !is_discarded || dirs.peek().is_none() {
             return (index, opened);
         }
         let root = dir.disk().root().display();
@@ -113,11 +117,12 @@ async fn full_disks_last(dirs: Vec<(usize, LogDir)>) -> Vec<(usize, LogDir)> {
         return dirs;
     }
     let deadline = clock::now() + FREE_SPACE_TIMEOUT;
-    let is_full = |dir: (usize, LogDir)| async move {
+    let check_space = |dir: (usize, LogDir)| async move {
         let free = clock::timeout_at(deadline, dir.1.disk().free_space()).await;
-        (matches!(free, Ok(Ok(free)) if free < NEW_LOG_FREE_BYTES), dir)
+        let is_full = matches!(free, Ok(Ok(free)) if free < NEW_LOG_FREE_BYTES);
+        (is_full, dir)
     };
-    let mut dirs = join_all(dirs.into_iter().map(is_full)).await;
+    let mut dirs = join_all(dirs.into_iter().map(check_space)).await;
     dirs.sort_by_key(|(is_full, _)| *is_full);
     dirs.into_iter().map(|(_, dir)| dir).collect()
 }
@@ -148,8 +153,8 @@ async fn open_or_replace(
 
 /// Opens the log in this directory, or creates it.
 ///
-/// If a directory of its name belongs to another topic, or to an unknown one, that is quarantined first. But a log that
-/// exists was identified at the start, so an unreadable `partition.metadata` is written again.
+/// A directory with the log's name is quarantined first if it belongs to another topic, or to an unknown one. A log that the
+/// broker found at its start is already identified, so its unreadable `partition.metadata` is written again instead.
 async fn open(
     dir: &LogDir,
     replica: &ReplicaToOpen,

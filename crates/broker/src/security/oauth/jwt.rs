@@ -82,9 +82,8 @@ impl Expected {
         if claims["iss"].as_str() != Some(self.issuer.as_str()) {
             return Err(TokenError::Issuer(quoted(&claims["iss"])));
         }
-        if !texts(&claims[audience_claim])
-            .any(|audience| self.audiences.iter().any(|expected| expected == audience))
-        {
+        let is_expected = |audience: &str| self.audiences.iter().any(|expected| expected == audience);
+        if !texts(&claims[audience_claim]).any(is_expected) {
             return Err(TokenError::Audience(quoted(&claims[audience_claim])));
         }
 
@@ -140,7 +139,11 @@ fn object(part: &str) -> Result<Value, TokenError> {
 
 /// A claim that is a text or an array of texts.
 fn texts(claim: &Value) -> impl Iterator<Item = &str> {
-    claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().filter_map(Value::as_str)
+    let values = match claim {
+        Value::Array(values) => values.as_slice(),
+        single => std::slice::from_ref(single),
+    };
+    values.iter().filter_map(Value::as_str)
 }
 
 /// A claim in seconds since 1970, which may have a fraction.

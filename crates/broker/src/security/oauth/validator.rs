@@ -92,7 +92,9 @@ impl Validator {
             }
             self.demand.notify_one();
             let fetched = task::wait(|| "the keys of the OAuth provider".into(), published.changed());
-            if !matches!(clock::timeout_at(asked_at + DEMAND_TIMEOUT, fetched).await, Ok(Ok(()))) {
+            let deadline = asked_at + DEMAND_TIMEOUT;
+            let is_published = matches!(clock::timeout_at(deadline, fetched).await, Ok(Ok(())));
+            if !is_published {
                 return outcome;
             }
         }

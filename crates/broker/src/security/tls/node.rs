@@ -114,10 +114,10 @@ impl NodeTls {
         });
 
         // A probe of the port closes its connection without a byte.
-        if let Some(error) =
-            accepted.as_ref().err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
-        {
-            activity.failed(peer, error);
+        if let Err(error) = &accepted {
+            if error.kind() != io::ErrorKind::UnexpectedEof {
+                activity.failed(peer, error);
+            }
         }
         accepted
     }

@@ -82,13 +82,19 @@ impl ConsumerRecord {
         let value = match self {
             Self::Member(_, Some(metadata)) => metadata.bytes(),
             Self::Target(_, Some(target)) => {
-                target.values().map(|partitions| 20 + 4 * partitions.len()).sum()
+                let topic_overhead: usize = 20;
+                target
+                    .values()
+                    .map(|partitions| topic_overhead + std::mem::size_of::<i32>() * partitions.len())
+                    .sum()
             }
             Self::Current(_, Some(current)) => current.bytes(),
             Self::Pattern(_, Some(resolved)) => resolved.topics.iter().map(|name| name.len() + 2).sum(),
             _ => 0,
         };
-        self.key().1.map_or(0, str::len) + value + 24
+        let (_, name) = self.key();
+        let overhead: usize = 24;
+        name.map_or(0, str::len) + value + overhead
     }
 
     pub(super) fn encode(&self, group: &str) -> (Bytes, Option<Bytes>) {
@@ -118,8 +124,9 @@ impl ConsumerRecord {
     /// Decodes a record whose key has one of [`TYPES`]. Returns it with its group.
     pub(super) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<(Arc<str>, Self), RecordError> {
         let mut key = Reader::new(key);
+        let flexible = false;
         let kind = key.i16()?;
-        let group = key.string(false)?;
+        let group = key.string(flexible)?;
         let record = match kind {
             EPOCH => {
                 let read = read_value(value, read_epoch)?;
@@ -130,13 +137,16 @@ impl ConsumerRecord {
                 Self::TargetEpoch(read.map(|(epoch, at)| TargetEpoch { epoch, assigned_at: Millis(at) }))
             }
             MEMBER => {
-                Self::Member(key.string(false)?, read_value(value, MemberMetadata::read)?.map(Arc::new))
+                Self::Member(key.string(flexible)?, read_value(value, MemberMetadata::read)?.map(Arc::new))
             }
-            TARGET => Self::Target(key.string(false)?, read_value(value, read_assignment)?.map(Arc::new)),
-            CURRENT => {
-                Self::Current(key.string(false)?, read_value(value, CurrentAssignment::read)?.map(Arc::new))
+            TARGET => Self::Target(key.string(flexible)?, read_value(value, read_assignment)?.map(Arc::new)),
+            CURRENT => Self::Current(
+                key.string(flexible)?,
+                read_value(value, CurrentAssignment::read)?.map(Arc::new),
+            ),
+            _ => {
+                Self::Pattern(key.string(flexible)?, read_value(value, ResolvedPattern::read)?.map(Arc::new))
             }
-            _ => Self::Pattern(key.string(false)?, read_value(value, ResolvedPattern::read)?.map(Arc::new)),
         };
         Ok((group, record))
     }
@@ -157,7 +167,11 @@ fn read_value<T>(
 /// Writes the group epoch or the target epoch. One tagged number follows, which is left out if it is 0.
 fn write_epoch(writer: &mut Writer, epoch: i32, tagged: i64) {
     writer.i32(epoch);
-    writer.tags((tagged != 0).then(|| (0, tagged.to_be_bytes().to_vec())).as_slice());
+    if tagged == 0 {
+        writer.tags(&[]);
+    } else {
+        writer.tags(&[(0, tagged.to_be_bytes().to_vec())]);
+    }
 }
 
 fn read_epoch(reader: &mut Reader) -> Result<(i32, i64), RecordError> {
