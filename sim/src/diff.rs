@@ -111,7 +111,7 @@ fn compare(args: &DiffArgs) -> Result<bool> {
             println!("  {event}");
         }
         println!("its log around {parted:?}:");
-        for line in side.log_around(parted).iter() {
+        for line in &side.log_around(parted) {
             println!("  {line}");
         }
     }

@@ -157,7 +157,7 @@ impl QuorumStart<'_> {
             .await?;
 
         let current = self.run(&mut Some(port), dirs).await?;
-        for peers in &current.peers {
+        if let Some(peers) = &current.peers {
             peers.context.repairs.count_replaced_log();
         }
         Ok(current)

@@ -120,7 +120,7 @@ impl PendingAcks {
         log_start: Offset,
     ) {
         if let Some(reply) = self.deleting.remove(&slot) {
-            for start in &result {
+            if let Ok(start) = &result {
                 context.observe(|| ReplicaObservation::Deleted(*start));
             }
             // The sender may have timed out.

@@ -267,7 +267,7 @@ impl Joining {
             }
         }
         if is_accepted {
-            for members in &members {
+            if let Some(members) = &members {
                 self.context.with_addresses(|known| known.learn(members));
             }
             self.context.admit(&hello, None);

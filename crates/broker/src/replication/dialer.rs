@@ -60,7 +60,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
             }
             Err(error) => Some(error),
         };
-        for error in &error {
+        if let Some(error) = &error {
             reach.failed(error);
         }
         debug!(%node, ?error, "no connection for replication");

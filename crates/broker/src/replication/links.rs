@@ -278,7 +278,7 @@ impl Link {
         watchers.epoch = epoch;
         watchers.partitions.retain(|(_, control)| {
             let control = control.upgrade();
-            for control in &control {
+            if let Some(control) = &control {
                 control.connection_changed(self.node, epoch);
             }
             control.is_some()

@@ -112,10 +112,10 @@ impl Response {
         if fields.encoded_len() > OUTCOME_BYTES_MAX {
             if let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind {
                 for item in &mut items.items {
-                    for failure in &mut item.failure {
+                    if let Some(failure) = &mut item.failure {
                         failure.message.clear();
                     }
-                    for topic in &mut item.topic {
+                    if let Some(topic) = &mut item.topic {
                         topic.configs.clear();
                     }
                 }

@@ -113,7 +113,7 @@ impl Sessions {
             Some(session) => {
                 session.unheard_ticks = 0;
                 session.silent_ticks = 0;
-                for suspicion in &mut session.suspicion {
+                if let Some(suspicion) = &mut session.suspicion {
                     suspicion.is_heard = true;
                 }
             }

@@ -49,10 +49,10 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
         for node in planned.added() {
             let host = next.hosts.get_mut(&node).unwrap();
             assert_eq!(host.role, Role::Available, "{planned:?}");
-            for space in &mut host.space {
+            if let Some(space) = &mut host.space {
                 space.free = space.free.checked_sub(partition.bytes).unwrap();
             }
-            for spare in &mut host.spare_logs {
+            if let Some(spare) = &mut host.spare_logs {
                 *spare = spare.checked_sub(1).unwrap();
             }
         }
@@ -67,10 +67,10 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
     }
     for (node, bytes) in freed {
         let host = next.hosts.get_mut(&node).unwrap();
-        for space in &mut host.space {
+        if let Some(space) = &mut host.space {
             space.free += bytes;
         }
-        for spare in &mut host.spare_logs {
+        if let Some(spare) = &mut host.spare_logs {
             *spare += 1;
         }
     }

@@ -229,7 +229,7 @@ proptest! {
         let mut sent = 0.0;
         while let Some(at) = (0..next.len()).min_by_key(|at| next[*at]).filter(|at| next[*at] < end) {
             let now = next[at];
-            for turn in &turns[at] {
+            if let Some(turn) = &turns[at] {
                 buckets.end_turn(turn, now);
             }
             let turn = buckets.take_turn(&limit, "u", sizes[at] * 1000.0, now);

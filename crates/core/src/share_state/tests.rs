@@ -183,11 +183,11 @@ fn after_lost_records_no_leader_chooses_a_start_offset_again() {
         (&None, &undecided, None),
     ] {
         let mut loader = Loader::default();
-        for record in before {
+        if let Some(record) = before {
             loader.apply(record.clone());
         }
         loader.skip_lost_records();
-        for record in after {
+        if let Some(record) = after {
             loader.apply(record.clone());
         }
         rig.core = loader.finish_loading(rig.now);

@@ -111,7 +111,7 @@ impl TopicClient {
 
         let batch = if self.has_keys { encode_keyed(&spec) } else { encode_batch(&spec) };
         let batch = if producer.is_transactional() { in_transaction(&batch) } else { batch };
-        let mut request = producer.identity.produce(BY_ID, (&self.partition(partition), topic_id), &batch);
+        let mut request = producer.identity.produce(BY_ID, &self.partition(partition), topic_id, &batch);
         request.transactional_id.take_if(|id| id.is_empty());
         let response = self.call(&connection, BY_ID, request).await;
         let answer = response.and_then(|response| ProduceAnswer::all(&response).pop());

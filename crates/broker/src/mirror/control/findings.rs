@@ -73,7 +73,7 @@ fn lines<'a>(findings: impl Iterator<Item = (&'a Option<String>, &'a String)>) -
     let mut by_text: BTreeMap<(bool, &String), Partitions> = BTreeMap::new();
     for (topic, text) in findings {
         let names = by_text.entry((topic.is_some(), text)).or_default();
-        for topic in topic {
+        if let Some(topic) = topic {
             names.add(topic);
         }
     }

@@ -159,7 +159,7 @@ pub fn aim(image: &Image, request: &mut Request) {
             for asked in moves {
                 let Some(found) = aimed(&asked.topic) else { continue };
                 asked.topic = found.id;
-                for target in &mut asked.target {
+                if let Some(target) = &mut asked.target {
                     target.truncate(found.replication_factor());
                 }
             }
