@@ -40,7 +40,7 @@ run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9
 	@echo "Status page: http://127.0.0.1:$${NORN_HTTP_PORT:-9644}/" >&2
 	exec $(QUICK) serve
 
-demo: chart build-sim ## put two deadlocks back; see the simulator find, replay, shrink and draw each
+demo: chart ## put two deadlocks back; see the simulator find, replay, shrink and draw each
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build

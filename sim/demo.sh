@@ -6,10 +6,11 @@
 # Tapes, pages and the full output of each step stay in target/demo.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
-clean=target/sim/release/norn-sim
+# The few seeds run for less time than it would take to optimise for them. `make test` uses the same build.
+clean=target/sim/debug/norn-sim
 buggy=target/mutants/lean/bin/norn-sim
 out=target/demo
-# A run whose virtual time stands still for so many real seconds has hung.
+# A run whose virtual time stands still for this number of real seconds has hung.
 STALL_S=1
 # `shrink` keeps its best tape when it is interrupted.
 SHRINK_S=40
@@ -55,10 +56,11 @@ show() {
   say fixed "Seed $seed passes without the bug."
 }
 
+sim/cargo.sh build --locked || exit 1
 rm -rf $out && mkdir -p $out
 log=$out/build.log
 echo "Building a copy of the simulator with the bugs put back: $*"
-$clean mutants --lean --check "$@" > $log 2>&1 || fail 'the copy does not build'
+$clean mutants --lean --profile dev --check "$@" > $log 2>&1 || fail 'the copy does not build'
 SECONDS=0
 for bug; do show; done
 printf '\nDone in %d s. To run a seed with a bug: NORN_MUTANT=%s %s replay --seed SEED\n' $SECONDS "$1" $buggy
