@@ -13,12 +13,12 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from profiles import CLEANER
 from secured_broker import SecuredBroker
 from share_members import PROMPT
-from share_queue import CORRUPT_MESSAGE, SESSION_NOT_FOUND, Queue, metric
+from share_queue import Queue, metric
 from share_session import Session, acquired
 from share_wire import ACCEPT, RELEASE
 from waiting import wait_for
 
-FETCH_SESSION_NOT_FOUND = 70
+CORRUPT_MESSAGE, FETCH_SESSION_NOT_FOUND, SESSION_NOT_FOUND = 2, 70, 122
 
 
 @pytest.fixture

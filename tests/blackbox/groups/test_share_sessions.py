@@ -10,11 +10,13 @@ from broker import Broker
 from commands import Commands
 from secured_broker import SecuredBroker
 from share_members import PROMPT, configure
-from share_queue import CORRUPT_MESSAGE, INVALID_RECORD_STATE, INVALID_REQUEST, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED, SESSION_NOT_FOUND, UNKNOWN_TOPIC, UNKNOWN_TOPIC_ID, UNSUPPORTED_VERSION, Queue, metric
+from share_queue import Queue, metric
 from share_session import Session, acquired
 from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE, RENEW
 from waiting import wait_for
 
+CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
+INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
 SESSIONS_MAX = 20
 HOUR_MS = 3_600_000
 

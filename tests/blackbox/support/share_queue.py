@@ -10,9 +10,6 @@ from kafka.record.default_records import DefaultRecordBatchBuilder
 from share_members import configure
 from share_session import Session
 
-CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
-INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
-
 
 class Queue(contextlib.ExitStack):
     """A topic with one partition, and a group of the same name."""
