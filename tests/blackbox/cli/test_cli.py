@@ -27,7 +27,8 @@ def ask(broker, path):
     return get(f"127.0.0.1:{broker.http}", path, 10)
 
 
-def test_topics_are_created_listed_described_and_deleted(broker):
+def test_topics_are_created_listed_described_and_deleted(broker_four_partitions):
+    broker = broker_four_partitions
     at = ("-b", broker.bootstrap)
     done("topic", "create", "orders", "--partitions", "3", "--config", "retention.ms=3600000", *at)
     assert done("topic", "list", *at).split() == ["orders"]

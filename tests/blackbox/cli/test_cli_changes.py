@@ -9,12 +9,13 @@ from commands import Commands, numbers
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import ConfigResource
 from load import commit
+from profiles import AUTO_CREATE
 from waiting import wait_for
 
 
 @pytest.fixture
 def cli(tmp_path):
-    with Broker(tmp_path / "node", offsets__topic__num__partitions=1) as broker:
+    with Broker(tmp_path / "node", offsets__topic__num__partitions=1, **AUTO_CREATE) as broker:
         yield Commands(broker.bootstrap)
 
 

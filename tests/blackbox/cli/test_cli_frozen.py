@@ -60,6 +60,7 @@ def test_the_timeout_holds_for_commands_that_start_or_run_at_a_frozen_node(node,
                 assert f"gave up after {seconds} s: {node.bootstrap} did not respond" in command.stderr.read()
 
 
+@pytest.mark.timed
 def test_a_consumer_goes_on_after_it_was_suspended_for_longer_than_its_timeout(node, tmp_path):
     cli = Commands(node.bootstrap)
     cli.create("t")
@@ -77,6 +78,7 @@ def test_a_consumer_goes_on_after_it_was_suspended_for_longer_than_its_timeout(n
     assert wait_for_lines(tmp_path / "read", 3) == ["before", "meanwhile", "after"]
 
 
+@pytest.mark.timed
 def test_a_join_may_take_longer_than_the_timeout_until_the_coordinator_freezes(tmp_path):
     with Broker(tmp_path, **{"offsets.topic.num.partitions": 1, "group.initial.rebalance.delay.ms": 60_000}) as node:
         cli = Commands(node.bootstrap)

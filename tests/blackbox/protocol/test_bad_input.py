@@ -94,7 +94,7 @@ CLOSING = {
 }
 
 
-@pytest.mark.parametrize("case", ["oversized", "unknown-api", "unknown-version", "array-of-two-billion"])
+@pytest.mark.parametrize("case", CLOSING)
 @pytest.mark.parametrize("after", ["first", "after-a-valid-request"])
 def test_a_malformed_request_closes_the_connection_with_a_log_line(broker, case, after):
     data, named = CLOSING[case]
