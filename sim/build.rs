@@ -98,6 +98,7 @@ fn functions(text: &str, module: &str) -> Vec<(u32, String)> {
         if let Some((before, rest)) = line.split_once("fn ") {
             let is_head = before.split_whitespace().all(|word| {
                 word.starts_with("pub")
+                    || word.starts_with("crate::")
                     || ["async", "const", "unsafe", "extern", "\"C\"", "default", "crate)"].contains(&word)
             });
             let name = ident(rest);

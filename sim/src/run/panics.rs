@@ -103,9 +103,10 @@ fn is_own_name(name: &str) -> bool {
 fn own_location(location: &str) -> Option<&str> {
     let at = ["crates/", "sim/src/"].iter().filter_map(|dir| location.find(dir)).min()?;
     let foreign = location.contains("/registry/") || location.starts_with("/rustc/");
-    let machinery = ["sim/src/run/", "env/src/sim/supervise.rs", "env/src/sync.rs"]
-        .iter()
-        .any(|path| location.contains(path));
+    let machinery =
+        ["sim/src/run/", "env/src/sim/supervise.rs", "env/src/sim/interpose.rs", "env/src/sync.rs"]
+            .iter()
+            .any(|path| location.contains(path));
     if foreign || machinery {
         return None;
     }
@@ -115,6 +116,12 @@ fn own_location(location: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hang_is_not_placed_in_the_wrapper_of_system_calls() {
+        assert_eq!(own_location("./crates/env/src/sim/interpose.rs:54:5"), None);
+        assert_eq!(own_location("./crates/log/src/lib.rs:7:1"), Some("crates/log/src/lib.rs:7:1"));
+    }
 
     #[test]
     fn a_location_does_not_depend_on_the_machine() {
