@@ -139,6 +139,10 @@ fn data(record: &Record) -> Value {
             json!({ "topicId": topic.to_string(), "partitionId": index, "tier": tier })
         }
         Record::TierStore(store) => json!(store),
+        Record::TierOwner(owner) => json!(owner),
+        Record::TierPurge { topic, before_ms } => {
+            json!({ "topicId": topic.to_string(), "beforeMs": before_ms })
+        }
         Record::DeletedTier { topic, is_purged } => {
             json!({ "topicId": topic.to_string(), "purged": is_purged })
         }

@@ -16,6 +16,8 @@ const URL: &str = "remote.log.storage.url";
 /// A longer interval means never, and could overflow an instant.
 const INTERVAL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
+const DELETE_DELAY: Duration = Duration::from_secs(86_400);
+
 /// The settings of tiered storage that are fixed at the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TierSettings {
@@ -35,6 +37,10 @@ pub struct TierSettings {
     pub chunk_bytes: u64,
     pub sweep_interval: Duration,
     pub deletion_grace: Duration,
+    pub(crate) delete_delay: Duration,
+    /// `remote.log.delete.unfenced.enable`.
+    pub(crate) deletes_unfenced: bool,
+    pub(crate) startup_wait: Duration,
     options: Vec<(String, Secret)>,
 }
 
@@ -61,6 +67,12 @@ impl TierSettings {
             vec![]
         };
         let copy_buffer_bytes = number("remote.log.copy.buffer.bytes");
+        let stated_millis = |name: &str| {
+            let ms = u64::try_from(values.number(name)?).ok()?;
+            Some(Duration::from_millis(ms).min(INTERVAL_MAX))
+        };
+        // The default store shares a disk with the logs, where a deletion is expected to free space.
+        let default_delay = if stated_url(values).is_some() { DELETE_DELAY } else { Duration::ZERO };
         TierSettings {
             is_enabled: values.flag("remote.log.storage.system.enable"),
             url: stated_url(values).map_or_else(in_first_dir, str::to_owned),
@@ -74,6 +86,9 @@ impl TierSettings {
             chunk_bytes: number("internal.remote.log.chunk.bytes"),
             sweep_interval: millis("internal.remote.log.sweep.interval.ms"),
             deletion_grace: millis("internal.remote.log.deletion.grace.ms"),
+            delete_delay: stated_millis("remote.log.delete.delay.ms").unwrap_or(default_delay),
+            deletes_unfenced: values.flag("remote.log.delete.unfenced.enable"),
+            startup_wait: stated_millis("remote.log.startup.wait.ms").unwrap_or(INTERVAL_MAX),
             options,
         }
     }

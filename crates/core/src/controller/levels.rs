@@ -71,7 +71,10 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
 impl Request {
     /// The level from which on every controller knows this kind of request. Below it, the request must not be sent.
     pub fn level(&self) -> FeatureLevel {
-        if matches!(self, Request::Tier(_) | Request::RestoreTopic { .. }) {
+        if let Request::Tier(request) = self {
+            return request.level();
+        }
+        if matches!(self, Request::RestoreTopic { .. }) {
             return FeatureLevel::TIERS_AND_MIRRORS;
         }
         if matches!(self, Request::ChangeMirrors(_)) {

@@ -12,9 +12,9 @@ use super::message::{Failure, Response};
 use super::replication::{min_insync_replicas, record_of_change};
 use crate::metadata::{
     check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, ConfigTable,
-    FeatureLevel, Image, Partition, Record, Tier, TierStore, Topic, TIERED_SETTING,
+    FeatureLevel, Image, Partition, Record, Tier, TierOwner, TierStore, Topic, TIERED_SETTING,
 };
-use crate::tier::{Claim, TierChange, TierCommit};
+use crate::tier::{Claim, OwnerEpoch, TierChange, TierCommit};
 
 /// A restore accepts only leader epochs below this. That leaves epochs for the partition's own elections.
 const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
@@ -32,9 +32,29 @@ pub enum TierRequest {
     Yield(Claim),
     /// The store has no object of this deleted topic any more.
     Purged(TopicId),
+    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`.
+    Acquire { present: OwnerEpoch, next: OwnerEpoch, claim: Claim, takes_over: bool },
+    /// A clone of this cluster has used the store since this owner epoch began.
+    Resign(OwnerEpoch),
+    /// What this topic has deleted up to this time (Unix ms) no longer waits. If the topic itself is deleted, that becomes final.
+    Purge { topic: TopicId, before_ms: i64 },
+    /// The objects of this topic, which the metadata does not have, are to be deleted.
+    Deleted(TopicId),
 }
 
 impl TierRequest {
+    /// The level from which on every controller knows this request.
+    pub(super) fn level(&self) -> FeatureLevel {
+        match self {
+            TierRequest::Commit(_)
+            | TierRequest::RegisterStore { .. }
+            | TierRequest::Claim { .. }
+            | TierRequest::Yield(_)
+            | TierRequest::Purged(_) => FeatureLevel::TIERS_AND_MIRRORS,
+            _ => FeatureLevel::GUARDED_STORE,
+        }
+    }
+
     pub(super) fn items(&self) -> usize {
         match self {
             TierRequest::Commit(commits) => commits.len(),
@@ -45,7 +65,7 @@ impl TierRequest {
 
 pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Response, ControllerError> {
     let image = draft.image();
-    image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Tiered storage")?;
+    image.require_level(request.level(), "Tiered storage")?;
     let records = match (request, image.tier_store()) {
         (TierRequest::Commit(commits), _) => {
             // The outcome stays in the metadata, and no leader reads a text.
@@ -57,12 +77,10 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::RegisterStore { id, replaces }, store)
             if replaces == store.map(|store| store.id) && !image.uses_store() =>
         {
-            vec![Record::TierStore(TierStore {
-                id,
-                claim: Claim::default(),
-                is_superseded: false,
-                is_inherited: false,
-            })]
+            let store = TierStore { id, claim: Claim::default(), is_superseded: false, is_inherited: false };
+            let mut records = vec![Record::TierStore(store)];
+            records.extend(owner_record(image, TierOwner::default()));
+            records
         }
         (TierRequest::Claim { present, next, takes_over }, Some(store))
             if store.claim == present && store.is_superseded == takes_over && next > present =>
@@ -73,7 +91,32 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::Yield(seen), Some(store)) if seen > store.claim && !store.is_superseded => {
             superseding_records(image)
         }
-        (TierRequest::Purged(topic), _) => vec![Record::DeletedTier { topic, is_purged: true }],
+        (TierRequest::Purged(topic), _) => forgetting_records(image, topic),
+        (TierRequest::Acquire { present, next, claim, takes_over }, Some(store))
+            if image.tier_owner().epoch == present
+                && store.is_superseded == takes_over
+                && next.number > present.number =>
+        {
+            acquiring_records(image, TierStore { claim: claim.max(store.claim), ..store }, next)
+        }
+        (TierRequest::Resign(epoch), Some(store))
+            if image.tier_owner().epoch == epoch && !store.is_superseded =>
+        {
+            resigning_records(image, TierOwner { epoch, has_yielded: true })
+        }
+        (TierRequest::Purge { topic, before_ms }, Some(store)) if !store.is_superseded => {
+            let is_known = image.is_deleted_tier(topic) || image.topic(topic).is_some();
+            if is_known && image.tier_purged_ms(topic) < Some(before_ms) {
+                vec![Record::TierPurge { topic, before_ms: Some(before_ms) }]
+            } else {
+                vec![]
+            }
+        }
+        (TierRequest::Deleted(topic), Some(store))
+            if !store.is_superseded && image.topic(topic).is_none() =>
+        {
+            vec![Record::DeletedTier { topic, is_purged: false }]
+        }
         _ => vec![],
     };
     for record in &records {
@@ -138,20 +181,70 @@ pub(super) fn add_restored(records: &mut Vec<Record>, tiers: &[Tier]) -> Result<
     Ok(())
 }
 
-/// The records that mark this metadata as an old copy. The store's record comes last, since it shows that all others are written.
+/// The records that mark this metadata as an old copy, which has lost some of its own commits.
 pub(crate) fn superseding_records(image: &Image) -> Vec<Record> {
+    resigning_records(image, TierOwner { has_yielded: false, ..image.tier_owner() })
+}
+
+/// The records after which the cluster only reads. The store's record comes last, since it shows that all others are written.
+fn resigning_records(image: &Image, owner: TierOwner) -> Vec<Record> {
+    let mut records: Vec<_> = owner_record(image, owner).into_iter().collect();
+    records.extend(outdating_records(image));
+    if let Some(store) = image.tier_store() {
+        records.push(Record::TierStore(TierStore { is_superseded: true, ..store }));
+    }
+    records
+}
+
+/// The records that make each leader look for newer manifests.
+fn outdating_records(image: &Image) -> Vec<Record> {
     let mut records = vec![];
     for topic in image.topics().filter(|topic| topic.is_tiered()) {
-        records.extend(topic.tiers().map(|(index, tier)| Record::Tier {
-            topic: topic.id,
-            index,
-            tier: tier.outdated(),
-        }));
+        for (index, tier) in topic.tiers() {
+            records.push(Record::Tier { topic: topic.id, index, tier: tier.outdated() });
+        }
     }
-    records.extend(
-        image.tier_store().map(|store| Record::TierStore(TierStore { is_superseded: true, ..store })),
-    );
     records
+}
+
+/// The record of a changed owner. Nothing changes below feature level 7, whose builds could not read it.
+fn owner_record(image: &Image, owner: TierOwner) -> Option<Record> {
+    (owner != image.tier_owner()).then_some(Record::TierOwner(owner))
+}
+
+/// The records that begin an owner epoch.
+///
+/// A cluster that takes the store over forgets its pending deletions. They were decided in a drill, or before the former owner
+/// wrote further records. Those that the former owner has begun have tombstones in the store, and are resumed from there.
+fn acquiring_records(image: &Image, store: TierStore, epoch: OwnerEpoch) -> Vec<Record> {
+    let mut records = vec![];
+    if store.is_superseded {
+        records.extend(outdating_records(image));
+        for topic in image.deleted_tiers() {
+            records.extend(forgetting_records(image, topic));
+        }
+        for topic in image.topics().filter(|topic| !topic.is_tiered()) {
+            for (index, tier) in topic.tiers().filter(|(_, tier)| tier.is_trimmed) {
+                records.push(Record::Tier { topic: topic.id, index, tier: tier.outdated() });
+            }
+        }
+    }
+
+    let is_inherited = store.is_inherited || store.is_superseded;
+    records.push(Record::TierOwner(TierOwner { epoch, ..image.tier_owner() }));
+    records.push(Record::TierStore(TierStore { is_superseded: false, is_inherited, ..store }));
+    records
+}
+
+/// The records after which nothing more of a deleted topic is removed from the store.
+pub(super) fn forgetting_records(image: &Image, topic: TopicId) -> Vec<Record> {
+    let mut records = vec![Record::DeletedTier { topic, is_purged: true }];
+    records.extend(end_of_purge(image, topic));
+    records
+}
+
+fn end_of_purge(image: &Image, topic: TopicId) -> Option<Record> {
+    image.tier_purged_ms(topic).is_some().then_some(Record::TierPurge { topic, before_ms: None })
 }
 
 /// The records that go with the growth of a topic to `total` partitions. The original of this cluster may have added them before, so
@@ -220,7 +313,11 @@ pub(super) fn switch_off(image: &Image, target: ConfigResource, changes: &[Confi
     topic.tiers().map(|(index, tier)| Record::Tier { topic: id, index, tier: tier.switched_off() }).collect()
 }
 
-/// The record that keeps a deleted topic's id until its objects are gone, if it may have any.
-pub(super) fn deletion(topic: &Topic) -> Option<Record> {
-    topic.uses_store().then_some(Record::DeletedTier { topic: topic.id, is_purged: false })
+/// The records that keep a deleted topic's id until its objects are gone, if it may have any. An earlier purge does not cover them.
+pub(super) fn deletion(image: &Image, topic: &Topic) -> Vec<Record> {
+    let mut records: Vec<_> = end_of_purge(image, topic.id).into_iter().collect();
+    if topic.uses_store() {
+        records.push(Record::DeletedTier { topic: topic.id, is_purged: false });
+    }
+    records
 }

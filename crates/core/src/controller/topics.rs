@@ -407,8 +407,10 @@ pub(super) fn delete_topics(
         if !config.change_internal_topics {
             protect_from_deletion(topic)?;
         }
-        let records: Vec<_> =
-            tiers::deletion(topic).into_iter().chain([Record::RemoveTopic { id: *id }]).collect();
+        let records: Vec<_> = tiers::deletion(draft.image(), topic)
+            .into_iter()
+            .chain([Record::RemoveTopic { id: *id }])
+            .collect();
         meter.charge(draft, |draft| draft.write(&records))
     };
     Response::Items(ids.iter().map(delete).map(|deleted| deleted.map_err(Failure::from)).collect())

@@ -78,6 +78,8 @@ impl Image {
 
             Record::Tier { topic, index, tier } => self.topics.set_tier(*topic, *index, *tier),
             Record::TierStore(store) => Ok(self.tiers.set_store(*store)),
+            Record::TierOwner(owner) => Ok(self.tiers.set_owner(*owner)),
+            Record::TierPurge { topic, before_ms } => Ok(self.tiers.set_purged(*topic, *before_ms)),
             Record::DeletedTier { topic, is_purged } => Ok(self.tiers.set_deleted(*topic, *is_purged)),
             Record::Config { resource, name, value } => self.set_config(*resource, name, value.as_deref()),
             Record::GroupConfig { group, name, value } => {

@@ -25,8 +25,10 @@ impl FeatureLevel {
     pub const GROUPS: FeatureLevel = FeatureLevel(5);
     /// Topics keep their older records in an object store, and mirrors copy topics from other clusters.
     pub const TIERS_AND_MIRRORS: FeatureLevel = FeatureLevel(6);
+    /// The object store names its owner, keeps deleted records for a while, and has what a restore of the cluster needs.
+    pub const GUARDED_STORE: FeatureLevel = FeatureLevel(7);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::TIERS_AND_MIRRORS;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::GUARDED_STORE;
 
     /// The levels that a node supports whose highest is this one.
     pub fn and_below(self) -> FeatureRange {

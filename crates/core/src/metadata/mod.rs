@@ -70,7 +70,7 @@ pub(crate) use sync_intervals::{
 };
 pub(crate) use tier_config::{check_change as check_tier_change, is_tiered};
 pub use tier_config::{TierConfig, TIERED_SETTING};
-pub use tiers::{Tier, TierStore};
+pub use tiers::{Tier, TierOwner, TierStore};
 pub use topic_config::{CleanupPolicy, FlushMode, TimestampSource, TopicConfig};
 pub use topic_config_table::TOPIC_CONFIGS;
 pub use topics::{is_internal, Topic};

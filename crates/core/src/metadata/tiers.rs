@@ -1,7 +1,7 @@
 //! What the metadata says about tiered storage: which offsets of each partition the object store has, and which store that is.
 //! [`crate::tier`] has the rules by which both change.
 
-use imbl::OrdSet;
+use imbl::{OrdMap, OrdSet};
 use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::image::Image;
 use super::record::Record;
 use super::size::Resize;
-use crate::tier::{Claim, Manifest, ObjectId, Span};
+use crate::tier::{Claim, Manifest, ObjectId, OwnerEpoch, Span};
 
 /// The size of a [`Tier`] in a snapshot.
 pub(super) const TIER_BYTES: usize = 128;
@@ -80,17 +80,44 @@ pub struct TierStore {
     pub is_inherited: bool,
 }
 
+/// What a cluster has committed about its ownership of the store, from feature level 7 on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct TierOwner {
+    /// The newest epoch that this cluster may have created in the store.
+    pub epoch: OwnerEpoch,
+    /// Whether a clone of this cluster has used the store, so that both may have acknowledged different records at one offset.
+    /// A recovery of the metadata clears it: the store then has this cluster's own commits.
+    pub has_yielded: bool,
+}
+
 /// The part of the image that belongs to no topic.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct TiersImage {
     store: Option<TierStore>,
+    owner: Option<TierOwner>,
     deleted: OrdSet<TopicId>,
+    purged_ms: OrdMap<TopicId, i64>,
 }
 
 impl TiersImage {
     pub fn set_store(&mut self, store: TierStore) -> Resize {
         self.store = Some(store);
         Resize::default()
+    }
+
+    pub fn set_owner(&mut self, owner: TierOwner) -> Resize {
+        self.owner = Some(owner);
+        Resize::default()
+    }
+
+    pub fn set_purged(&mut self, topic: TopicId, before_ms: Option<i64>) -> Resize {
+        let before = self.bytes();
+        match before_ms {
+            Some(before_ms) => self.purged_ms.insert(topic, before_ms),
+            None => self.purged_ms.remove(&topic),
+        };
+        Resize { before, after: self.bytes() }
     }
 
     pub fn set_deleted(&mut self, topic: TopicId, is_purged: bool) -> Resize {
@@ -104,13 +131,17 @@ impl TiersImage {
     }
 
     pub fn bytes(&self) -> usize {
-        self.deleted.len() * size_of::<TopicId>()
+        self.deleted.len() * size_of::<TopicId>() + self.purged_ms.len() * size_of::<(TopicId, i64)>()
     }
 
     /// The records of a snapshot.
     pub fn records(self) -> impl Iterator<Item = Record> + Send {
         let deleted = self.deleted.into_iter().map(|topic| Record::DeletedTier { topic, is_purged: false });
-        self.store.map(Record::TierStore).into_iter().chain(deleted)
+        let purged =
+            self.purged_ms.into_iter().map(|(topic, ms)| Record::TierPurge { topic, before_ms: Some(ms) });
+        let store = self.store.map(Record::TierStore);
+        let owner = self.owner.map(Record::TierOwner);
+        store.into_iter().chain(owner).chain(deleted).chain(purged)
     }
 }
 
@@ -118,6 +149,21 @@ impl Image {
     /// The cluster's object store; `None` until the first topic is tiered.
     pub fn tier_store(&self) -> Option<TierStore> {
         self.tiers.store
+    }
+
+    /// The cluster's ownership of its store; the default before its first owner epoch.
+    pub fn tier_owner(&self) -> TierOwner {
+        self.tiers.owner.unwrap_or_default()
+    }
+
+    /// The time (Unix ms) up to which a topic's deletions no longer wait. A deleted topic that has one cannot be restored.
+    pub fn tier_purged_ms(&self, topic: TopicId) -> Option<i64> {
+        self.tiers.purged_ms.get(&topic).copied()
+    }
+
+    /// Whether the topic is among [`Image::deleted_tiers`].
+    pub fn is_deleted_tier(&self, topic: TopicId) -> bool {
+        self.tiers.deleted.contains(&topic)
     }
 
     /// The deleted topics that may still have objects in the store.

@@ -38,8 +38,12 @@ pub(super) fn require(is_valid: bool, what: &'static str) -> Result<(), FormatEr
 }
 
 pub(super) fn seal(magic: &[u8; 4], put_fields: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    seal_as(magic, VERSION, put_fields)
+}
+
+pub(super) fn seal_as(magic: &[u8; 4], version: u16, put_fields: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = magic.to_vec();
-    out.put_u16(VERSION);
+    out.put_u16(version);
     put_fields(&mut out);
     out.put_u32(out.len() as u32 + 8);
     out.put_u32(crc32c::crc32c(&out));
@@ -48,6 +52,15 @@ pub(super) fn seal(magic: &[u8; 4], put_fields: impl FnOnce(&mut Vec<u8>)) -> By
 
 /// The fields within the bytes of [`seal`].
 pub(super) fn open<'a>(magic: &[u8; 4], bytes: &'a [u8]) -> Result<&'a [u8], FormatError> {
+    open_up_to(magic, VERSION, bytes).map(|(_, fields)| fields)
+}
+
+/// The version and the fields within the bytes of [`seal_as`].
+pub(super) fn open_up_to<'a>(
+    magic: &[u8; 4],
+    newest: u16,
+    bytes: &'a [u8],
+) -> Result<(u16, &'a [u8]), FormatError> {
     let (covered, crc) = bytes.split_last_chunk::<4>().ok_or(FormatError::Truncated)?;
     let (content, len) = covered.split_last_chunk::<4>().ok_or(FormatError::Truncated)?;
     if crc32c::crc32c(covered) != u32::from_be_bytes(*crc) {
@@ -56,7 +69,7 @@ pub(super) fn open<'a>(magic: &[u8; 4], bytes: &'a [u8]) -> Result<&'a [u8], For
     require(u32::from_be_bytes(*len) as usize == bytes.len(), "length")?;
     let mut fields = content.strip_prefix(magic).ok_or(FormatError::Invalid("magic"))?;
     match fields.try_get_u16()? {
-        VERSION => Ok(fields),
+        version if (VERSION..=newest).contains(&version) => Ok((version, fields)),
         other => Err(FormatError::Version(other)),
     }
 }

@@ -8,12 +8,13 @@ use uuid::Uuid;
 
 use super::{
     envelope::{
-        get_id, get_list, get_offset, get_text, open, put_id, put_list, put_text, require, seal, FormatError,
+        get_id, get_list, get_offset, get_text, put_id, put_list, put_text, require, seal, FormatError,
     },
+    ledger::Ledger,
     name::{ObjectId, Prefix},
 };
 
-const MAGIC: &[u8; 4] = b"NRNM";
+pub(super) const MAGIC: &[u8; 4] = b"NRNM";
 
 /// The longest manifest that is read. It lists almost four million objects.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 20;
@@ -183,33 +184,39 @@ impl Manifest {
     }
 
     pub fn encode(&self) -> Bytes {
-        seal(MAGIC, |out| {
-            put_prefix(out, &self.prefix);
-            put_id(out, self.id);
-            put_text(out, &self.topic);
-            out.put_i32(self.partitions);
-            out.put_i16(self.replication_factor);
-            put_list(out, self.configs.iter(), |out, (name, value)| {
-                put_text(out, name);
-                put_text(out, value);
-            });
-            out.put_i64(self.written_ms);
-            out.put_i64(self.start.0);
-            out.put_i64(self.end.0);
-            put_list(out, self.origins.iter(), |out, origin| {
-                put_prefix(out, &origin.prefix);
-                out.put_u8(origin.is_owned.into());
-            });
-            put_list(out, self.objects.iter(), put_entry);
-            put_list(out, self.epochs.iter(), |out, known| {
-                out.put_i32(known.epoch.0);
-                out.put_i64(known.start.0);
-            });
-        })
+        seal(MAGIC, |out| self.put_fields(out))
     }
 
+    pub(super) fn put_fields(&self, out: &mut Vec<u8>) {
+        put_prefix(out, &self.prefix);
+        put_id(out, self.id);
+        put_text(out, &self.topic);
+        out.put_i32(self.partitions);
+        out.put_i16(self.replication_factor);
+        put_list(out, self.configs.iter(), |out, (name, value)| {
+            put_text(out, name);
+            put_text(out, value);
+        });
+        out.put_i64(self.written_ms);
+        out.put_i64(self.start.0);
+        out.put_i64(self.end.0);
+        put_list(out, self.origins.iter(), |out, origin| {
+            put_prefix(out, &origin.prefix);
+            out.put_u8(origin.is_owned.into());
+        });
+        put_list(out, self.objects.iter(), put_entry);
+        put_list(out, self.epochs.iter(), |out, known| {
+            out.put_i32(known.epoch.0);
+            out.put_i64(known.start.0);
+        });
+    }
+
+    /// Decodes either version, and leaves out the annex of a [`Ledger`].
     pub fn decode(bytes: &[u8]) -> Result<Manifest, FormatError> {
-        let fields = &mut open(MAGIC, bytes)?;
+        Ledger::decode(bytes).map(|ledger| ledger.manifest)
+    }
+
+    pub(super) fn get_fields(fields: &mut &[u8]) -> Result<Manifest, FormatError> {
         let manifest = Manifest {
             prefix: get_prefix(fields)?,
             id: get_id(fields)?,
@@ -231,7 +238,7 @@ impl Manifest {
             })?,
         };
         let Manifest { start, end, origins, objects, epochs, .. } = &manifest;
-        require(fields.is_empty() && start <= end, "end")?;
+        require(start <= end, "end")?;
         require(
             objects.iter().all(|object| object.next <= *end && object.origin as usize <= origins.len()),
             "object",
@@ -255,7 +262,7 @@ fn get_prefix(fields: &mut &[u8]) -> Result<Prefix, FormatError> {
     Ok(Prefix { cluster: cluster.into(), topic_id, partition: fields.try_get_i32()? })
 }
 
-fn put_entry(out: &mut Vec<u8>, entry: &ObjectEntry) {
+pub(super) fn put_entry(out: &mut Vec<u8>, entry: &ObjectEntry) {
     put_id(out, entry.id);
     out.put_u32(entry.origin);
     out.put_i64(entry.first.0);
@@ -266,7 +273,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &ObjectEntry) {
     out.put_i64(entry.copied_ms);
 }
 
-fn get_entry(fields: &mut &[u8]) -> Result<ObjectEntry, FormatError> {
+pub(super) fn get_entry(fields: &mut &[u8]) -> Result<ObjectEntry, FormatError> {
     let entry = ObjectEntry {
         id: get_id(fields)?,
         origin: fields.try_get_u32()?,

@@ -10,6 +10,8 @@ mod envelope;
 mod footer;
 #[cfg(test)]
 mod format_tests;
+mod lease;
+mod ledger;
 mod manifest;
 mod name;
 mod object;
@@ -23,6 +25,8 @@ pub use claim::{store_folder, Claim, ClaimStep, ClaimWatch, SILENT_CHECKS};
 pub use commit::{TierChange, TierCommit};
 pub use envelope::FormatError;
 pub use footer::{Chunk, Footer};
+pub use lease::{closed_name, marker_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch};
+pub use ledger::{Annex, DropCause, Dropped, Ledger};
 pub use manifest::{EpochStart, Manifest, ObjectEntry, Origin, MANIFEST_BYTES_MAX};
 pub use name::{cluster_folder, cluster_of_folder, topic_folder, ObjectId, ObjectKind, ObjectName, Prefix};
 pub use object::{verify_object, BuiltObject, ObjectBuilder};

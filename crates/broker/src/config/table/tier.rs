@@ -20,7 +20,7 @@ pub(super) const FORMERLY_IGNORED: [&str; 7] = [
     "remote.log.storage.system.enable",
 ];
 
-pub(super) const STORE: [ConfigDef; 16] = [
+pub(super) const STORE: [ConfigDef; 19] = [
     dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 takes retention.bytes.")),
     dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 takes retention.ms.")),
     with_default(
@@ -59,6 +59,29 @@ pub(super) const STORE: [ConfigDef; 16] = [
         Allowed::AtLeast(1),
         "Least time between two manifests of a tiered partition, unless remote.log.copy.interval.ms is shorter. Also the interval between \
          checks of the object store.",
+    ),
+    nullable(
+        "remote.log.delete.delay.ms",
+        Long,
+        Allowed::AtLeast(0),
+        "How long deleted records stay in the object store, from where `norn tier restore` brings them back. The default is a day, \
+         and 0 without remote.log.storage.url. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.delete.unfenced.enable",
+        Boolean,
+        "false",
+        Allowed::Any,
+        "Whether records are deleted from an object store without conditional puts. Two clones of a cluster that start at the same \
+         moment can both own such a store. Not a setting of Kafka.",
+    ),
+    with_default(
+        "remote.log.startup.wait.ms",
+        Long,
+        "-1",
+        Allowed::AtLeast(-1),
+        "How long tiered partitions reject records after a start of all brokers, while the object store has not answered; -1 is no \
+         limit. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.cache.bytes",

@@ -14,7 +14,7 @@ use super::mirror_fields::{MirrorFields, MirroredAclFields, MirroredTopicFields}
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::quota_fields::ClientQuotaFields;
-use super::tier_fields::{DeletedTierFields, TierFields, TierStoreFields};
+use super::tier_fields::{DeletedTierFields, TierFields, TierOwnerFields, TierPurgeFields, TierStoreFields};
 use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
     ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
@@ -77,6 +77,8 @@ kinds! {
     80, 1, "TierRecord" => TierFields for Record::Tier { .. },
     81, 1, "TierStoreRecord" => TierStoreFields for Record::TierStore(_),
     82, 1, "DeletedTierRecord" => DeletedTierFields for Record::DeletedTier { .. },
+    83, 1, "TierOwnerRecord" => TierOwnerFields for Record::TierOwner(_),
+    84, 1, "TierPurgeRecord" => TierPurgeFields for Record::TierPurge { .. },
     90, 1, "MirrorRecord" => MirrorFields for Record::Mirror(MirrorRecord::Mirror { .. }),
     91, 1, "MirroredTopicRecord" => MirroredTopicFields for Record::Mirror(MirrorRecord::Topic { .. }),
     92, 1, "MirroredAclRecord" => MirroredAclFields for Record::Mirror(MirrorRecord::Acl { .. }),

@@ -25,7 +25,7 @@ use super::broker::Broker;
 use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
-use super::tiers::{Tier, TierStore};
+use super::tiers::{Tier, TierOwner, TierStore};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
 use crate::acl::Acl;
 use crate::quota::{Entity, Rates};
@@ -98,6 +98,10 @@ pub enum Record {
     SnapshotHeader { applied: u64, last_broker_epoch: BrokerEpoch },
     /// The last record of a snapshot, with the number of those before it.
     SnapshotFooter { records: u64 },
+    /// The cluster's ownership of its object store has changed.
+    TierOwner(TierOwner),
+    /// What a topic has deleted up to this time (Unix ms) leaves the store without further delay. `None` withdraws that.
+    TierPurge { topic: TopicId, before_ms: Option<i64> },
 }
 
 /// The resource to which a setting belongs.

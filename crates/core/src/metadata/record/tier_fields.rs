@@ -2,11 +2,11 @@
 
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
 
-use super::super::tiers::{Tier, TierStore};
+use super::super::tiers::{Tier, TierOwner, TierStore};
 use super::fields::Invalid;
 use super::values::{bytes, topic, uuid};
 use super::Record;
-use crate::tier::{Claim, ObjectId, Span};
+use crate::tier::{Claim, ObjectId, OwnerEpoch, Span};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct TierFields {
@@ -159,5 +159,60 @@ impl TryFrom<DeletedTierFields> for Record {
 
     fn try_from(fields: DeletedTierFields) -> Result<Record, Invalid> {
         Ok(Record::DeletedTier { topic: topic(&fields.topic)?, is_purged: fields.is_purged })
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct TierOwnerFields {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(fixed64, tag = "2")]
+    nonce: u64,
+    #[prost(bool, tag = "3")]
+    has_yielded: bool,
+}
+
+impl From<&Record> for TierOwnerFields {
+    fn from(record: &Record) -> Self {
+        let Record::TierOwner(owner) = record else { unreachable!("{} has other fields", record.name()) };
+        TierOwnerFields {
+            number: owner.epoch.number,
+            nonce: owner.epoch.nonce,
+            has_yielded: owner.has_yielded,
+        }
+    }
+}
+
+impl TryFrom<TierOwnerFields> for Record {
+    type Error = Invalid;
+
+    fn try_from(fields: TierOwnerFields) -> Result<Record, Invalid> {
+        let epoch = OwnerEpoch::new(fields.number, fields.nonce);
+        Ok(Record::TierOwner(TierOwner { epoch, has_yielded: fields.has_yielded }))
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct TierPurgeFields {
+    #[prost(bytes = "vec", tag = "1")]
+    topic: Vec<u8>,
+    #[prost(int64, optional, tag = "2")]
+    before_ms: Option<i64>,
+}
+
+impl From<&Record> for TierPurgeFields {
+    fn from(record: &Record) -> Self {
+        let Record::TierPurge { topic, before_ms } = record else {
+            unreachable!("{} has other fields", record.name())
+        };
+        TierPurgeFields { topic: bytes(*topic), before_ms: *before_ms }
+    }
+}
+
+impl TryFrom<TierPurgeFields> for Record {
+    type Error = Invalid;
+
+    fn try_from(fields: TierPurgeFields) -> Result<Record, Invalid> {
+        Ok(Record::TierPurge { topic: topic(&fields.topic)?, before_ms: fields.before_ms })
     }
 }

@@ -1,0 +1,136 @@
+//! The objects by which a store names its owner.
+//!
+//! | name | meaning |
+//! | --- | --- |
+//! | `CLUSTER/store-ID/marker` | This is the store with that id. |
+//! | `CLUSTER/store-ID/owner-NUMBER` | The cluster that has created the highest [`OwnerEpoch`] is the owner. |
+//! | `CLUSTER/store-ID/claim-...` | The [`Lease`] of a running broker. |
+//! | `CLUSTER/store-ID/closed` | Another cluster has taken over. Nobody becomes the owner until an operator says so. |
+//! | `CLUSTER/taken/TOPIC-ID` | The objects of this topic belong to a topic that was restored from it. |
+
+use std::time::Duration;
+
+use norn_protocol::types::TopicId;
+use serde::{Deserialize, Serialize};
+
+use super::{cluster_folder, Claim};
+
+/// A longer interval in a lease counts as this one, so that a garbled name cannot block the store for ever.
+const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+
+/// The name of the marker in a [`store_folder`](super::store_folder).
+pub fn marker_name(folder: &str) -> String {
+    format!("{folder}/marker")
+}
+
+/// The name of the object that a take-over leaves in the old cluster's [`store_folder`](super::store_folder).
+pub fn closed_name(folder: &str) -> String {
+    format!("{folder}/closed")
+}
+
+/// The folder with an object for each topic of this cluster id that was taken over.
+pub fn taken_folder(cluster: &str) -> String {
+    format!("{}/taken", cluster_folder(cluster))
+}
+
+/// The name of the object that says who has taken this topic over.
+pub fn taken_name(cluster: &str, topic: TopicId) -> String {
+    format!("{}/{topic}", taken_folder(cluster))
+}
+
+/// One cluster's time as the owner of a store. The default stands for the time before the first owner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OwnerEpoch {
+    pub number: u64,
+    /// Random. By it, a cluster recognises its own object after a crash or a lost response.
+    pub nonce: u64,
+}
+
+impl OwnerEpoch {
+    pub fn new(number: u64, nonce: u64) -> OwnerEpoch {
+        OwnerEpoch { number, nonce }
+    }
+
+    /// The name of the epoch's object. It lacks the nonce, so that only one of several clusters can create it.
+    pub fn name(self, folder: &str) -> String {
+        format!("{folder}/owner-{:020}", self.number)
+    }
+
+    /// The content of the epoch's object.
+    pub fn text(self) -> String {
+        format!("{:016x}\n", self.nonce)
+    }
+
+    /// The number in the name of an epoch's object.
+    pub fn number_of(name: &str) -> Option<u64> {
+        name.rsplit_once("/owner-")?.1.parse().ok()
+    }
+}
+
+/// A broker's sign of life. All of it is in the object's name, so one listing shows all leases.
+///
+/// The name begins like that of a [`Claim`], so clusters below feature level 7 respect it too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Lease {
+    pub claim: Claim,
+    /// The number of the owner epoch.
+    pub epoch: u64,
+    /// A random number of the broker's process.
+    pub holder: u64,
+    /// Rises only after a confirmed put. So the late puts of a dead process look like one renewal at most.
+    pub renewal: u64,
+    /// The time between renewals.
+    pub interval: Duration,
+    pub state: LeaseState,
+}
+
+/// What a broker knew of itself when it wrote its lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LeaseState {
+    /// The broker is an active member of a running cluster.
+    Held,
+    /// The broker runs, but is fenced or reaches no controller. It may belong to the reader's own cluster.
+    Isolated,
+    /// The broker has stopped using the store.
+    Released,
+}
+
+impl LeaseState {
+    fn word(self) -> &'static str {
+        match self {
+            LeaseState::Held => "held",
+            LeaseState::Isolated => "isolated",
+            LeaseState::Released => "released",
+        }
+    }
+}
+
+impl Lease {
+    /// The lease of a process that has not written one yet.
+    pub fn new(holder: u64, interval: Duration) -> Lease {
+        Lease { claim: Claim::default(), epoch: 0, holder, renewal: 0, interval, state: LeaseState::Released }
+    }
+
+    pub fn name(&self, folder: &str) -> String {
+        let claim = self.claim.name(folder, self.holder);
+        format!("{claim}-{}-{}-{}-{}", self.epoch, self.renewal, self.interval.as_millis(), self.state.word())
+    }
+
+    /// Reverses [`Lease::name`]. The claim of a cluster below feature level 7 is no lease.
+    pub fn of_name(name: &str) -> Option<Lease> {
+        let fields: Vec<_> = name.rsplit_once("/claim-")?.1.split('-').collect();
+        let [_, holder, epoch, renewal, interval_ms, word] = fields[..] else { return None };
+        let states = [LeaseState::Held, LeaseState::Isolated, LeaseState::Released];
+        Some(Lease {
+            claim: Claim::of_name(name)?,
+            epoch: epoch.parse().ok()?,
+            holder: u64::from_str_radix(holder, 16).ok()?,
+            renewal: renewal.parse().ok()?,
+            interval: Duration::from_millis(interval_ms.parse().ok()?).min(INTERVAL_MAX),
+            state: states.into_iter().find(|state| state.word() == word)?,
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! All that a manifest object has. Version 1 is a plain [`Manifest`]. Version 2, from feature level 7 on, adds an [`Annex`].
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use norn_protocol::types::TopicId;
+use uuid::Uuid;
+
+use super::{
+    envelope::{get_list, get_text, open_up_to, put_list, put_text, require, seal_as, FormatError},
+    manifest::{get_entry, put_entry, Manifest, ObjectEntry, MAGIC},
+};
+
+const VERSION_WITH_ANNEX: u16 = 2;
+
+/// A manifest with what only writers and restores need. Readers of records decode the same bytes as a [`Manifest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ledger {
+    pub manifest: Manifest,
+    pub annex: Annex,
+}
+
+/// The part of a manifest object that needs feature level 7. It is empty below that level.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Annex {
+    /// The store id of the writer. It tells clusters with the same cluster id apart.
+    pub store: Option<Uuid>,
+    /// When the owner saw that the topic was deleted or no longer tiered (Unix ms). Such a manifest is a *tombstone*.
+    pub deleted_ms: Option<i64>,
+    /// The settings that the topic inherited from its cluster, by their names in a topic.
+    pub defaults: BTreeMap<String, String>,
+    /// The objects that readers no longer need, and that await their deletion.
+    pub dropped: Vec<Dropped>,
+    /// The encoded states of the producers at the manifest's end; empty if they are unknown.
+    pub producers: Bytes,
+}
+
+/// An object that has left the log, and is still in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Dropped {
+    pub object: ObjectEntry,
+    /// When it was dropped (Unix ms).
+    pub at_ms: i64,
+    pub cause: DropCause,
+}
+
+/// Why an object has left the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DropCause {
+    /// Its records were deleted.
+    Deleted,
+    /// Another object has its records.
+    Replaced,
+    /// The log has other records at its offsets. The object stays as long as the folder of this topic id lists it for a restore.
+    Forked(TopicId),
+}
+
+impl Dropped {
+    pub fn new(object: ObjectEntry, at_ms: i64, cause: DropCause) -> Dropped {
+        Dropped { object, at_ms, cause }
+    }
+}
+
+impl From<Manifest> for Ledger {
+    fn from(manifest: Manifest) -> Ledger {
+        Ledger { manifest, annex: Annex::default() }
+    }
+}
+
+impl Ledger {
+    /// Encodes version 1 if the annex is empty, so that every release reads it.
+    pub fn encode(&self) -> Bytes {
+        let annex = &self.annex;
+        if *annex == Annex::default() {
+            return self.manifest.encode();
+        }
+        seal_as(MAGIC, VERSION_WITH_ANNEX, |out| {
+            self.manifest.put_fields(out);
+            out.put_u128(annex.store.unwrap_or_default().as_u128());
+            out.put_i64(annex.deleted_ms.unwrap_or(-1));
+            put_list(out, annex.defaults.iter(), |out, (name, value)| {
+                put_text(out, name);
+                put_text(out, value);
+            });
+            put_list(out, annex.dropped.iter(), put_dropped);
+            out.put_u32(annex.producers.len() as u32);
+            out.put_slice(&annex.producers);
+        })
+    }
+
+    /// Decodes either version.
+    pub fn decode(bytes: &[u8]) -> Result<Ledger, FormatError> {
+        let (version, mut fields) = open_up_to(MAGIC, VERSION_WITH_ANNEX, bytes)?;
+        let manifest = Manifest::get_fields(&mut fields)?;
+        let annex = if version == VERSION_WITH_ANNEX { get_annex(&mut fields)? } else { Annex::default() };
+        require(fields.is_empty(), "end")?;
+        let has_folder = |dropped: &Dropped| dropped.object.origin as usize <= manifest.origins.len();
+        require(annex.dropped.iter().all(has_folder), "dropped object")?;
+        Ok(Ledger { manifest, annex })
+    }
+}
+
+fn get_annex(fields: &mut &[u8]) -> Result<Annex, FormatError> {
+    let store = Uuid::from_u128(fields.try_get_u128()?);
+    let deleted_ms = fields.try_get_i64()?;
+    let defaults = get_list(fields, |input| Ok((get_text(input)?, get_text(input)?)))?;
+    let dropped = get_list(fields, get_dropped)?;
+    let len = fields.try_get_u32()? as usize;
+    let producers = fields.split_off(..len).ok_or(FormatError::Truncated)?;
+    Ok(Annex {
+        store: (!store.is_nil()).then_some(store),
+        deleted_ms: (deleted_ms >= 0).then_some(deleted_ms),
+        defaults: defaults.into_iter().collect(),
+        dropped,
+        producers: Bytes::copy_from_slice(producers),
+    })
+}
+
+fn put_dropped(out: &mut Vec<u8>, dropped: &Dropped) {
+    put_entry(out, &dropped.object);
+    out.put_i64(dropped.at_ms);
+    match dropped.cause {
+        DropCause::Deleted => out.put_u8(0),
+        DropCause::Replaced => out.put_u8(1),
+        DropCause::Forked(topic) => {
+            out.put_u8(2);
+            out.put_u128(topic.0.as_u128());
+        }
+    }
+}
+
+fn get_dropped(fields: &mut &[u8]) -> Result<Dropped, FormatError> {
+    let object = get_entry(fields)?;
+    let at_ms = fields.try_get_i64()?;
+    let cause = match fields.try_get_u8()? {
+        0 => DropCause::Deleted,
+        1 => DropCause::Replaced,
+        2 => DropCause::Forked(TopicId(Uuid::from_u128(fields.try_get_u128()?))),
+        _ => return Err(FormatError::Invalid("cause of a deletion")),
+    };
+    Ok(Dropped { object, at_ms, cause })
+}
