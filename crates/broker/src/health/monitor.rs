@@ -84,6 +84,11 @@ impl Monitor {
         failures
     }
 
+    /// Whether tiered partitions reject records, since the object store has not answered after a start of all brokers.
+    pub fn awaits_store(&self) -> bool {
+        self.board.tier.awaits_store()
+    }
+
     /// `Ok` if everything works, or else a list of the problems.
     pub fn health(&self) -> Result<(), String> {
         let reasons = self.problems();

@@ -1,6 +1,10 @@
 //! What fails in this broker's work on the object store.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 use norn_core::health::Partitions;
 use norn_env::clock::{self, Duration, Instant};
@@ -18,6 +22,8 @@ const LOGGED_MAX: usize = 10;
 pub(crate) enum TierWork {
     /// The regular check that the store is this cluster's.
     Check,
+    /// The wait for the first answer of the store.
+    Startup,
     /// The removal of deleted topics.
     Purge,
     Copy(TopicId, i32),
@@ -35,12 +41,28 @@ struct Failure {
 
 /// The last error of all work that fails at present.
 #[derive(Debug, Default)]
-pub(crate) struct TierFailures(Mutex<BTreeMap<TierWork, Failure>>);
+pub(crate) struct TierFailures {
+    failures: Mutex<BTreeMap<TierWork, Failure>>,
+    awaits_store: AtomicBool,
+}
 
 impl TierFailures {
     // Never locked across an await.
     fn all(&self) -> MutexGuard<'_, BTreeMap<TierWork, Failure>> {
-        self.0.lock()
+        self.failures.lock()
+    }
+
+    /// Whether tiered partitions reject records, since this cluster may have started from a backup.
+    pub fn awaits_store(&self) -> bool {
+        self.awaits_store.load(SeqCst)
+    }
+
+    pub fn begin_wait(&self) {
+        self.awaits_store.store(true, SeqCst);
+    }
+
+    pub fn end_wait(&self) {
+        self.awaits_store.store(false, SeqCst);
     }
 
     /// Records a failure. `subject` names the work for the operator, such as by its partition.
@@ -82,9 +104,11 @@ impl TierFailures {
             subjects.add(&failure.subject);
             cause = cause.or(Some(&failure.cause));
         }
-        Some(format!(
-            "tiered storage fails for {subjects}, so the disks or the store may fill up: {}",
-            cause?
-        ))
+        let effect = if self.awaits_store() {
+            "tiered partitions reject records (remote.log.startup.wait.ms limits that)"
+        } else {
+            "the disks or the store may fill up"
+        };
+        Some(format!("tiered storage fails for {subjects}, so {effect}: {}", cause?))
     }
 }

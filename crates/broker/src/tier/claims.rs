@@ -1,4 +1,4 @@
-//! Checks regularly that the store is this cluster's: it has the marker, and no other copy of the cluster claims it. The first broker
+//! Below feature level 7, checks that the store is this cluster's: it has the marker, and no other copy of the cluster claims it. The first broker
 //! also renews the cluster's claim, and another stands in while it does not. [`norn_core::tier::ClaimWatch`] decides.
 
 use std::sync::Arc;
@@ -7,21 +7,18 @@ use bytes::Bytes;
 use norn_core::{
     controller::TierRequest,
     metadata::TierStore,
-    tier::{store_folder, Claim, ClaimStep, ClaimWatch},
+    tier::{closed_name, store_folder, Claim, ClaimStep, ClaimWatch},
 };
-use norn_env::{clock, rand, task};
-use tracing::info;
+use norn_env::rand;
 use uuid::Uuid;
 
 use super::{
     error::TierError,
     probe::{marker_name, other_store},
-    reporter::Reporter,
     TierContext,
 };
-use crate::status::TierWork;
 
-struct Checker {
+pub(super) struct Checker {
     context: Arc<TierContext>,
     id: Uuid,
     folder: String,
@@ -30,33 +27,19 @@ struct Checker {
     claimed_at: u64,
 }
 
-/// Runs as long as any topic uses the store with this id.
-pub(super) async fn check_store(context: Arc<TierContext>, id: Uuid) {
-    let mut reporter = Reporter::new(&context, TierWork::Check, "this broker".to_owned());
-    let folder = store_folder(&context.cluster, id);
-    let interval = context.settings.task_interval;
-    let mut checker = Checker { context, id, folder, watch: ClaimWatch::default(), claimed_at: 0 };
-    loop {
-        let next = clock::now() + interval;
-        match checker.check().await {
-            Ok(()) => reporter.succeeded(),
-            // The number of such checks measures the original's silence, so none may come early.
-            Err(error @ TierError::Superseded(_)) => {
-                let _ = clock::timeout_at(next, reporter.failed(error)).await;
-            }
-            Err(error) => {
-                reporter.failed(error).await;
-                continue;
-            }
-        }
-        task::idle(|| "the next check of the remote storage".into(), clock::sleep_until(next)).await;
-    }
-}
-
 impl Checker {
-    async fn check(&mut self) -> Result<(), TierError> {
+    pub fn new(context: Arc<TierContext>, id: Uuid) -> Checker {
+        let folder = store_folder(&context.cluster, id);
+        Checker { context, id, folder, watch: ClaimWatch::default(), claimed_at: 0 }
+    }
+
+    pub async fn check(&mut self) -> Result<(), TierError> {
         let context = self.context.clone();
         let mut names = context.store.list(&self.folder).await?;
+        if names.contains(&closed_name(&self.folder)) {
+            context.verified.send_replace(None);
+            return Err(TierError::Closed(context.store.objects.location().to_owned()));
+        }
         if !names.contains(&marker_name(&context, self.id)) {
             context.verified.send_replace(None);
             return Err(other_store(&context, self.id));
@@ -65,7 +48,13 @@ impl Checker {
         // An older image could lack the commit of a listed claim.
         let image = context.controller.current_image(context.store.deadline()).await?;
         let Some(store) = image.tier_store().filter(|store| store.id == self.id) else { return Ok(()) };
+        // The level has risen during this check, and peers may already hold leases.
+        if context.is_guarded() {
+            return Ok(());
+        }
         let step = self.watch.step(&store, &names);
+        context.standing.set_vouched(step == ClaimStep::Renew);
+        context.metrics.tier.owner.set(i64::from(step == ClaimStep::Renew));
         if let ClaimStep::Yield(seen) = step {
             context.verified.send_replace(None);
             context.request(TierRequest::Yield(seen)).await?;
@@ -82,8 +71,7 @@ impl Checker {
             ClaimStep::Renew => self.commit_claim(store, store.claim).await?,
             ClaimStep::TakeOver(seen) if context.is_first_broker() => {
                 self.commit_claim(store, seen).await?;
-                norn_env::sometimes!("tier's store taken over after a recovery");
-                info!("no other copy of this cluster uses the remote storage {location} any more: copying and deleting go on");
+                context.log_take_over();
             }
             _ => return Err(TierError::Superseded(location.to_owned())),
         }

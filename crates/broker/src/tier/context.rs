@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::{
     controller::{Request, TierRequest},
-    metadata::{Image, TierConfig, Topic},
+    metadata::{FeatureLevel, Image, TierConfig, Topic},
     throttle::Bucket,
     tier::Retention,
 };
@@ -16,9 +16,10 @@ use norn_env::{
 };
 use norn_protocol::types::TopicId;
 use tokio::sync::watch;
+use tracing::info;
 use uuid::Uuid;
 
-use super::{error::TierError, store::Store};
+use super::{error::TierError, owner::Standing, store::Store, waiting::WaitingDeletions};
 use crate::{
     backoff::Backoff,
     config::{Config, TierSettings},
@@ -48,6 +49,8 @@ pub(crate) struct TierContext {
     pub(super) metrics: Arc<Metrics>,
     /// The id of the store whose marker and claims agreed with the metadata at the last check.
     pub(super) verified: watch::Sender<Option<Uuid>>,
+    pub(super) standing: Standing,
+    pub(super) waiting: WaitingDeletions,
     /// For the records of objects that are being put.
     pub(super) buffer: Budget,
     pub(super) permits: Budget,
@@ -74,9 +77,16 @@ impl TierContext {
     ) -> TierContext {
         let settings = config.tier();
         let controller = partitions.controller.clone();
-        let cluster = controller.image().cluster_id().unwrap_or_default().into();
+        let image = controller.image();
+        let cluster = image.cluster_id().unwrap_or_default().into();
+        let is_guarded = config.is_broker() && image.has_level(FeatureLevel::GUARDED_STORE);
+        if is_guarded && image.topics().any(|topic| topic.is_tiered()) {
+            board.tier.begin_wait();
+        }
         TierContext {
-            store: Store::new(&settings, metrics.tier.deleted_objects.clone()),
+            store: Store::new(&settings, &metrics),
+            standing: Standing::new(&image),
+            waiting: WaitingDeletions::default(),
             verified: watch::Sender::new(None),
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
@@ -126,14 +136,18 @@ impl TierContext {
         self.controller.image().tier_store().is_some_and(|store| *self.verified.borrow() == Some(store.id))
     }
 
-    /// Whether it may also put and delete objects.
-    pub(super) fn may_change(&self) -> bool {
-        self.is_verified() && self.controller.image().tier_store().is_some_and(|store| !store.is_superseded)
+    pub(super) fn log_take_over(&self) {
+        norn_env::sometimes!("tier's store taken over after a recovery");
+        let location = self.store.objects.location();
+        info!("no other copy of this cluster uses the remote storage {location} any more: copying and deleting go on");
     }
 
     /// Whether this broker does what only one should. The controller's node may lack the store's settings.
     pub(super) fn is_first_broker(&self) -> bool {
-        self.controller.image().lowest_active_broker() == Some(self.controller.node())
+        let image = self.controller.image();
+        let able = image.brokers().filter(|broker| broker.is_active() && image.reaches_store(broker.node));
+        let first = able.map(|broker| broker.node).min().or(image.lowest_active_broker());
+        first == Some(self.controller.node())
     }
 
     /// Sends a request about the store. The image then shows whether it had an effect.

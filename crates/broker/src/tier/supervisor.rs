@@ -5,15 +5,15 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::join;
+use futures::future::join3;
 use norn_core::metadata::{Image, ImageDelta, Topic};
 use norn_env::task::{self, Handle};
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::{claims::check_store, copier, deleted::purge_deleted, expiry, led::LedPartition, TierContext};
-use crate::rpc::{ProbeStoreRequest, ReadProducersRequest};
+use super::{copier, deleted::purge_deleted, expiry, led::LedPartition, owner, producers, TierContext};
+use crate::rpc::{ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
 
 struct LeaderTask {
     epoch: LeaderEpoch,
@@ -27,21 +27,24 @@ struct Supervisor {
     /// The topics that use the store, wherever they are led.
     topics: BTreeSet<TopicId>,
     leaders: BTreeMap<PartitionId, LeaderTask>,
-    /// The tasks that belong to no partition, with the id of their store.
-    shared: Option<(Uuid, [Handle<()>; 2])>,
+    /// The task that checks the store, with the id of that store.
+    owner: Option<(Uuid, Handle<()>)>,
+    purger: Option<Handle<()>>,
 }
 
 /// Until the cluster has a store, this only waits for images.
 pub(crate) async fn supervise(context: Arc<TierContext>) {
     let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
     let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());
+    let _standing = context.controller.calls().serve::<StoreStandingRequest>(context.clone());
     let mut images = context.controller.images();
     let mut supervisor = Supervisor {
         context,
         image: Arc::default(),
         topics: BTreeSet::new(),
         leaders: BTreeMap::new(),
-        shared: None,
+        owner: None,
+        purger: None,
     };
     loop {
         let image = images.borrow_and_update().clone();
@@ -57,6 +60,10 @@ pub(crate) async fn supervise(context: Arc<TierContext>) {
 impl Supervisor {
     fn follow(&mut self, image: Arc<Image>, store: Uuid) {
         let delta = ImageDelta::between(&self.image, &image);
+        let is_new_owner = self.image.tier_owner() != image.tier_owner();
+        if self.owner.is_some() && (is_new_owner || self.image.feature_level() != image.feature_level()) {
+            self.context.standing.changed.notify_one();
+        }
         self.image = image;
         for topic in &delta.deleted {
             if self.topics.remove(&topic.id) {
@@ -86,13 +93,15 @@ impl Supervisor {
         let is_used = !self.topics.is_empty()
             || self.image.deleted_tiers().next().is_some()
             || self.image.tier_store().is_some_and(|store| store.is_superseded);
-        if self.shared.take_if(|(id, _)| !is_used || *id != store).is_some() {
+        self.context.standing.set_used(is_used);
+        if self.owner.as_ref().is_none_or(|(id, _)| *id != store) {
             self.context.verified.send_replace(None);
+            self.owner = Some((store, task::spawn("tier checks", owner::run(self.context.clone(), store))));
         }
-        if is_used && self.shared.is_none() {
-            let checks = task::spawn("tier checks", check_store(self.context.clone(), store));
-            self.shared =
-                Some((store, [checks, task::spawn("tier purges", purge_deleted(self.context.clone()))]));
+        if !is_used {
+            self.purger = None;
+        } else if self.purger.is_none() {
+            self.purger = Some(task::spawn("tier purges", purge_deleted(self.context.clone())));
         }
     }
 
@@ -113,7 +122,7 @@ impl Supervisor {
         let changed = Arc::new(Notify::new());
         let notified = changed.clone();
         let handle = task::spawn(format!("tier of {}", led.name), async move {
-            join(copier::run(&led), expiry::run(&led, &notified)).await;
+            join3(copier::run(&led), expiry::run(&led, &notified), producers::run(&led)).await;
         });
         self.leaders.insert((topic.id, index), LeaderTask { epoch, changed, _handle: handle });
     }

@@ -12,6 +12,7 @@ mod probe_store;
 mod read_producers;
 mod read_records;
 mod share_state;
+mod store_standing;
 mod transactions;
 mod usage;
 
@@ -20,8 +21,8 @@ use uuid::Uuid;
 
 pub(crate) use self::{
     await_leaders::*, change_members::*, drain_leaders::*, forward::*, high_watermarks::*, log_end::*,
-    mirrors::*, probe_store::*, read_producers::*, read_records::*, share_state::*, transactions::*,
-    usage::*,
+    mirrors::*, probe_store::*, read_producers::*, read_records::*, share_state::*, store_standing::*,
+    transactions::*, usage::*,
 };
 use super::services::Route;
 
@@ -37,6 +38,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::of::<LogEndRequest>(),
         Route::of::<MirrorCall>(),
         Route::of::<ProbeStoreRequest>(),
+        Route::of::<StoreStandingRequest>(),
         Route::of::<ReadProducersRequest>(),
         Route::of::<ReadRecordsRequest>(),
         Route::of::<ShareCall>(),

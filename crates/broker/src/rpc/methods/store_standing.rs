@@ -1,0 +1,21 @@
+//! Lets a broker that has just started learn from a running one that their cluster is no clone. Needs feature level 7.
+
+use crate::rpc::Method;
+
+impl Method for StoreStandingRequest {
+    const PATH: &str = "/norn.Broker/StoreStanding";
+    type Response = StoreStandingResponse;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StoreStandingRequest {}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StoreStandingResponse {
+    /// Whether the broker's tiered partitions accept records.
+    #[prost(bool, tag = "1")]
+    pub accepts_records: bool,
+    /// Whether running brokers have committed the cluster's owner epoch.
+    #[prost(bool, tag = "2")]
+    pub is_member: bool,
+}

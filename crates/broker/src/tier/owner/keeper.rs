@@ -1,0 +1,369 @@
+//! One check of the store at feature level 7: renew the lease, list the cluster's folder, and execute the core's decision.
+//!
+//! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
+
+use std::sync::{atomic::Ordering::SeqCst, Arc};
+
+use bytes::Bytes;
+use norn_core::{
+    controller::{Request, TierRequest},
+    metadata::{Image, TierStore},
+    tier::{
+        marker_name, store_folder, taken_folder, Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing,
+        OwnerStep, OwnerWatch,
+    },
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    objects::{Created, StoreErrorKind},
+    rand,
+};
+use norn_protocol::types::{parse_uuid, TopicId};
+use tracing::info;
+use uuid::Uuid;
+
+use super::standing::Confirmation;
+use crate::tier::{
+    error::TierError,
+    probe::{other_store, put_while_mounted, while_mounted},
+    reach::Reach,
+    TierContext,
+};
+
+/// The lease must be renewed also while there is no controller, so a check waits only this long for one.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
+const EPOCH_BYTES_MAX: u64 = 1024;
+/// An epoch's object has no checksum. It counts as foreign once this number of reads has brought the same other bytes.
+const READS_OF_FOREIGN: usize = 3;
+/// Becoming the owner takes fewer checks in a row. A store that forgets what it has confirmed gets no more.
+const CHECKS_AT_ONCE_MAX: u32 = 6;
+
+/// When the next check is due.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    AtOnce,
+    Later,
+}
+
+/// What a broker keeps while it renews a lease.
+struct Tenure {
+    epoch: OwnerEpoch,
+    /// Whether the store has conditional puts, once that is known.
+    is_fenced: Option<bool>,
+    /// When the marker and the epoch are written again, so that no lifecycle rule expires them.
+    rewrite_at: Instant,
+}
+
+pub(super) struct Keeper {
+    context: Arc<TierContext>,
+    id: Uuid,
+    folder: String,
+    watch: OwnerWatch,
+    reach: Reach,
+    tenure: Option<Tenure>,
+    /// The next lease.
+    lease: Lease,
+    written: Option<Lease>,
+    /// The epoch whose nonce was found in the store.
+    named: Option<OwnerEpoch>,
+    last_step: Option<OwnerStep>,
+    checks_at_once: u32,
+}
+
+impl Keeper {
+    pub fn new(context: Arc<TierContext>, id: Uuid) -> Keeper {
+        let interval = context.manifest_interval();
+        Keeper {
+            id,
+            folder: store_folder(&context.cluster, id),
+            watch: OwnerWatch::new(interval, context.settings.task_interval),
+            reach: Reach::default(),
+            tenure: None,
+            lease: Lease::new(holder(context.controller.incarnation()), interval),
+            written: None,
+            named: None,
+            last_step: None,
+            checks_at_once: 0,
+            context,
+        }
+    }
+
+    /// Releases the lease while nothing uses the store.
+    pub async fn pause(&mut self) {
+        self.context.board.tier.end_wait();
+        self.context.release_lease().await;
+        self.reach = Reach::default();
+        if self.tenure.take().is_some() {
+            // The next lease must outrank the released one.
+            self.lease.renewal += 2;
+        }
+    }
+
+    pub async fn check(&mut self) -> Result<Next, TierError> {
+        // A full store takes no lease, and its owner must still be able to delete.
+        let renewed = self.renew().await;
+        let listed_at = clock::now();
+        let listed = self.context.store.list(&self.folder).await;
+        let is_reached = listed.as_ref().is_ok_and(|names| names.contains(&marker_name(&self.folder)));
+        let outcome = match listed {
+            Ok(names) => self.decide(&OwnerListing::new(&self.folder, names), listed_at).await,
+            Err(error) => Err(error),
+        };
+        if matches!(outcome, Ok(Next::AtOnce)) && self.checks_at_once < CHECKS_AT_ONCE_MAX {
+            self.checks_at_once += 1;
+            return outcome;
+        }
+
+        self.checks_at_once = 0;
+        self.reach.report(&self.context, is_reached).await;
+        outcome?;
+        renewed.map(|()| Next::Later)
+    }
+
+    async fn renew(&mut self) -> Result<(), TierError> {
+        let Some(epoch) = self.tenure.as_ref().map(|tenure| tenure.epoch) else { return Ok(()) };
+        let image = self.context.controller.image();
+        let store =
+            image.tier_store().filter(|store| !store.is_superseded && image.tier_owner().epoch == epoch);
+        let Some(store) = store else {
+            self.step_down();
+            return Ok(());
+        };
+
+        self.raise_claim().await;
+        let context = &*self.context;
+        self.lease.claim = context.controller.image().tier_store().unwrap_or(store).claim;
+        self.lease.epoch = epoch.number;
+        *context.standing.lease.lock() = Some((self.folder.clone(), self.lease));
+        put_while_mounted(context, &self.lease.name(&self.folder), vec![context.lease_text()]).await?;
+        self.written = Some(self.lease);
+        self.lease.renewal += 1;
+        Ok(())
+    }
+
+    /// Commits a higher claim if this broker has changed the store. An idle cluster writes no metadata.
+    async fn raise_claim(&self) {
+        let standing = &self.context.standing;
+        let controller = &self.context.controller;
+        let has_changed = standing.has_changed_store.swap(false, SeqCst);
+        standing.is_idle.store(!has_changed, SeqCst);
+        if !has_changed {
+            return;
+        }
+
+        let Some(TierStore { claim: present, .. }) = controller.image().tier_store() else { return };
+        let request =
+            TierRequest::Claim { present, next: present.next(rand::u64() as u32), takes_over: false };
+        if controller.request(Request::Tier(request), clock::now() + CONTROLLER_TIMEOUT).await.is_err() {
+            standing.has_changed_store.store(true, SeqCst);
+        }
+    }
+
+    async fn decide(&mut self, listing: &OwnerListing, listed_at: Instant) -> Result<Next, TierError> {
+        let context = self.context.clone();
+        let current = context.controller.current_image(clock::now() + CONTROLLER_TIMEOUT).await;
+        let Some(facts) = self.facts(&context.controller.image(), listing).await? else {
+            return Ok(Next::Later);
+        };
+        let is_active = current.is_ok() && facts.holders.contains(&self.lease.holder);
+        self.lease.state = if is_active { LeaseState::Held } else { LeaseState::Isolated };
+        if context.standing.is_reclaimed.swap(false, SeqCst) {
+            self.watch.forget_clone();
+        }
+
+        // In an old image, the cluster's own epochs, claims and brokers can seem foreign. It only suffices to go on as the owner.
+        if self.tenure.is_none() && current.is_err() {
+            return Ok(Next::AtOnce);
+        }
+        let step = self.watch.step(listing, &facts, listed_at);
+        if step == OwnerStep::Resign && current.is_err() {
+            return Ok(Next::Later);
+        }
+
+        let is_new = self.last_step.replace(step) != Some(step);
+        if is_new && step == OwnerStep::Wait && !facts.store.is_superseded {
+            info!("uploads to the remote storage wait until the leases from before this start have fallen silent");
+        }
+        match step {
+            OwnerStep::Own => self.own(listing, &facts, listed_at).await,
+            other => self.execute(other, &facts).await,
+        }
+    }
+
+    async fn facts(
+        &mut self,
+        image: &Image,
+        listing: &OwnerListing,
+    ) -> Result<Option<OwnerFacts>, TierError> {
+        let Some(store) = image.tier_store().filter(|store| store.id == self.id) else { return Ok(None) };
+        let epoch = image.tier_owner().epoch;
+        if epoch.number == 0 || listing.epoch() != epoch.number {
+            self.named = None;
+        } else if self.named != Some(epoch) && self.has_nonce(epoch).await? {
+            self.named = Some(epoch);
+        }
+
+        let mut facts = OwnerFacts::new(store, epoch);
+        facts.is_named = self.named == Some(epoch);
+        facts.is_member = self.context.standing.is_member(image);
+        facts.is_private = self.context.settings.is_default;
+        facts.holders = image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| holder(broker.incarnation))
+            .collect();
+        facts.written = self.written;
+        Ok(Some(facts))
+    }
+
+    /// Whether this cluster has created the object with the epoch's number.
+    async fn has_nonce(&self, epoch: OwnerEpoch) -> Result<bool, TierError> {
+        let store = &self.context.store;
+        let name = epoch.name(&self.folder);
+        let mut first = None;
+        for _ in 0..READS_OF_FOREIGN {
+            let text = match store.objects.get_whole(&name, EPOCH_BYTES_MAX, store.deadline()).await {
+                Err(error) if error.kind() == StoreErrorKind::Length => Bytes::new(),
+                read => read?,
+            };
+            if text == epoch.text() {
+                return Ok(true);
+            }
+            if *first.get_or_insert_with(|| text.clone()) != text {
+                return Err(TierError::Garbled(name));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Executes a step of a broker that does not act for the owner at present.
+    async fn execute(&mut self, step: OwnerStep, facts: &OwnerFacts) -> Result<Next, TierError> {
+        self.step_down();
+        let context = &*self.context;
+        let location = context.store.objects.location().to_owned();
+        if matches!(step, OwnerStep::Wait | OwnerStep::Acquire { .. } | OwnerStep::Create) {
+            self.found_store();
+        } else {
+            context.verified.send_replace(None);
+        }
+
+        match step {
+            OwnerStep::Closed => return Err(TierError::Closed(location)),
+            OwnerStep::Unknown => return Err(other_store(context, self.id)),
+            OwnerStep::Mark => {
+                context.store.put(&marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
+                info!("put the missing marker back into the remote storage {location}");
+            }
+            OwnerStep::Resign => context.request(TierRequest::Resign(facts.epoch)).await?,
+            OwnerStep::Acquire { number, above } => {
+                let takes_over = facts.store.is_superseded;
+                let next = OwnerEpoch::new(number, rand::u64());
+                let claim = above.next(rand::u64() as u32);
+                context
+                    .request(TierRequest::Acquire { present: facts.epoch, next, claim, takes_over })
+                    .await?;
+                if takes_over {
+                    context.log_take_over();
+                }
+            }
+            OwnerStep::Create => {
+                if self.create(facts.epoch).await? == Created::Unsupported {
+                    self.put_epoch(facts.epoch).await?;
+                }
+            }
+            _ if facts.store.is_superseded => return Err(TierError::Superseded(location)),
+            _ => return Ok(Next::Later),
+        }
+        Ok(Next::AtOnce)
+    }
+
+    async fn own(
+        &mut self,
+        listing: &OwnerListing,
+        facts: &OwnerFacts,
+        listed_at: Instant,
+    ) -> Result<Next, TierError> {
+        self.found_store();
+        let context = self.context.clone();
+        let epoch = facts.epoch;
+        let Some(mut tenure) = self.tenure.take().filter(|tenure| tenure.epoch == epoch) else {
+            self.step_down();
+            self.load_taken().await?;
+            self.tenure = Some(Tenure { epoch, is_fenced: None, rewrite_at: clock::now() });
+            return Ok(Next::AtOnce);
+        };
+
+        let maintained = self.maintain(&mut tenure).await;
+        let may_delete = tenure.is_fenced == Some(true) || context.settings.deletes_unfenced;
+        self.tenure = Some(tenure);
+        let former = context.standing.confirmation.send_replace(Some(Confirmation {
+            epoch,
+            at: listed_at,
+            may_delete,
+        }));
+        let location = context.store.objects.location();
+        if former.is_none() {
+            context.metrics.tier.owner.set(1);
+            info!(epoch = epoch.number, "this cluster owns its folder in the remote storage {location}");
+        }
+
+        let obsolete = self.watch.obsolete(listing, facts);
+        context.store.objects.delete(&obsolete, context.store.deadline()).await?;
+        maintained?;
+        if may_delete {
+            Ok(Next::Later)
+        } else {
+            Err(TierError::Unfenced(location.to_owned()))
+        }
+    }
+
+    /// Finds out whether the store has conditional puts, and rewrites the objects that never change.
+    async fn maintain(&self, tenure: &mut Tenure) -> Result<(), TierError> {
+        let context = &*self.context;
+        if tenure.is_fenced.is_none() {
+            tenure.is_fenced = Some(self.create(tenure.epoch).await? == Created::Exists);
+        } else if tenure.rewrite_at <= clock::now() && context.is_first_broker() {
+            put_while_mounted(context, &marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
+            self.put_epoch(tenure.epoch).await?;
+            tenure.rewrite_at = clock::now() + context.settings.sweep_interval;
+        }
+        Ok(())
+    }
+
+    async fn create(&self, epoch: OwnerEpoch) -> Result<Created, TierError> {
+        let store = &self.context.store;
+        let name = epoch.name(&self.folder);
+        let create = async { Ok(store.objects.create(&name, epoch.text().into(), store.deadline()).await?) };
+        while_mounted(&self.context, create).await
+    }
+
+    async fn put_epoch(&self, epoch: OwnerEpoch) -> Result<(), TierError> {
+        put_while_mounted(&self.context, &epoch.name(&self.folder), vec![epoch.text().into()]).await
+    }
+
+    /// Reads which topics were taken over. A further take-over by another cluster closes the folder, and so ends the tenure.
+    async fn load_taken(&self) -> Result<(), TierError> {
+        let context = &*self.context;
+        let names = while_mounted(context, context.store.list(&taken_folder(&context.cluster))).await?;
+        let ids = names.iter().filter_map(|name| parse_uuid(name.rsplit_once('/')?.1));
+        *context.standing.taken.lock() = ids.map(TopicId).collect();
+        Ok(())
+    }
+
+    /// Notes that this is the cluster's store, and that the metadata says whether it is older than the store.
+    fn found_store(&self) {
+        self.context.verified.send_replace(Some(self.id));
+        self.context.board.tier.end_wait();
+    }
+
+    fn step_down(&mut self) {
+        self.tenure = None;
+        self.context.standing.confirmation.send_replace(None);
+        self.context.metrics.tier.owner.set(0);
+    }
+}
+
+/// The number of a process in its leases.
+fn holder(incarnation: Uuid) -> u64 {
+    incarnation.as_u64_pair().1
+}

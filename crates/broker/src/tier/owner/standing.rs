@@ -1,0 +1,239 @@
+//! What a broker knows of its right to change the store, and how other tasks ask for it.
+
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+};
+
+use bytes::Bytes;
+use norn_core::{
+    metadata::{FeatureLevel, Image},
+    tier::{closed_name, cluster_folder, marker_name, store_folder, Lease, LeaseState, OwnerEpoch},
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    sync::Mutex,
+    task,
+};
+use norn_protocol::types::TopicId;
+use tokio::sync::{watch, Notify};
+use tracing::info;
+use uuid::Uuid;
+
+use crate::{
+    status::TierWork,
+    tier::{
+        error::TierError,
+        probe::{other_store, put_while_mounted},
+        TierContext,
+    },
+};
+
+/// How long a shutdown waits for the release of the lease. Without it, the next start waits for silence.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command keeps the ownership of a store that no topic uses. No command lasts longer.
+const WANTED_FOR: Duration = Duration::from_secs(900);
+
+/// The keeper's last finding that this broker acts for the owner.
+#[derive(Clone, Copy)]
+pub(super) struct Confirmation {
+    pub epoch: OwnerEpoch,
+    /// When its listing began.
+    pub at: Instant,
+    pub may_delete: bool,
+}
+
+/// The state that the keeper shares with the other tasks. No field is locked across an await.
+pub(in crate::tier) struct Standing {
+    /// The store and the owner epoch in the metadata with which this process has started.
+    at_start: Option<(Uuid, OwnerEpoch)>,
+    is_vouched: AtomicBool,
+    is_used: AtomicBool,
+    wanted_until: Mutex<Option<Instant>>,
+    /// Makes the keeper check the store at once.
+    pub changed: Notify,
+    pub(super) confirmation: watch::Sender<Option<Confirmation>>,
+    pub(super) taken: Mutex<BTreeSet<TopicId>>,
+    /// The last lease that this process has tried to put, with its folder.
+    pub(super) lease: Mutex<Option<(String, Lease)>>,
+    /// Whether this broker has changed the store since it has raised the claim.
+    pub(super) has_changed_store: AtomicBool,
+    /// Whether the keeper's last check had no reason to raise the claim.
+    pub(super) is_idle: AtomicBool,
+    pub(super) is_reclaimed: AtomicBool,
+}
+
+impl Standing {
+    /// `image` must have this process's registration, and so all that was committed before the start.
+    pub fn new(image: &Image) -> Standing {
+        Standing {
+            at_start: epoch_of(image),
+            is_vouched: AtomicBool::new(false),
+            is_used: AtomicBool::new(false),
+            wanted_until: Mutex::default(),
+            changed: Notify::new(),
+            confirmation: watch::Sender::new(None),
+            taken: Mutex::default(),
+            lease: Mutex::default(),
+            has_changed_store: AtomicBool::new(false),
+            is_idle: AtomicBool::new(true),
+            is_reclaimed: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether running brokers have committed the image's owner epoch, so that no clone can be a member of it.
+    pub(super) fn is_member(&self, image: &Image) -> bool {
+        self.is_vouched.load(SeqCst) || epoch_of(image) != self.at_start
+    }
+
+    /// Notes that a peer is a member, or that the cluster has the store by the rules of feature level 6.
+    pub fn set_vouched(&self, is_vouched: bool) {
+        self.is_vouched.store(is_vouched, SeqCst);
+    }
+
+    pub fn set_used(&self, is_used: bool) {
+        if self.is_used.swap(is_used, SeqCst) != is_used {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Whether a topic or a command needs the store.
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_used.load(SeqCst) || self.wanted_until.lock().is_some_and(|until| clock::now() < until)
+    }
+}
+
+fn epoch_of(image: &Image) -> Option<(Uuid, OwnerEpoch)> {
+    image.tier_store().map(|store| (store.id, image.tier_owner().epoch))
+}
+
+impl TierContext {
+    /// Whether the rules of feature level 7 apply.
+    pub(in crate::tier) fn is_guarded(&self) -> bool {
+        self.controller.image().has_level(FeatureLevel::GUARDED_STORE)
+    }
+
+    /// Whether this broker acts for the store's owner. That stays so while the store is down.
+    pub(in crate::tier) fn may_change(&self) -> bool {
+        let image = self.controller.image();
+        if !self.is_verified() || image.tier_store().is_none_or(|store| store.is_superseded) {
+            return false;
+        }
+        let confirmed = self.standing.confirmation.borrow().map(|confirmation| confirmation.epoch);
+        !image.has_level(FeatureLevel::GUARDED_STORE) || confirmed == Some(image.tier_owner().epoch)
+    }
+
+    /// Whether it may also delete objects, which needs conditional puts or the operator's permission.
+    pub(in crate::tier) fn may_delete(&self) -> bool {
+        let is_permitted =
+            self.standing.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
+        self.may_change() && (is_permitted || !self.is_guarded())
+    }
+
+    /// Whether the objects of this topic belong to a topic that was restored from it.
+    pub(in crate::tier) fn is_taken(&self, topic: TopicId) -> bool {
+        self.standing.taken.lock().contains(&topic)
+    }
+
+    /// Waits for a recent listing in which the store names this cluster. A broker that was paused may have been replaced since.
+    pub(in crate::tier) async fn confirm_owner(&self) -> Result<(), TierError> {
+        if !self.is_guarded() {
+            return Ok(());
+        }
+        let asked_at = clock::now();
+        let valid_for = 2 * self.manifest_interval();
+        let mut confirmations = self.standing.confirmation.subscribe();
+        let decided = confirmations.wait_for(|last| last.is_none_or(|last| asked_at <= last.at + valid_for));
+        let decided = clock::timeout_at(self.store.deadline(), decided);
+        let is_decided = task::wait(|| "the object store to name its owner".into(), decided).await.is_ok();
+        if is_decided && self.may_change() {
+            Ok(())
+        } else {
+            Err(self.not_owner())
+        }
+    }
+
+    /// Waits until this broker acts for the owner, also of a store that no topic uses yet.
+    pub(in crate::tier) async fn await_owner(&self, deadline: Instant) -> Result<(), TierError> {
+        if self.controller.image().tier_store().is_some_and(|store| store.is_superseded) {
+            return Err(TierError::Superseded(self.store.objects.location().to_owned()));
+        }
+        if !self.is_guarded() {
+            return Ok(());
+        }
+
+        *self.standing.wanted_until.lock() = Some(clock::now() + WANTED_FOR);
+        let mut confirmations = self.standing.confirmation.subscribe();
+        if !self.may_change() {
+            self.standing.changed.notify_one();
+        }
+        while !self.may_change() {
+            let changed = clock::timeout_at(deadline, confirmations.changed());
+            if task::wait(|| "the ownership of the object store".into(), changed).await.is_err() {
+                return Err(self.not_owner());
+            }
+        }
+        self.confirm_owner().await
+    }
+
+    fn not_owner(&self) -> TierError {
+        let waiting =
+            "after a crash of all brokers, that takes ten times remote.log.manager.task.interval.ms";
+        TierError::NotOwner(self.board.tier.cause(TierWork::Check).unwrap_or_else(|| waiting.to_owned()))
+    }
+
+    /// Has the claim raised, so that metadata from before this change is known to be old.
+    pub(in crate::tier) fn note_change(&self) {
+        self.standing.has_changed_store.store(true, SeqCst);
+        // Further changes wait for the next regular check.
+        if self.is_guarded() && self.standing.is_idle.swap(false, SeqCst) {
+            self.standing.changed.notify_one();
+        }
+    }
+
+    /// Opens the cluster's folder again. The cluster still becomes the owner only after all other leases have fallen silent.
+    pub(in crate::tier) async fn reclaim(&self) -> Result<(), TierError> {
+        let Some(store) = self.controller.image().tier_store() else { return Ok(()) };
+        let objects = &self.store.objects;
+        // A marker in an empty store would make all tiered records seem lost.
+        if objects.list(&cluster_folder(&self.cluster), None, 1, self.store.deadline()).await?.is_empty() {
+            return Err(other_store(self, store.id));
+        }
+
+        let folder = store_folder(&self.cluster, store.id);
+        let closed = closed_name(&folder);
+        // Below level 7, the cluster would not spare the topics that were taken over.
+        if !self.is_guarded() && self.store.list(&folder).await?.contains(&closed) {
+            return Err(TierError::Closed(objects.location().to_owned()));
+        }
+        self.store.put(&marker_name(&folder), vec![Bytes::from(store.id.to_string())]).await?;
+        objects.delete(&[closed], self.store.deadline()).await?;
+        self.standing.is_reclaimed.store(true, SeqCst);
+        self.standing.changed.notify_one();
+        Ok(())
+    }
+
+    /// Tells the next start that this process no longer changes the store.
+    pub(crate) async fn release_lease(&self) {
+        let was_owner = self.standing.confirmation.send_replace(None).is_some();
+        self.metrics.tier.owner.set(0);
+        let last = self.standing.lease.lock().take();
+        let Some((folder, mut lease)) = last else { return };
+        if !was_owner {
+            return;
+        }
+
+        lease.renewal += 1;
+        lease.state = LeaseState::Released;
+        let name = lease.name(&folder);
+        let put = put_while_mounted(self, &name, vec![self.lease_text()]);
+        if !matches!(clock::timeout_at(clock::now() + RELEASE_TIMEOUT, put).await, Ok(Ok(()))) {
+            info!("the lease on the remote storage is not released, so uploads will wait after the next start of all brokers");
+        }
+    }
+
+    /// The content of a lease, which only people read.
+    pub(super) fn lease_text(&self) -> Bytes {
+        Bytes::from(format!("broker {}\n", self.controller.node()))
+    }
+}

@@ -1,0 +1,100 @@
+//! Ends the wait of tiered partitions after a start, if the store does not end it first.
+//!
+//! A restart cannot be told from a restored snapshot, whose next offsets the store may already have. A peer that has kept running
+//! knows the difference, so a rolling restart never waits for the store.
+
+use futures::{future::join, stream::FuturesUnordered, StreamExt};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task,
+};
+use tracing::warn;
+
+use crate::{
+    backoff::Backoff,
+    rpc::{Answer, Handler, StoreStandingRequest, StoreStandingResponse},
+    status::TierWork,
+    tier::TierContext,
+};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// A wait that lasts this long counts as a failure.
+const REPORTED_AFTER: Duration = Duration::from_secs(2);
+
+impl Handler<StoreStandingRequest> for TierContext {
+    async fn handle(&self, _: StoreStandingRequest, _: Instant) -> Answer<StoreStandingRequest> {
+        Ok(StoreStandingResponse {
+            accepts_records: !self.board.tier.awaits_store(),
+            is_member: self.standing.is_member(&self.controller.image()),
+        })
+    }
+}
+
+pub(super) async fn run(context: &TierContext) {
+    if context.is_guarded() {
+        join(learn_from_peers(context), limit_wait(context)).await;
+    }
+}
+
+async fn learn_from_peers(context: &TierContext) {
+    let mut backoff = Backoff::new(PAUSE_MIN, ASK_TIMEOUT);
+    while !has_learned(context) {
+        if context.standing.is_needed() {
+            ask_peers(context).await;
+        }
+        task::idle(|| "the next question about the store's owner".into(), clock::sleep(backoff.next_pause()))
+            .await;
+    }
+}
+
+fn has_learned(context: &TierContext) -> bool {
+    let image = context.controller.image();
+    // A cluster that has resigned needs a new epoch, which this broker will see committed.
+    let has_resigned = image.tier_store().is_some_and(|store| store.is_superseded);
+    !context.board.tier.awaits_store() && (has_resigned || context.standing.is_member(&image))
+}
+
+async fn ask_peers(context: &TierContext) {
+    let controller = &context.controller;
+    let deadline = clock::now() + ASK_TIMEOUT;
+    let mut answers = FuturesUnordered::new();
+    for broker in controller.image().brokers() {
+        if broker.node != controller.node() && !broker.fenced {
+            answers.push(controller.calls().ask(broker.node, StoreStandingRequest {}, deadline));
+        }
+    }
+
+    while let Some(answer) = answers.next().await {
+        let Some(answer) = answer.filter(|answer| answer.accepts_records) else { continue };
+        // The peer may just have committed that the tiers are outdated.
+        if controller.current_image(clock::now() + ASK_TIMEOUT).await.is_err() {
+            return;
+        }
+        context.board.tier.end_wait();
+        if answer.is_member {
+            context.standing.set_vouched(true);
+            context.standing.changed.notify_one();
+            return;
+        }
+    }
+}
+
+async fn limit_wait(context: &TierContext) {
+    let failures = &context.board.tier;
+    let began = clock::now();
+    while failures.awaits_store() {
+        let waited = clock::now() - began;
+        if waited >= context.settings.startup_wait {
+            warn!("tiered partitions accept records without the remote storage, since remote.log.startup.wait.ms has passed");
+            failures.end_wait();
+            break;
+        }
+        if waited >= REPORTED_AFTER {
+            let cause = "tiered partitions reject records until the remote storage has answered";
+            failures.failed(TierWork::Startup, "the startup", &cause);
+        }
+        context.tick().await;
+    }
+    failures.succeeded(TierWork::Startup);
+}

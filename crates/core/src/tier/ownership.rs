@@ -1,0 +1,317 @@
+//! Decides whether a broker acts for the owner of the store, from feature level 7 on. `lease` describes the objects.
+//!
+//! A clone has all that its original has on disk. So a broker is a *member* of an owner epoch only by what its process knows: it has
+//! seen the epoch committed, or a running member has told it. Brokers that are no members need a new epoch. They create it only
+//! after the leases in the store have fallen silent, and only one cluster can create it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use super::{closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch, SILENT_CHECKS};
+use crate::metadata::TierStore;
+
+/// The number of renewals that proves a holder alive. The first may be a put that has outlived its process.
+const RENEWALS_OF_LIVING: u64 = 2;
+/// The same for a cluster below feature level 7, which repeats a put under another name.
+const CLAIMS_OF_LIVING: u32 = 3;
+
+/// What one listing of a [`store_folder`](super::store_folder) shows.
+#[derive(Debug, Default)]
+pub struct OwnerListing {
+    has_marker: bool,
+    is_closed: bool,
+    epochs: BTreeMap<u64, String>,
+    leases: BTreeMap<String, Lease>,
+    /// The claims of clusters below feature level 7.
+    claims: BTreeMap<String, Claim>,
+    /// The trials of probes, and unfinished puts.
+    temporary: BTreeSet<String>,
+}
+
+impl OwnerListing {
+    pub fn new(folder: &str, names: Vec<String>) -> OwnerListing {
+        let mut listing = OwnerListing::default();
+        for name in names {
+            if name == marker_name(folder) {
+                listing.has_marker = true;
+            } else if name == closed_name(folder) {
+                listing.is_closed = true;
+            } else if name.contains('#') || Claim::of_name(&name) == Some(Claim::TRIAL) {
+                listing.temporary.insert(name);
+            } else if let Some(number) = OwnerEpoch::number_of(&name) {
+                listing.epochs.insert(number, name);
+            } else if let Some(lease) = Lease::of_name(&name) {
+                listing.leases.insert(name, lease);
+            } else if let Some(claim) = Claim::of_name(&name) {
+                listing.claims.insert(name, claim);
+            }
+        }
+        listing
+    }
+
+    /// The number of the highest owner epoch; 0 if there is none.
+    pub fn epoch(&self) -> u64 {
+        self.epochs.keys().next_back().copied().unwrap_or_default()
+    }
+
+    /// The highest claim, without those of the owners before `epoch`.
+    fn claim_since(&self, epoch: u64) -> Claim {
+        let leased = self.leases.values().filter(|lease| lease.epoch >= epoch).map(|lease| lease.claim);
+        leased.chain(self.claims.values().copied()).max().unwrap_or_default()
+    }
+
+    fn has_lease_of(&self, epoch: u64) -> bool {
+        self.leases.values().any(|lease| lease.epoch == epoch)
+    }
+
+    /// Whether the last lease of each holder is released.
+    fn is_released(&self) -> bool {
+        let mut leases: Vec<_> = self.leases.values().collect();
+        leases.sort_by_key(|lease| (lease.renewal, lease.state != LeaseState::Released));
+        let last: BTreeMap<_, _> = leases.into_iter().map(|lease| (lease.holder, lease.state)).collect();
+        last.values().all(|state| *state == LeaseState::Released)
+    }
+}
+
+/// What a broker knows beside a listing. It must read the metadata after the listing, or its own cluster's objects could seem foreign.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct OwnerFacts {
+    pub store: TierStore,
+    /// The committed owner epoch.
+    pub epoch: OwnerEpoch,
+    /// Whether the highest epoch in the store has that number and that nonce.
+    pub is_named: bool,
+    pub is_member: bool,
+    /// Whether the store is within a data directory, so that a clone has a store of its own.
+    pub is_private: bool,
+    /// The holders of leases that are unfenced brokers of this cluster.
+    pub holders: BTreeSet<u64>,
+    /// The last lease whose put the store has confirmed to this process.
+    pub written: Option<Lease>,
+}
+
+impl OwnerFacts {
+    /// The facts of a broker that knows only its metadata.
+    pub fn new(store: TierStore, epoch: OwnerEpoch) -> OwnerFacts {
+        OwnerFacts {
+            store,
+            epoch,
+            is_named: false,
+            is_member: false,
+            is_private: false,
+            holders: BTreeSet::new(),
+            written: None,
+        }
+    }
+}
+
+/// What a broker does after a listing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum OwnerStep {
+    /// Another cluster has taken this one's place.
+    Closed,
+    /// Nothing shows that this is the cluster's store.
+    Unknown,
+    /// Put the marker back.
+    Mark,
+    /// Commit that a clone has used the store.
+    Resign,
+    /// Only read, since another cluster may run.
+    Wait,
+    /// Commit the epoch with this number, and a claim above this one.
+    Acquire { number: u64, above: Claim },
+    /// Create the object of the committed epoch.
+    Create,
+    /// Renew the lease. If that was tried just before the listing, the broker may change the store.
+    Own,
+}
+
+/// What one process has seen of the leases in the store.
+#[derive(Debug)]
+pub struct OwnerWatch {
+    /// The time between this broker's listings.
+    interval: Duration,
+    task_interval: Duration,
+    epoch: OwnerEpoch,
+    listed_at: Option<Instant>,
+    /// The leases and claims of the last listing.
+    seen: BTreeSet<String>,
+    /// The temporary objects of the last listing in which this broker looked for obsolete ones.
+    temporary: BTreeSet<String>,
+    silence: Duration,
+    has_seen_renewal: bool,
+    /// The first renewal that was seen of each holder that is no broker of this cluster.
+    strangers: BTreeMap<u64, u64>,
+    new_claims: u32,
+    /// Whether a clone has run beside this process. Its silence then proves nothing, since it may only be restarting.
+    has_seen_clone: bool,
+}
+
+impl OwnerWatch {
+    pub fn new(interval: Duration, task_interval: Duration) -> OwnerWatch {
+        OwnerWatch {
+            interval,
+            task_interval,
+            epoch: OwnerEpoch::default(),
+            listed_at: None,
+            seen: BTreeSet::new(),
+            temporary: BTreeSet::new(),
+            silence: Duration::ZERO,
+            has_seen_renewal: false,
+            strangers: BTreeMap::new(),
+            new_claims: 0,
+            has_seen_clone: false,
+        }
+    }
+
+    /// Lets silence count again, since the clone is gone for good.
+    pub fn forget_clone(&mut self) {
+        self.has_seen_clone = false;
+        self.strangers.clear();
+        self.new_claims = 0;
+    }
+
+    /// Decides the next step. `now` is when the listing began.
+    pub fn step(&mut self, listing: &OwnerListing, facts: &OwnerFacts, now: Instant) -> OwnerStep {
+        assert!(
+            !facts.is_named || listing.epoch() == facts.epoch.number,
+            "only the highest epoch names the owner"
+        );
+        if listing.is_closed {
+            return OwnerStep::Closed;
+        }
+        if !listing.has_marker {
+            let has_own_lease = listing.leases.values().any(|lease| Some(*lease) == facts.written);
+            let is_own = (facts.is_named || has_own_lease) && !facts.store.is_superseded;
+            return if is_own { OwnerStep::Mark } else { OwnerStep::Unknown };
+        }
+
+        if std::mem::replace(&mut self.epoch, facts.epoch) != facts.epoch {
+            self.forget_clone();
+        }
+        self.look_for_clone(listing, facts);
+        self.measure_silence(listing, now);
+        let step = self.decide(listing, facts);
+        if step == OwnerStep::Own {
+            assert!(
+                facts.is_member && facts.is_named && !facts.store.is_superseded,
+                "the store names the owner"
+            );
+            self.forget_clone();
+        }
+        step
+    }
+
+    fn decide(&self, listing: &OwnerListing, facts: &OwnerFacts) -> OwnerStep {
+        let own = facts.epoch.number;
+        let acquire = OwnerStep::Acquire {
+            number: own.max(listing.epoch()).saturating_add(1),
+            above: facts.store.claim.max(listing.claim_since(0)),
+        };
+        if facts.store.is_superseded {
+            let is_gone = self.is_silent(listing, self.task_interval) && !self.has_seen_clone;
+            return if is_gone { acquire } else { OwnerStep::Wait };
+        }
+
+        let has_foreign_epoch = listing.epoch() >= own.max(1) && !facts.is_named;
+        if has_foreign_epoch || listing.claim_since(own) > facts.store.claim {
+            return OwnerStep::Resign;
+        }
+
+        // An epoch takes effect with its first lease. Until then, the former owner may still have missed it.
+        let is_in_effect = facts.is_member && listing.has_lease_of(own);
+        if !is_in_effect && self.has_seen_clone {
+            return OwnerStep::Resign;
+        }
+        if !is_in_effect && !self.is_vacant(listing, facts) {
+            return OwnerStep::Wait;
+        }
+
+        if listing.epoch() < own {
+            // Numbers have no gaps, so that rivals contend for the same name.
+            OwnerStep::Create
+        } else if facts.is_member && own > 0 {
+            OwnerStep::Own
+        } else {
+            acquire
+        }
+    }
+
+    /// Whether no former process of this cluster uses the store any more.
+    fn is_vacant(&self, listing: &OwnerListing, facts: &OwnerFacts) -> bool {
+        let was_never_owned = facts.store.claim == Claim::default();
+        if facts.is_private || was_never_owned || (facts.is_member && listing.leases.is_empty()) {
+            return true;
+        }
+        let has_stopped = facts.is_member || listing.has_lease_of(facts.epoch.number);
+        let is_released = has_stopped && listing.is_released() && !self.has_seen_renewal;
+        is_released || self.is_silent(listing, Duration::ZERO)
+    }
+
+    fn is_silent(&self, listing: &OwnerListing, interval_min: Duration) -> bool {
+        let stated = listing.leases.values().map(|lease| lease.interval).max();
+        let assumed = if listing.claims.is_empty() { self.interval } else { self.task_interval };
+        self.silence >= stated.unwrap_or(assumed).max(interval_min).saturating_mul(SILENT_CHECKS)
+    }
+
+    fn measure_silence(&mut self, listing: &OwnerListing, now: Instant) {
+        let names: BTreeSet<_> = listing.leases.keys().chain(listing.claims.keys()).cloned().collect();
+        if let Some(before) = self.listed_at.replace(now) {
+            if names.is_subset(&self.seen) {
+                // A longer gap may be an outage of the store, in which nobody could renew a lease.
+                self.silence += now.saturating_duration_since(before).min(2 * self.interval);
+            } else {
+                self.silence = Duration::ZERO;
+                self.has_seen_renewal = true;
+            }
+        }
+        self.seen = names;
+    }
+
+    fn look_for_clone(&mut self, listing: &OwnerListing, facts: &OwnerFacts) {
+        let mut latest = BTreeMap::new();
+        for lease in listing.leases.values() {
+            if lease.state == LeaseState::Held && !facts.holders.contains(&lease.holder) {
+                let renewal = latest.entry(lease.holder).or_insert(lease.renewal);
+                *renewal = lease.renewal.max(*renewal);
+            }
+        }
+        self.strangers.retain(|holder, _| latest.contains_key(holder));
+        for (holder, renewal) in latest {
+            let first = *self.strangers.entry(holder).or_insert(renewal);
+            self.has_seen_clone |= renewal.saturating_sub(first) >= RENEWALS_OF_LIVING;
+        }
+
+        if self.listed_at.is_some() && listing.claims.keys().any(|name| !self.seen.contains(name)) {
+            self.new_claims = self.new_claims.saturating_add(1);
+            self.has_seen_clone |= self.new_claims >= CLAIMS_OF_LIVING;
+        }
+    }
+
+    /// The names that a broker deletes after [`OwnerStep::Own`]. The highest claim always stays, since it shows a backup to be old.
+    pub fn obsolete(&mut self, listing: &OwnerListing, facts: &OwnerFacts) -> Vec<String> {
+        let Some(own) = facts.written.filter(|lease| lease.epoch == facts.epoch.number) else {
+            return vec![];
+        };
+        let mut names: Vec<_> = listing.temporary.intersection(&self.temporary).cloned().collect();
+        self.temporary = listing.temporary.clone();
+        names.extend(listing.epochs.range(..own.epoch).map(|(_, name)| name.clone()));
+        names.extend(listing.claims.keys().cloned());
+        for (name, lease) in &listing.leases {
+            let has_ended = if lease.holder == own.holder {
+                lease.renewal < own.renewal
+            } else {
+                // An isolated broker does not know which others run.
+                own.state == LeaseState::Held && !facts.holders.contains(&lease.holder)
+            };
+            if lease.epoch < own.epoch || (has_ended && lease.claim <= own.claim) {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+}
