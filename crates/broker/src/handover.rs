@@ -1,4 +1,5 @@
-//! Planned changes of leaders, which lose no record that was acknowledged with `acks=1`: a shutdown, and preferred elections.
+//! Planned changes of leaders, which lose no record that was acknowledged with `acks=1`: a shutdown, preferred elections, and
+//! the replacement of leaders that lack the object store.
 //!
 //! Each leader is *drained* before the controller is asked to elect: its possible successors get all that it has acknowledged, and
 //! from then on it acknowledges only what they have (`norn_core::replica`).
@@ -7,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use norn_core::{
-    controller::{ControllerError, Election, Failure, Request, Response},
+    controller::{ControllerError, Election, Failure, ReachRequest, Request, Response, TierRequest},
     health::Partitions,
     metadata::Image,
     replica::Handover,
@@ -49,6 +50,13 @@ const MOVES_MAX: usize = 1_000;
 
 /// A partition, and the epoch of the leader that hands it over.
 type Led = (PartitionId, LeaderEpoch);
+
+/// The replica that is to lead after a drain.
+#[derive(Clone, Copy)]
+enum Successor {
+    Preferred,
+    AnyInSync,
+}
 
 /// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
 pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
@@ -100,7 +108,9 @@ impl Handler<DrainRequest> for PartitionService {
             asked.leaders.iter().map(|leader| Some((leader.id()?, LeaderEpoch(leader.value as i32))));
         let leaders: Option<Vec<Led>> = leaders.collect();
         let leaders = leaders.ok_or_else(|| Status::invalid_argument("no topic id"))?;
-        Ok(DrainResponse { drained: drain_here(&self.table(), &leaders, deadline).await })
+        Ok(DrainResponse {
+            drained: drain_here(&self.table(), &leaders, Successor::Preferred, deadline).await,
+        })
     }
 }
 
@@ -115,8 +125,13 @@ async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instan
     }
 }
 
-/// Drains leaders on this broker for their preferred replicas. Says of each whether it is drained by the deadline.
-async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) -> Vec<bool> {
+/// Drains leaders on this broker. Says of each whether it is drained by the deadline.
+async fn drain_here(
+    table: &PartitionTable,
+    leaders: &[Led],
+    successor: Successor,
+    deadline: Instant,
+) -> Vec<bool> {
     let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT);
     let mut drained = vec![true; leaders.len()];
     // Only a leader that was drained once goes on to wait for its followers until the election.
@@ -126,7 +141,10 @@ async fn drain_here(table: &PartitionTable, leaders: &[Led], deadline: Instant) 
                 return None;
             }
             let leader = table.resolve(None, *topic, index.0).ok()?;
-            Some(leader.drain(Handover::Preferred { until }, *epoch))
+            Some(match successor {
+                Successor::Preferred => leader.drain(Handover::Preferred { until }, *epoch),
+                Successor::AnyInSync => leader.drain_for_any(until, *epoch),
+            })
         };
         let drains: Vec<_> = leaders.iter().zip(&drained).map(begin).collect();
         let confirmed_by = until.min(deadline + CALL_MARGIN / 2);
@@ -247,11 +265,61 @@ fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, Lea
     let (Some(leader), Some(first)) = (partition.leader, partition.replicas.first()) else { return Ok(None) };
     if leader == *first {
         Err(ControllerError::ElectionNotNeeded)
-    } else if !partition.isr.contains(first) || !image.is_eligible(partition, *first) {
+    } else if !partition.isr.contains(first)
+        || !image.is_eligible(partition, *first)
+        || image.is_worse_leader(topic, *first, leader)
+    {
         Err(ControllerError::PreferredLeaderNotAvailable)
     } else {
         Ok(Some((leader, partition.leader_epoch)))
     }
+}
+
+/// Hands the tiered partitions of this broker, which lacks the store, to those of the `successors` that are in sync.
+pub(crate) async fn hand_over_tiered(
+    service: &PartitionService,
+    successors: &[NodeId],
+) -> Result<(), RequestError> {
+    let controller = &service.controller;
+    let image = controller.image();
+    let mut leaders: Vec<Led> = vec![];
+    let mut states = vec![];
+    for topic in image.topics().filter(|topic| topic.is_tiered()) {
+        for (index, partition) in topic.partitions() {
+            let is_led = partition.leader == Some(controller.node());
+            if is_led
+                && image.successors_with_store(topic.id, partition).any(|node| successors.contains(&node))
+            {
+                leaders.push(((topic.id, index), partition.leader_epoch));
+                states.push(((topic.id, index), partition.partition_epoch));
+            }
+        }
+    }
+    drop(image);
+
+    for (leaders, states) in leaders.chunks(MOVES_MAX).zip(states.chunks(MOVES_MAX)) {
+        let deadline = clock::now() + DRAIN_TIMEOUT;
+        let drained = drain_here(&service.table(), leaders, Successor::AnyInSync, deadline).await;
+        let mut partitions = vec![];
+        for (state, is_drained) in states.iter().zip(drained) {
+            if is_drained {
+                partitions.push(*state);
+            }
+        }
+        if partitions.is_empty() {
+            continue;
+        }
+
+        info!(
+            "this broker hands {} tiered partition(s) to brokers that reach the remote storage",
+            partitions.len()
+        );
+        let request = ReachRequest::HandOver { partitions, successors: successors.to_vec() };
+        controller
+            .request(Request::Tier(TierRequest::Reach(request)), clock::now() + ELECTION_TIMEOUT)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Elects preferred leaders once per interval while this node is the controller (Kafka's

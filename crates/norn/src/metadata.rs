@@ -143,6 +143,7 @@ fn data(record: &Record) -> Value {
         Record::TierPurge { topic, before_ms } => {
             json!({ "topicId": topic.to_string(), "beforeMs": before_ms })
         }
+        Record::TierReach { node, report } => json!({ "brokerId": node, "report": report }),
         Record::DeletedTier { topic, is_purged } => {
             json!({ "topicId": topic.to_string(), "purged": is_purged })
         }

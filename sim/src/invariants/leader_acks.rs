@@ -1,7 +1,8 @@
 //! What `acks=1` promises in a cluster.
 //!
 //! - `leader-acked`: a leader begins without an acknowledged record only if a fault explains that. No fault explains it after a
-//!   *handover*, which is a shutdown or a preferred election, unless the leader has waited for its followers in vain.
+//!   *handover*, which is a shutdown, a preferred election or the replacement of a leader without the store, unless the leader has
+//!   waited for its followers in vain.
 //! - `isolated-leader`: a replaced leader without any link to another broker stops to acknowledge when its session is over.
 
 use std::collections::btree_map::Entry;
@@ -74,8 +75,9 @@ impl LeaderAckCheck {
         let is_stopping = image.broker(leader).is_some_and(|broker| broker.shutting_down && !broker.fenced);
         // A leader that fails or resigns leaves the ISR.
         let is_preferred = next.replicas[0] == successor && next.isr.contains(&leader);
+        let lacks_store = !image.reaches_store(leader) && next.isr.contains(&leader);
         let is_next = next.leader_epoch.0 == former.leader_epoch.0 + 1 && former.isr.contains(&successor);
-        if is_next && successor != leader && (is_stopping || is_preferred) {
+        if is_next && successor != leader && (is_stopping || is_preferred || lacks_store) {
             self.planned.insert(next.leader_epoch);
         }
     }

@@ -194,7 +194,10 @@ impl Watcher {
                 let states = former.partition(index).zip(changed.topic.partition(index));
                 if let Some((former, next)) = states.filter(|(former, next)| former != next) {
                     let is_preferred = next.leader == next.replicas.first().copied();
-                    self.note_upset(is_preferred && next.isr.is_superset(&former.isr));
+                    let lacks_store = former.leader.is_some_and(|leader| !image.reaches_store(leader));
+                    let is_handed_over =
+                        lacks_store && changed.topic.is_tiered() && next.leader != former.leader;
+                    self.note_upset((is_preferred || is_handed_over) && next.isr.is_superset(&former.isr));
                 }
             }
         }

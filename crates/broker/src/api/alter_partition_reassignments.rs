@@ -17,7 +17,7 @@ use super::{
     common::{item_results::ItemResults, listing::Messages, strings::str_bytes},
     Call, Change, Yielder,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::{controller::Controller, server::Reply, tier::confirm_reach};
 
 pub(super) async fn handle(
     call: Call,
@@ -60,6 +60,9 @@ pub(super) async fn handle(
             partitions.push(result);
         }
         topics.push(ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions));
+    }
+    if moves.iter().any(|asked| asked.target.is_some() && image.is_tiered_topic(asked.topic)) {
+        confirm_reach(controller, deadline).await;
     }
     for (moves, places) in moves.chunks(ITEMS_MAX).zip(places.chunks(ITEMS_MAX)) {
         let changes: Vec<_> = moves.iter().map(|asked| change(&call, &image, asked)).collect();

@@ -21,7 +21,7 @@ use super::{
     },
     Call, Change, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, security::quotas::mutate, server::Reply};
+use crate::{controller::Controller, security::quotas::mutate, server::Reply, tier::confirm_reach};
 
 pub(super) async fn handle(
     call: Call,
@@ -42,6 +42,9 @@ pub(super) async fn handle(
         if !denied.contains(&topic.name) {
             topics.push(partitions_to_create(topic));
         }
+    }
+    if has_tiered(controller, &topics) {
+        confirm_reach(controller, deadline).await;
     }
 
     let change = |topic: &PartitionsToCreate| {
@@ -88,6 +91,11 @@ pub(super) async fn handle(
         }
     });
     call.ready(&CreatePartitionsResponse::default().with_results(results.collect()))
+}
+
+fn has_tiered(controller: &Controller, topics: &[PartitionsToCreate]) -> bool {
+    let image = controller.image();
+    topics.iter().filter_map(|asked| image.topic_by_name(&asked.name)).any(|topic| topic.is_tiered())
 }
 
 fn partitions_to_create(topic: &CreatePartitionsTopic) -> PartitionsToCreate {

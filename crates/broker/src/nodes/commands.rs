@@ -14,7 +14,10 @@ use norn_quorum::Change;
 use tracing::info;
 
 use super::{roster, Meter};
-use crate::controller::{Controller, RequestError};
+use crate::{
+    controller::{Controller, RequestError},
+    tier::confirm_reach,
+};
 
 /// Returns once the command is recorded, with the state of the cluster after it. The addresses are those of `listener`.
 pub(crate) async fn execute(
@@ -28,6 +31,9 @@ pub(crate) async fn execute(
     let image = controller.current_image(deadline).await?;
     if !matches!(command, Command::List {}) {
         image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
+    }
+    if matches!(command, Command::Remove { .. } | Command::Balance {} | Command::PlanBalance {}) {
+        confirm_reach(controller, deadline).await;
     }
 
     let mut warnings = vec![];
@@ -129,6 +135,9 @@ pub(crate) async fn unregister(
     image.require_level(FeatureLevel::NODE_CHANGES, "Unregistering a broker")?;
     if image.replicas_on(node).all == 0 && roster(controller).voters.contains(&node) {
         return Err(NodeError::Votes { node }.into());
+    }
+    if image.is_broker(node) && image.replicas_on(node).all == 0 {
+        confirm_reach(controller, deadline).await;
     }
     record(controller, NodeRequest::RemoveEmpty { node }, deadline).await?;
 

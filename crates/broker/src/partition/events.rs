@@ -153,6 +153,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.replication.link_changed();
     }
     for drain in state.standing.receive(messages.standing) {
+        if let Some(until) = drain.admits_any_until() {
+            state.replica.admit_any_successor(until);
+        }
         state.step(Event::HandOver(drain.handover));
         state.standing.add_drain(drain);
     }

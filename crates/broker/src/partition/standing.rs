@@ -21,10 +21,22 @@ const DRAINS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Drain {
     pub handover: Handover,
+    /// Whether any member of the ISR may be elected in place of the preferred replica.
+    pub admits_any: bool,
     /// The epoch of the leader that is to hand over. A shutdown applies to any epoch.
     pub epoch: LeaderEpoch,
     /// Gets an answer once all possible successors have the acknowledged records, and closes if that epoch is over.
     pub reply: oneshot::Sender<()>,
+}
+
+impl Drain {
+    /// The time until which any member of the ISR may be elected.
+    pub fn admits_any_until(&self) -> Option<Instant> {
+        match self.handover {
+            Handover::Preferred { until } if self.admits_any => Some(until),
+            _ => None,
+        }
+    }
 }
 
 /// The messages of a control mailbox that concern the standing.
@@ -151,6 +163,9 @@ impl Standing {
         let is_drained = match drain.handover {
             Handover::Shutdown { .. } => replica.is_drained(),
             Handover::Preferred { .. } if leads_in > Some(drain.epoch) => return,
+            Handover::Preferred { .. } if drain.admits_any => {
+                leads_in == Some(drain.epoch) && replica.is_drained()
+            }
             Handover::Preferred { .. } => leads_in == Some(drain.epoch) && replica.awaits_preferred(),
         };
         if drain.reply.is_closed() {

@@ -131,7 +131,8 @@ async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure
         tries_all: !store.is_superseded,
         topic: vec![],
     };
-    ask_all(controller, &image, request, deadline).await
+    ask_all(controller, &image, request, deadline).await?;
+    Ok(super::reach::record_probe(controller, &image, deadline).await?)
 }
 
 /// Makes the store at this broker's URL the cluster's, if all brokers find a new marker there.
@@ -260,7 +261,7 @@ pub(super) async fn check_marker(context: &TierContext) -> Result<(), TierError>
 }
 
 pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {
-    format!("{}/marker", store_folder(&context.cluster, id))
+    norn_core::tier::marker_name(&store_folder(&context.cluster, id))
 }
 
 pub(super) fn other_store(context: &TierContext, id: Uuid) -> TierError {

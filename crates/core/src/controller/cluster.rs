@@ -10,12 +10,13 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
 use super::nodes::{clear_settings, NodeError};
+use super::reach;
 use super::reassignment::complete_ready;
 use super::replication::{
     change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
     partition,
 };
-use crate::metadata::{Broker, ConfigResource, FlushMode, Partition, Record};
+use crate::metadata::{Broker, ConfigResource, FlushMode, Image, Partition, Record};
 
 /// Sets the cluster's id and feature level, if they are not set yet.
 pub(super) fn form(
@@ -101,9 +102,14 @@ fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registrat
     let lost_unsynced = successor.lost_unsynced;
     // A nil id says that the replica's directory is unknown: the replica is lost if all directories are.
     let is_any_left = former.directories.iter().any(|id| directories.contains(id));
+    if !is_any_left {
+        reach::forget(draft, node);
+    }
     change_partitions(draft, |image, topic, partition| {
         let directory = partition.directory_on(node)?;
         let next = without_ineligible(
+            image,
+            topic.id,
             partition,
             |other| other != node && image.is_eligible(partition, other),
             |other| other != node && image.serves(partition, other),
@@ -242,8 +248,10 @@ fn assign_directory(
 /// Removes replicas that are no longer eligible from leaderships and ISRs. The image alone decides which, so that a new
 /// controller completes what a deposed one had begun.
 pub(super) fn remove_ineligible(draft: &mut Draft<'_>) {
-    change_partitions(draft, |image, _, partition| {
+    change_partitions(draft, |image, topic, partition| {
         without_ineligible(
+            image,
+            topic.id,
             partition,
             |node| image.is_eligible(partition, node),
             |node| image.serves(partition, node),
@@ -254,6 +262,8 @@ pub(super) fn remove_ineligible(draft: &mut Draft<'_>) {
 /// The partition without the ISR members that are not `eligible`, with a new leader if the current one is among them. `None` if
 /// nothing changes. A leader that still `serves` remains if no other replica can lead.
 fn without_ineligible(
+    image: &Image,
+    topic: TopicId,
     partition: &Partition,
     eligible: impl Fn(NodeId) -> bool,
     serves: impl Fn(NodeId) -> bool,
@@ -271,6 +281,6 @@ fn without_ineligible(
     if eligible(leader) || (serves(leader) && !has_successor) {
         (next.isr != partition.isr).then(|| partition.with_isr(next.isr))
     } else {
-        Some(next.elect(eligible))
+        Some(reach::elect(image, topic, &next, eligible))
     }
 }

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Action, Failure, Response};
+use super::reach;
 use super::replication::{change, min_insync_replicas, partition, record_of_change};
 use super::sessions::{ticks, Sessions};
 use super::{ControllerConfig, Leadership};
@@ -97,8 +98,11 @@ fn elect(
     }
     match election {
         Election::Preferred => {
-            let can_lead =
-                |node| image.is_eligible(partition, node) && !sessions.is_offline(node, (topic, index));
+            let can_lead = |node| {
+                let is_worse =
+                    partition.leader.is_some_and(|leader| image.is_worse_leader(topic, node, leader));
+                !is_worse && image.is_eligible(partition, node) && !sessions.is_offline(node, (topic, index))
+            };
             let next = preferred(partition, can_lead).ok_or(ControllerError::PreferredLeaderNotAvailable)?;
             change(draft, topic, index, next).map(drop)
         }
@@ -117,14 +121,21 @@ fn preferred(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option
 }
 
 /// The partition under any replica that can lead, at best one that has every committed record.
-fn unclean(partition: &Partition, can_lead: impl Fn(NodeId) -> bool) -> Option<Partition> {
-    let clean = partition.elect(&can_lead);
+fn unclean(
+    image: &Image,
+    topic: TopicId,
+    partition: &Partition,
+    can_lead: impl Fn(NodeId) -> bool,
+) -> Option<Partition> {
+    let clean = reach::elect(image, topic, partition, &can_lead);
     if clean.leader.is_some() {
         return Some(clean);
     }
     // A replica that a move adds may have copied next to nothing.
-    let leader =
-        partition.original().iter().chain(&partition.replicas).copied().find(|node| can_lead(*node))?;
+    let best_of = |nodes: &[NodeId]| {
+        reach::best_leader(image, topic, nodes.iter().copied().filter(|node| can_lead(*node)))
+    };
+    let leader = best_of(partition.original()).or_else(|| best_of(&partition.replicas))?;
     Some(partition.elect_uncleanly(leader))
 }
 
@@ -137,8 +148,9 @@ fn unclean_records(
     partition: &Partition,
 ) -> Option<Vec<Record>> {
     let is_online = |node| !sessions.is_offline(node, (topic, index));
+    let can_lead = |node| image.is_eligible(partition, node) && is_online(node);
     let mut records = vec![];
-    let next = match unclean(partition, |node| image.is_eligible(partition, node) && is_online(node)) {
+    let next = match unclean(image, topic, partition, can_lead) {
         Some(next) => next,
         None => {
             let node = last_in_sync_without_directory(image, partition).filter(|node| is_online(*node))?;

@@ -21,6 +21,7 @@ mod nodes;
 mod placement;
 mod producer_ids;
 mod quotas;
+mod reach;
 mod reassignment;
 mod replication;
 mod response;
@@ -48,6 +49,8 @@ pub use message::{
 pub use mirrors::{MirrorRequest, MirrorStep, Promotion};
 pub(crate) use nodes::check_remaining_brokers;
 pub use nodes::{NodeError, NodeRequest};
+pub use reach::ReachRequest;
+pub(crate) use reach::{check_store_remains, lack_of_store};
 use reassignment::reassign;
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
@@ -435,6 +438,7 @@ fn decide(
         }
         Request::Reassign { moves, may_change_factor } => Ok(reassign(draft, &moves, may_change_factor)),
         Request::ChangeNodes(request) => nodes::decide(draft, request),
+        Request::Tier(TierRequest::Reach(request)) => reach::decide(draft, sessions, request),
         Request::Tier(request) => tiers::decide(draft, request),
         Request::RestoreTopic { topic, tiers } => Ok(topics::restore_topic(config, draft, &topic, &tiers)),
         Request::ChangeMirrors(request) => mirrors::decide(config, draft, meter, request),

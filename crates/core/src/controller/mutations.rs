@@ -57,11 +57,11 @@ pub(super) struct Meter<'a> {
 impl Meter<'_> {
     /// Decides one item, and charges the partitions that it adds or removes. As in Kafka, a strict request is rejected while the
     /// bucket is in debt, and is delayed only then. A request that is not strict is always executed, and delayed afterwards.
-    pub fn charge<T>(
+    pub fn charge<T, E: From<ControllerError>>(
         &mut self,
         draft: &mut Draft<'_>,
-        decide: impl FnOnce(&mut Draft<'_>) -> Result<T, ControllerError>,
-    ) -> Result<T, ControllerError> {
+        decide: impl FnOnce(&mut Draft<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
         let Some(Charged { limit, user, is_strict }) = &self.charged else { return decide(draft) };
         let buckets = &mut self.mutations.buckets;
         let now = self.mutations.now;
@@ -69,7 +69,7 @@ impl Meter<'_> {
         if *is_strict && !debt.is_zero() {
             // The retry must not come before the tick that pays the debt.
             self.delay = debt + SESSION_TICK;
-            return Err(ControllerError::MutationQuota);
+            return Err(ControllerError::MutationQuota.into());
         }
 
         let before = draft.image().partition_totals().all;

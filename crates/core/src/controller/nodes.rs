@@ -11,7 +11,8 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::placement::Placement;
-use super::reassignment::{record_of_move, PartitionMove};
+use super::reach::{self, check_store_remains};
+use super::reassignment::{cancel_moves, record_of_move, PartitionMove};
 use super::replication::partition;
 use crate::metadata::{
     Balance, ConfigResource, Departure, FeatureLevel, Image, NodeChanges, Partition, Record,
@@ -125,7 +126,8 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::RemoveEmpty { node } => remove_empty(&image, &mut changes, node)?,
         NodeRequest::CancelRemoval { node } => cancel_removal(draft, &mut changes, node)?,
         NodeRequest::Stop { node } => {
-            if image.is_leaving(node) && image.replicas_on(node).all == 0 {
+            if image.departure(node) == Some(Departure::Draining) && image.replicas_on(node).all == 0 {
+                check_store_remains(&image, node)?;
                 changes.departures.insert(node, Departure::Stopping);
             }
         }
@@ -133,6 +135,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
             let is_fenced = image.broker(node).is_some_and(|broker| broker.fenced);
             if image.is_stopping(node) && is_fenced && image.replicas_on(node).all == 0 {
                 clear_settings(draft, node);
+                reach::forget(draft, node);
                 draft.write(&[Record::UnregisterBroker { node }])?;
             }
         }
@@ -179,6 +182,7 @@ pub(super) fn clear_settings(draft: &mut Draft<'_>, node: NodeId) {
 fn remove(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
     if !image.is_leaving(node) {
         check_remaining_brokers(image, node)?;
+        check_store_remains(image, node)?;
         changes.departures.insert(node, Departure::Draining);
     }
     Ok(())
@@ -193,6 +197,9 @@ fn remove_empty(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Resul
         return Err(NodeError::HasReplicas { node, replicas });
     }
     remove(image, changes, node)?;
+    if image.departure(node) == Some(Departure::Draining) {
+        check_store_remains(image, node)?;
+    }
     changes.departures.insert(node, Departure::Stopping);
     Ok(())
 }
@@ -249,13 +256,6 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
 /// Cancels the planned moves that are chosen. Moves of the operator go on.
 fn take_back(draft: &mut Draft<'_>, is_chosen: impl Fn(PartitionId, &Partition) -> bool) {
     let image = draft.image().clone();
-    let mut placement = Placement::of(&image);
-    for ((topic, index), _) in image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition)) {
-        let cancel = PartitionMove { topic, partition: index, target: None };
-        let may_change_factor = true;
-        // A move that cannot be cancelled is safe to complete.
-        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, may_change_factor) {
-            draft.write_splitting(&record);
-        }
-    }
+    let chosen = image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition));
+    cancel_moves(draft, chosen.map(|(id, _)| id).collect());
 }

@@ -73,13 +73,15 @@ impl Placement {
         self.attempted
     }
 
-    /// The replicas for new partitions, `factor` for each. `grown` is their topic, if it exists already.
-    pub fn assign(
-        &self,
-        grown: Option<&Topic>,
-        partitions: usize,
-        factor: usize,
-    ) -> Result<Vec<Vec<NodeId>>, ControllerError> {
+    /// The load of the other brokers.
+    pub(super) fn without(&self, nodes: &[NodeId]) -> Placement {
+        let mut others = self.clone();
+        others.brokers.retain(|node, _| !nodes.contains(node));
+        others
+    }
+
+    /// Checks that the brokers suffice for a partition with `factor` replicas.
+    pub(super) fn check_factor(&self, factor: usize) -> Result<(), ControllerError> {
         let registered = self.brokers.len();
         if factor > registered {
             return Err(ControllerError::TooFewBrokers { factor, registered });
@@ -87,6 +89,17 @@ impl Placement {
         if !self.brokers.values().any(|load| load.active) {
             return Err(ControllerError::NoActiveBroker { factor });
         }
+        Ok(())
+    }
+
+    /// The replicas for new partitions, `factor` for each. `grown` is their topic, if it exists already.
+    pub fn assign(
+        &self,
+        grown: Option<&Topic>,
+        partitions: usize,
+        factor: usize,
+    ) -> Result<Vec<Vec<NodeId>>, ControllerError> {
+        self.check_factor(factor)?;
 
         let mut scratch = self.clone();
         for (_, partition) in grown.into_iter().flat_map(Topic::partitions) {

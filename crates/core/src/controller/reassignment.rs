@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,7 @@ use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::nodes::NodeError;
 use super::placement::Placement;
+use super::reach;
 use super::replication::{min_insync_replicas, partition, record_of_change};
 use super::topics::check_capacity;
 use crate::metadata::{FeatureLevel, Image, MoveWait, Partition, Record};
@@ -125,10 +126,13 @@ pub(super) fn record_of_move(
     placement: &mut Placement,
     asked: &PartitionMove,
     may_change_factor: bool,
-) -> Result<Option<Record>, ControllerError> {
+) -> Result<Option<Record>, Failure> {
     let Some(target) = asked.check(image, may_change_factor)? else { return Ok(None) };
     let id = (asked.topic, asked.partition);
     let present = partition(image, id.0, id.1)?;
+    if asked.target.is_some() {
+        reach::check_move(image, asked.topic, present, &target)?;
+    }
     let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
     bounds::check_replicas(image, added.len())?;
     check_capacity(image, None, &[added])?;
@@ -136,6 +140,19 @@ pub(super) fn record_of_move(
     let next = present.moving_to(&target, |node| placement.place_replica(node, is_preferred));
     let (topic, index) = id;
     Ok(Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic))))
+}
+
+/// Cancels the moves of these partitions.
+pub(super) fn cancel_moves(draft: &mut Draft<'_>, partitions: Vec<PartitionId>) {
+    let mut placement = Placement::of(draft.image());
+    for (topic, index) in partitions {
+        let cancel = PartitionMove { topic, partition: index, target: None };
+        let may_change_factor = true;
+        // A move that cannot be cancelled is safe to complete.
+        if let Ok(Some(record)) = record_of_move(draft.image(), &mut placement, &cancel, may_change_factor) {
+            draft.write_splitting(&record);
+        }
+    }
 }
 
 /// The partition under a replica of its target, for a leader that is moved away and asks for the ISR `members` without
@@ -154,7 +171,7 @@ pub(super) fn handed_over(
     let can_lead = |node| {
         partition.target().contains(&node) && members.contains(&node) && image.is_eligible(partition, node)
     };
-    Some(partition.elect(can_lead)).filter(|next| next.leader.is_some())
+    Some(reach::elect(image, topic, partition, can_lead)).filter(|next| next.leader.is_some())
 }
 
 /// Completes the moves that a lower `min.insync.replicas` has made ready, without any change of their partitions.

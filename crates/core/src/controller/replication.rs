@@ -9,6 +9,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Top
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, IsrChange, Response};
+use super::reach;
 use super::reassignment::handed_over;
 use crate::metadata::{
     ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
@@ -84,7 +85,7 @@ pub(super) fn resign(
         return Err(ControllerError::StaleLeaderEpoch { current: partition.leader_epoch });
     }
     let can_follow = |other| other != node && !is_offline(other) && image.is_eligible(partition, other);
-    let next = partition.without(node).elect(can_follow);
+    let next = reach::elect(image, topic, &partition.without(node), can_follow);
     if next.leader.is_none() && !is_offline(node) {
         return Err(ControllerError::NoSuccessor);
     }
@@ -107,7 +108,7 @@ pub(super) fn replica_lost(
         return Ok(Response::Done);
     }
     if next.leader == Some(node) && !next.isr.contains(&node) {
-        next = next.elect(|other| image.is_eligible(partition, other));
+        next = reach::elect(image, topic, &next, |other| image.is_eligible(partition, other));
     }
     change(draft, topic, index, next)
 }

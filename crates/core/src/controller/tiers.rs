@@ -9,6 +9,7 @@ use super::configs::ConfigChange;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
+use super::reach::ReachRequest;
 use super::replication::{min_insync_replicas, record_of_change};
 use crate::metadata::{
     check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, ConfigTable,
@@ -40,6 +41,8 @@ pub enum TierRequest {
     Purge { topic: TopicId, before_ms: i64 },
     /// The objects of this topic, which the metadata does not have, are to be deleted.
     Deleted(TopicId),
+    /// Brokers have found the store, or lack it.
+    Reach(ReachRequest),
 }
 
 impl TierRequest {

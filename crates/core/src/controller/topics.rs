@@ -14,6 +14,7 @@ use super::mirrors;
 use super::mutations::Meter;
 use super::nodes::NodeError;
 use super::placement::Placement;
+use super::reach::Excluded;
 use super::{tiers, ControllerConfig};
 use crate::metadata::{
     check_sync_intervals, is_tiered, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition,
@@ -68,7 +69,7 @@ pub(super) fn create_topics(
 ) -> Response {
     let mut settings = CheckedConfigs::default();
     let mut placement = Placement::of(draft.image());
-    let create = |topic: &CreatableTopic| {
+    let create = |topic: &CreatableTopic| -> Result<CreatedTopic, Failure> {
         let configs = check_new(config, draft.image(), &mut settings, topic)?;
         if protect_internal && !config.change_internal_topics {
             protect_from_expiry(&topic.name, &configs, &config.layers(draft.image()))?;
@@ -76,7 +77,7 @@ pub(super) fn create_topics(
         meter
             .charge(draft, |draft| create_topic(config, draft, &mut placement, capacity, topic, configs, &[]))
     };
-    Response::Topics(asked.iter().map(create).map(|created| created.map_err(Failure::from)).collect())
+    Response::Topics(asked.iter().map(create).collect())
 }
 
 /// Creates a topic whose partitions begin with these tiers.
@@ -88,8 +89,9 @@ pub(super) fn restore_topic(
 ) -> Response {
     let mut placement = Placement::of(draft.image());
     let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), asked)
+        .map_err(Failure::from)
         .and_then(|configs| create_topic(config, draft, &mut placement, None, asked, configs, tiers));
-    Response::Topics(vec![created.map_err(Failure::from)])
+    Response::Topics(vec![created])
 }
 
 /// Checks the name, the id and the settings of a new topic. Returns the settings in canonical form.
@@ -116,11 +118,13 @@ fn create_topic(
     asked: &CreatableTopic,
     configs: ConfigMap,
     restored: &[Tier],
-) -> Result<CreatedTopic, ControllerError> {
+) -> Result<CreatedTopic, Failure> {
     let restored = if is_tiered(&configs) { restored } else { &[] };
     let image = draft.image();
+    let excluded = Excluded::of(image, is_tiered(&configs));
     let configs: Vec<(String, String)> = configs.into_iter().collect();
-    let assignments = assignments(config, image, placement, asked)?;
+    let assignments = assignments(config, image, placement, &excluded, asked)?;
+    excluded.check(&assignments)?;
     bounds::check_topic(image, &asked.name, &assignments, &configs)?;
     check_capacity(image, capacity, &assignments)?;
 
@@ -163,11 +167,12 @@ fn assignments(
     config: &ControllerConfig,
     image: &Image,
     placement: &mut Placement,
+    excluded: &Excluded,
     asked: &CreatableTopic,
-) -> Result<Vec<Vec<NodeId>>, ControllerError> {
+) -> Result<Vec<Vec<NodeId>>, Failure> {
     if !asked.assignments.is_empty() {
         bounded(placement, asked.assignments.len())?;
-        return by_hand(image, asked);
+        return Ok(by_hand(image, asked)?);
     }
 
     let partitions = match asked.partitions {
@@ -185,12 +190,12 @@ fn assignments(
     let partitions = usize::try_from(partitions).unwrap_or(0);
     let factor = usize::try_from(factor).unwrap_or(0);
     match (partitions, factor) {
-        (0, _) => return Err(ControllerError::NoPartitions),
-        (_, 0) => return Err(ControllerError::NoReplicas),
+        (0, _) => return Err(ControllerError::NoPartitions.into()),
+        (_, 0) => return Err(ControllerError::NoReplicas.into()),
         _ => {}
     }
     bounded(placement, partitions)?;
-    placement.assign(None, partitions, factor)
+    excluded.assign(placement, None, partitions, factor)
 }
 
 fn new_partitions<'a>(
@@ -344,11 +349,9 @@ pub(super) fn create_partitions(
     asked: &[PartitionsToCreate],
 ) -> Response {
     let mut placement = Placement::of(draft.image());
-    let grow = |asked: &PartitionsToCreate| {
+    let grow = |asked: &PartitionsToCreate| -> Result<(), Failure> {
         mirrors::protect(draft.image(), &asked.name, "its partitions")?;
-        meter
-            .charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))
-            .map_err(Failure::from)
+        meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))
     };
     Response::Items(asked.iter().map(grow).collect())
 }
@@ -359,7 +362,7 @@ pub(super) fn grow(
     placement: &mut Placement,
     capacity: Option<LogCapacity>,
     asked: &PartitionsToCreate,
-) -> Result<(), ControllerError> {
+) -> Result<(), Failure> {
     let image = draft.image();
     let topic = image.topic_by_name(&asked.name).ok_or(ControllerError::UnknownTopic)?;
     let first = topic.partition_count();
@@ -371,15 +374,17 @@ pub(super) fn grow(
     bounded(placement, added)?;
 
     let factor = topic.replication_factor();
+    let excluded = Excluded::of(image, topic.is_tiered());
     let assignments = match &asked.assignments {
         Some(assigned) if assigned.len() != added => {
-            return Err(ControllerError::AssignmentCount { added, assigned: assigned.len() });
+            return Err(ControllerError::AssignmentCount { added, assigned: assigned.len() }.into());
         }
         Some(assigned) => {
             check_replicas(image, assigned, current, factor)?;
+            excluded.check(assigned)?;
             assigned.clone()
         }
-        None => placement.assign(Some(topic), added, factor)?,
+        None => excluded.assign(placement, Some(topic), added, factor)?,
     };
     if !config.change_internal_topics {
         protect_from_growth(topic)?;
@@ -402,7 +407,7 @@ pub(super) fn delete_topics(
     meter: &mut Meter<'_>,
     ids: &[TopicId],
 ) -> Response {
-    let delete = |id: &TopicId| {
+    let delete = |id: &TopicId| -> Result<(), ControllerError> {
         let topic = draft.image().topic(*id).ok_or(ControllerError::UnknownTopicId { id: *id })?;
         if !config.change_internal_topics {
             protect_from_deletion(topic)?;

@@ -80,6 +80,7 @@ impl Image {
             Record::TierStore(store) => Ok(self.tiers.set_store(*store)),
             Record::TierOwner(owner) => Ok(self.tiers.set_owner(*owner)),
             Record::TierPurge { topic, before_ms } => Ok(self.tiers.set_purged(*topic, *before_ms)),
+            Record::TierReach { node, report } => Ok(self.reach.set(*node, *report)),
             Record::DeletedTier { topic, is_purged } => Ok(self.tiers.set_deleted(*topic, *is_purged)),
             Record::Config { resource, name, value } => self.set_config(*resource, name, value.as_deref()),
             Record::GroupConfig { group, name, value } => {

@@ -20,6 +20,7 @@ use super::mirrors::MirrorsImage;
 use super::node_changes::{Departure, NodeChanges};
 use super::partition::Partition;
 use super::partition_summary::{PartitionTotals, ReplicaCount};
+use super::reach::ReachImage;
 use super::reassignment::MoveWait;
 use super::registrations::Registrations;
 use super::size::Resize;
@@ -38,6 +39,7 @@ pub struct Image {
     pub(super) registrations: Registrations,
     pub(super) topics: TopicsImage,
     pub(super) tiers: TiersImage,
+    pub(super) reach: ReachImage,
     pub(super) configs: ConfigsImage,
     pub(super) users: Users,
     pub(super) quotas: Quotas,

@@ -118,6 +118,7 @@ fn records_of(state: State) -> impl Iterator<Item = Record> + Send {
         .chain(brokers)
         .chain(node_changes)
         .chain(image.tiers.clone().records())
+        .chain(image.reach.clone().records())
         .chain(image.users().records())
         .chain(acls)
         .chain(image.mirrors.records())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use norn_protocol::types::NodeId;
 
 use super::{layout::Layout, listed, planner::plan, status::obstacles, usage::Usage, Roster};
-use crate::controller::{check_remaining_brokers, NodeError, NodeRequest};
+use crate::controller::{check_remaining_brokers, check_store_remains, NodeError, NodeRequest};
 use crate::metadata::{Departure, Image};
 
 /// The next step of one node's removal. Each may be repeated.
@@ -24,6 +24,7 @@ pub fn next_steps(image: &Image, roster: &Roster) -> Vec<(NodeId, Step)> {
     let step = |(node, departure): (NodeId, Departure)| {
         let step = match (departure, image.broker(node)) {
             _ if image.replicas_on(node).all > 0 => return None,
+            (Departure::Draining, _) if check_store_remains(image, node).is_err() => return None,
             _ if roster.voters.contains(&node) => Step::Demote,
             (Departure::Draining, _) => Step::Ask(NodeRequest::Stop { node }),
             // The broker serves clients until its shutdown has it fenced, and needs its registration for that.
@@ -50,6 +51,7 @@ pub fn check_removal(
         return Err(NodeError::Unknown { node });
     }
     check_remaining_brokers(image, node)?;
+    check_store_remains(image, node)?;
     let staying = check_remaining_voters(image, roster, node)?;
     let mut plan = plan(&Layout::of(image, usage).without(node), false);
     plan.stranded.retain(|stranded| stranded.node == node);

@@ -6,7 +6,7 @@ use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 
 use super::usage::{Space, Usage};
 use super::InternalFactors;
-use crate::metadata::{Broker, Image};
+use crate::metadata::{Broker, Image, StoreReach};
 
 /// What a plan may do with a broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +26,8 @@ pub(super) struct Host {
     pub space: Option<Space>,
     /// How many more replicas it can hold; `None` if it has no such limit.
     pub spare_logs: Option<usize>,
+    /// Whether its present process has found the object store.
+    pub has_store: bool,
 }
 
 /// What a plan may do with a partition.
@@ -44,6 +46,7 @@ pub(super) struct Placed {
     pub replicas: Vec<NodeId>,
     pub bytes: u64,
     pub mobility: Mobility,
+    pub is_tiered: bool,
 }
 
 /// The brokers and partitions of a cluster.
@@ -69,6 +72,7 @@ impl Layout {
             spare_logs: broker
                 .logs_max
                 .map(|max| (max as usize).saturating_sub(image.replicas_on(broker.node).all)),
+            has_store: image.store_reach(broker.node) == StoreReach::Found,
         };
         let mut hosts: BTreeMap<_, _> = image.brokers().map(|broker| (broker.node, host(broker))).collect();
         for (topic, index, partition) in image.reassignments() {
@@ -83,6 +87,7 @@ impl Layout {
         let mut partitions = vec![];
         for topic in image.topics() {
             let min_isr = image.min_insync_replicas_of(topic.id);
+            let is_tiered = topic.is_tiered();
             for (index, partition) in topic.partitions() {
                 let has_min_isr = partition.isr.len() >= min_isr.min(partition.replication_factor());
                 let mobility = match partition.leader {
@@ -92,7 +97,7 @@ impl Layout {
                 };
                 let bytes = usage.size((topic.id, index), partition).unwrap_or(0);
                 let replicas = partition.target().to_vec();
-                partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility });
+                partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility, is_tiered });
             }
         }
         Layout { hosts, partitions, factors: BTreeMap::new() }

@@ -102,10 +102,15 @@ impl<'a> Loads<'a> {
         self.of_topics.get(&(topic, node)).copied().unwrap_or_default()
     }
 
-    /// Whether the broker has the space and the memory for a replica of the partition.
+    /// Whether the broker could read all records of the partition, also tiered ones.
+    pub fn can_serve(&self, node: NodeId, partition: &Placed) -> bool {
+        !partition.is_tiered || self.brokers.get(&node).is_some_and(|load| load.host.has_store)
+    }
+
+    /// Whether the broker can serve the partition, and has the space and the memory for a replica.
     pub fn can_take(&self, node: NodeId, partition: &Placed) -> bool {
         let has_capacity = |load: &Load<'_>| load.spare_logs > 0 && load.spare_bytes > partition.bytes;
-        self.brokers.get(&node).is_some_and(has_capacity)
+        self.can_serve(node, partition) && self.brokers.get(&node).is_some_and(has_capacity)
     }
 
     /// Whether the disks of `to` stay empty enough for a move that nothing forces.

@@ -11,7 +11,7 @@ use norn_protocol::types::NodeId;
 use super::planner::{Plan, PlannedMove};
 use super::PartitionId;
 use crate::controller::NodeRequest;
-use crate::metadata::{Balance, Broker, Image, MoveWait};
+use crate::metadata::{Balance, Broker, Image, MoveWait, StoreReach};
 
 /// The moves for which one broker sends or copies records at a time.
 pub const MOVES_PER_BROKER: usize = 4;
@@ -30,6 +30,8 @@ const IDLE_REPLAN_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Basis {
     brokers: Vec<(NodeId, BrokerState)>,
+    /// The brokers that get no tiered replicas.
+    without_store: Vec<NodeId>,
     /// The number of the balance that runs.
     balance: Option<u64>,
 }
@@ -60,6 +62,7 @@ impl Basis {
         };
         Basis {
             brokers: image.brokers().map(|broker| (broker.node, state(broker))).collect(),
+            without_store: image.brokers_below(StoreReach::Found).collect(),
             balance: (changes.balance == Balance::Running).then_some(changes.balances),
         }
     }

@@ -35,7 +35,7 @@ impl PlannedMove {
 pub enum Obstacle {
     /// No replica could be copied.
     Leaderless,
-    /// Each broker that runs and stays has a replica already.
+    /// Each broker that runs and stays has a replica already, or lacks the store of a tiered partition.
     NoBroker,
     /// The others lack disk space or memory.
     NoSpace,
@@ -164,8 +164,8 @@ fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
 
     // The leader changes anyway, so the choice costs nothing.
     if partition.replicas.first().copied() != first {
-        let places =
-            partition.replicas.iter().enumerate().filter(|(_, node)| loads.role(**node) == Role::Available);
+        let can_lead = |node: NodeId| loads.role(node) == Role::Available && loads.can_serve(node, partition);
+        let places = partition.replicas.iter().enumerate().filter(|(_, node)| can_lead(**node));
         let without_this = |place: usize, count: ReplicaCount| count.preferred - usize::from(place == 0);
         let best = places.min_by_key(|(place, node)| {
             (without_this(*place, loads.of_topic(topic, **node)), without_this(*place, loads.on(**node)))
@@ -182,7 +182,8 @@ fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<Node
     if partition.mobility == Mobility::Leaderless {
         return Err(Obstacle::Leaderless);
     }
-    let mut others = loads.available().filter(|node| !partition.replicas.contains(node)).peekable();
+    let free = loads.available().filter(|node| !partition.replicas.contains(node));
+    let mut others = free.filter(|node| loads.can_serve(*node, partition)).peekable();
     if others.peek().is_none() {
         return Err(Obstacle::NoBroker);
     }
@@ -252,7 +253,8 @@ fn move_leader(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> bo
         return false;
     };
     let improves = |to: NodeId| loads.on(from).preferred > loads.on(to).preferred + 1;
-    let others = partition.replicas.iter().copied().enumerate().filter(|(_, to)| is_available(*to));
+    let can_lead = |node: NodeId| is_available(node) && loads.can_serve(node, partition);
+    let others = partition.replicas.iter().copied().enumerate().filter(|(_, to)| can_lead(*to));
     let better = others.filter(|(_, to)| improves(*to) && goal.admits(loads, partition.topic, from, *to));
     let Some((place, _)) = better.min_by_key(|(_, to)| loads.on(*to).preferred) else { return false };
     loads.prefer(partition, place);

@@ -8,8 +8,9 @@ use super::api::{Answer, MoveStatus, NodeState, NodeStatus};
 use super::departure::check_remaining_voters;
 use super::planner::{plan, Obstacle, Plan, PlannedMove};
 use super::{layout::Layout, usage::Usage, Roster};
+use crate::controller::{check_store_remains, lack_of_store};
 use crate::health::Partitions;
-use crate::metadata::{Endpoint, Image, MoveWait, Partition};
+use crate::metadata::{Departure, Endpoint, Image, MoveWait, Partition, StoreReach};
 
 /// The state of the cluster, with the addresses of one listener. Takes time in proportion to all partitions.
 pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
@@ -67,9 +68,21 @@ pub fn describe_plan_for(
     let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
     let warnings = down
         .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no others", broker.node));
+    let mut warnings: Vec<String> = warnings.collect();
+    let without_store = active_without_store(image);
+    if !without_store.is_empty() && image.topics().any(|topic| topic.is_tiered()) {
+        warnings.push(format!("tiered replicas stay uneven, since {}", lack_of_store(&without_store)));
+    }
+
     let balance = true;
     let moves = plan(layout, balance).moves.into_iter().filter_map(status).collect();
-    Answer { warnings: warnings.collect(), moves, ..describe(image, roster, usage, listener) }
+    Answer { warnings, moves, ..describe(image, roster, usage, listener) }
+}
+
+/// The brokers that could take tiered replicas if they had found the store.
+fn active_without_store(image: &Image) -> Vec<NodeId> {
+    let is_active = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active());
+    image.brokers_below(StoreReach::Found).filter(is_active).collect()
 }
 
 fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<NodeStatus> {
@@ -121,6 +134,7 @@ fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
         if let Err(error) = check_remaining_voters(image, roster, node) {
             waits.push(error.to_string());
         }
+        waits.extend(wait_for_store(image, node));
     }
     waits
 }
@@ -137,11 +151,20 @@ pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeM
         if let Err(error) = check_remaining_voters(image, roster, node) {
             reasons.push(error.to_string());
         }
+        reasons.extend(wait_for_store(image, node));
         if !reasons.is_empty() {
             blocked.insert(node, reasons.join("; "));
         }
     }
     blocked
+}
+
+/// Why a leaving node may not stop, if no other broker has the store.
+fn wait_for_store(image: &Image, node: NodeId) -> Option<String> {
+    if image.departure(node) != Some(Departure::Draining) {
+        return None;
+    }
+    check_store_remains(image, node).err().map(|error| error.to_string())
 }
 
 /// The plan that empties the leaving brokers.
@@ -169,10 +192,19 @@ fn blocked_moves(image: &Image, is_chosen: impl Fn(&Partition) -> bool) -> Vec<S
 
 /// Why replicas have to stay on leaving brokers, with advice.
 pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
+    let without_store = active_without_store(image);
+    let mut tiered: BTreeMap<NodeId, Partitions> = BTreeMap::new();
     let mut grouped: BTreeMap<(NodeId, Obstacle), Partitions> = BTreeMap::new();
     for stranded in &plan.stranded {
         if let Some(topic) = image.topic(stranded.topic) {
-            let names = grouped.entry((stranded.node, stranded.obstacle)).or_default();
+            let replicas =
+                topic.partition(stranded.index).map(|partition| partition.target()).unwrap_or_default();
+            let needs_store = topic.is_tiered() && without_store.iter().any(|node| !replicas.contains(node));
+            let names = if needs_store && stranded.obstacle == Obstacle::NoBroker {
+                tiered.entry(stranded.node).or_default()
+            } else {
+                grouped.entry((stranded.node, stranded.obstacle)).or_default()
+            };
             names.add(format_args!("{}-{}", topic.name, stranded.index));
         }
     }
@@ -188,6 +220,9 @@ pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
             Obstacle::NoSpace => "the other brokers lack disk space or memory: free some, or add a broker",
         };
         lines.push(format!("{names} cannot leave node {node}, since {reason}"));
+    }
+    for (node, names) in tiered {
+        lines.push(format!("{names} cannot leave node {node}, since {}", lack_of_store(&without_store)));
     }
     lines
 }

@@ -13,7 +13,7 @@ use super::{plan, Command, Layout, Plan, Space};
 const DISK: u64 = 10_000;
 
 fn host(role: Role) -> Host {
-    Host { role, rack: None, space: None, spare_logs: None }
+    Host { role, rack: None, space: None, spare_logs: None, has_store: true }
 }
 
 /// Brokers from 1 on, and topics as (partitions, bytes of each) with three replicas on the first three.
@@ -26,6 +26,7 @@ fn founded(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
             replicas: (0..3).map(|place| NodeId((index + place) % 3 + 1)).collect(),
             bytes,
             mobility: Mobility::Free,
+            is_tiered: false,
         })
     });
     Layout { hosts, partitions: partitions.collect(), factors: BTreeMap::new() }
@@ -128,13 +129,13 @@ fn layouts() -> impl Strategy<Value = Layout> {
         let partitions = prop::collection::vec((1..4_u128, replicas, 0..DISK / 40, mobility), 0..40);
         partitions.prop_map(move |drawn| {
             let placed = (0..).zip(drawn).map(|(index, (topic, replicas, bytes, mobility))| {
-                Placed { topic: TopicId(Uuid::from_u128(topic)), index: PartitionIndex(index), replicas, bytes, mobility }
+                Placed { topic: TopicId(Uuid::from_u128(topic)), index: PartitionIndex(index), replicas, bytes, mobility, is_tiered: false }
             });
             let partitions: Vec<Placed> = placed.collect();
             let hosts = (1..).map(NodeId).zip(&hosts).map(|(node, &(role, rack, others, spare_logs))| {
                 let own: u64 = partitions.iter().filter(|partition| partition.replicas.contains(&node)).map(|partition| partition.bytes).sum();
                 let space = others.map(|others| Space { total: DISK, free: (DISK - own).saturating_sub(others) });
-                (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs })
+                (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs, has_store: true })
             });
             let hosts = hosts.collect();
             Layout { hosts, partitions, factors: BTreeMap::new() }
@@ -144,6 +145,20 @@ fn layouts() -> impl Strategy<Value = Layout> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
+    #[test]
+    fn no_plan_gives_a_tiered_replica_to_a_broker_without_the_store(mut layout in layouts(), with_store in any::<u8>()) {
+        let tiered = TopicId(Uuid::from_u128(1));
+        for (node, host) in &mut layout.hosts {
+            host.has_store = with_store & (1 << node.0) != 0;
+        }
+        for partition in &mut layout.partitions {
+            partition.is_tiered = partition.topic == tiered;
+        }
+        for planned in plan(&layout, true).moves {
+            prop_assert!(planned.topic != tiered || planned.added().all(|node| layout.hosts[&node].has_store));
+        }
+    }
+
     #[test]
     fn each_plan_improves_the_order_so_that_balances_end_and_never_oscillate(mut layout in layouts()) {
         for round in 0.. {

@@ -195,6 +195,11 @@ impl Replica {
             && self.is_drained()
     }
 
+    /// Lets a handover go to any member of the ISR until this time, and not only to the preferred replica.
+    pub fn admit_any_successor(&mut self, until: Instant) {
+        self.shared.handovers.admit_any(until);
+    }
+
     /// What this replica does for clients while its node has no controller. The processes of the `ended` nodes seem to have ended.
     pub fn isolated_service(&self, permits_unclean_election: bool, ended: &BTreeSet<NodeId>) -> Service {
         let Some(leader) = self.leader() else { return Service::Full };

@@ -28,6 +28,8 @@ pub enum Handover {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Handovers {
     preferred_until: Option<Instant>,
+    /// Any other member of the ISR may be elected until this time.
+    any_until: Option<Instant>,
     is_shutting_down: bool,
     /// `None` once a shutdown has waited long enough for slow members of the ISR.
     waits_until: Option<Instant>,
@@ -45,13 +47,18 @@ impl Handovers {
         }
     }
 
+    pub fn admit_any(&mut self, until: Instant) {
+        self.any_until = self.any_until.max(Some(until));
+    }
+
     pub fn expire(&mut self, now: Instant) {
+        self.any_until = self.any_until.filter(|until| now < *until);
         self.preferred_until = self.preferred_until.filter(|until| now < *until);
         self.waits_until = self.waits_until.filter(|until| now < *until);
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.preferred_until.into_iter().chain(self.waits_until).min()
+        self.preferred_until.into_iter().chain(self.any_until).chain(self.waits_until).min()
     }
 }
 
@@ -87,6 +94,7 @@ impl Successors<'_> {
         self.has_resigned
             || self.is_departing
             || handovers.is_shutting_down
+            || handovers.any_until.is_some()
             || (handovers.preferred_until.is_some() && self.has_preferred())
     }
 

@@ -319,8 +319,13 @@ impl Sampler {
                     }
                 }
 
-                let is_planned =
-                    former.is_none() || (!has_epoch && next.leader == next.replicas.first().copied());
+                // A leader without the store hands over. It may have found the store again since.
+                let has_lacked_store =
+                    |leader| [&*self.image, image].iter().any(|seen| !seen.reaches_store(leader));
+                let is_handed_over = topic.is_tiered()
+                    && former.and_then(|former| former.leader).is_some_and(has_lacked_store);
+                let is_preferred = next.leader == next.replicas.first().copied();
+                let is_planned = former.is_none() || (!has_epoch && (is_preferred || is_handed_over));
                 let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
 
                 // After a recovery, only the store knows which offsets are taken.

@@ -18,6 +18,7 @@ mod model_of_names;
 mod placement;
 mod quotas;
 mod random_requests;
+mod reach;
 mod reassignment;
 mod replication;
 mod responses;

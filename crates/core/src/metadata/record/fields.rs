@@ -14,6 +14,7 @@ use super::mirror_fields::{MirrorFields, MirroredAclFields, MirroredTopicFields}
 use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::quota_fields::ClientQuotaFields;
+use super::reach_fields::TierReachFields;
 use super::tier_fields::{DeletedTierFields, TierFields, TierOwnerFields, TierPurgeFields, TierStoreFields};
 use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
@@ -79,6 +80,7 @@ kinds! {
     82, 1, "DeletedTierRecord" => DeletedTierFields for Record::DeletedTier { .. },
     83, 1, "TierOwnerRecord" => TierOwnerFields for Record::TierOwner(_),
     84, 1, "TierPurgeRecord" => TierPurgeFields for Record::TierPurge { .. },
+    85, 1, "TierReachRecord" => TierReachFields for Record::TierReach { .. },
     90, 1, "MirrorRecord" => MirrorFields for Record::Mirror(MirrorRecord::Mirror { .. }),
     91, 1, "MirroredTopicRecord" => MirroredTopicFields for Record::Mirror(MirrorRecord::Topic { .. }),
     92, 1, "MirroredAclRecord" => MirroredAclFields for Record::Mirror(MirrorRecord::Acl { .. }),

@@ -11,6 +11,7 @@ mod mirror_fields;
 mod node_fields;
 mod partition_fields;
 mod quota_fields;
+mod reach_fields;
 mod tier_fields;
 mod user_fields;
 mod values;
@@ -25,6 +26,7 @@ use super::broker::Broker;
 use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
+use super::reach::ReachReport;
 use super::tiers::{Tier, TierOwner, TierStore};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
 use crate::acl::Acl;
@@ -102,6 +104,8 @@ pub enum Record {
     TierOwner(TierOwner),
     /// What a topic has deleted up to this time (Unix ms) leaves the store without further delay. `None` withdraws that.
     TierPurge { topic: TopicId, before_ms: Option<i64> },
+    /// A broker has found the object store, or lacks it. `None`: nothing is known any more.
+    TierReach { node: NodeId, report: Option<ReachReport> },
 }
 
 /// The resource to which a setting belongs.

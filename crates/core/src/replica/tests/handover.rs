@@ -97,6 +97,21 @@ fn producers_wait_for_followers_only_while_the_preferred_replica_may_be_elected(
 }
 
 #[test]
+fn producers_of_the_preferred_leader_wait_for_followers_while_any_of_them_may_be_elected() {
+    let mut node = ahead(sync(), &[1, 2], &[1, 2]);
+    let until = node.at(500);
+    node.replica.admit_any_successor(until);
+    assert!(!node.replica.is_drained());
+    node.acked(2, 5, 10);
+    assert!(node.replica.is_drained());
+    node.append(20);
+    node.wait(2, Acks::Leader, 10, 19);
+    assert_eq!(node.flush(20), []);
+    node.now = until;
+    assert_eq!(node.step(Event::Tick), [ok(2, 10)]);
+}
+
+#[test]
 fn an_isolated_leader_serves_only_if_no_other_replica_can_have_been_elected() {
     let service = |isr: &[i32], connected: &[i32], is_unclean, ended: &[i32]| {
         let mut node = Node::leading(sync(), isr, &[1, 3, 2]);

@@ -1,0 +1,218 @@
+//! Tells the controller which brokers reach the store, from feature level 7 on.
+//!
+//! A broker reports once in each process that it has found the store. It reports the opposite only with a *witness*: another broker
+//! that reads the marker before and after its own failure. So an outage for all brokers changes neither metadata nor leaders.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use norn_core::{
+    controller::{ReachRequest, Request, TierRequest},
+    metadata::{FeatureLevel, Image, StoreReach},
+    nodes::listed,
+};
+use norn_env::{
+    clock::{self, Duration, Instant},
+    task::{self, Handle},
+};
+use norn_protocol::types::NodeId;
+use tracing::{debug, warn};
+use uuid::Uuid;
+
+use super::TierContext;
+use crate::{
+    controller::{Controller, RequestError},
+    handover::hand_over_tiered,
+    partition::PartitionService,
+    rpc::ProbeStoreRequest,
+};
+
+/// An outage of this many task intervals, within the two bounds, costs a broker its tiered leaderships.
+const OUTAGE_INTERVALS: u32 = 10;
+const OUTAGE_MIN: Duration = Duration::from_secs(3);
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// A search for witnesses costs each broker a read. It is repeated once in a task interval, within these bounds.
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(10);
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// How long a witness or the controller may take.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a check of the store waits for its report.
+const REPORT_WAIT: Duration = Duration::from_secs(1);
+/// How long an operator's command waits for brokers that have not found the store yet.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// This broker's reports. Their tasks end when it is dropped.
+#[derive(Default)]
+pub(super) struct Reach {
+    /// The report of a success, while the controller has not answered.
+    found: Option<Handle<()>>,
+    /// Runs from a failed check until the next successful one.
+    outage: Option<Handle<()>>,
+}
+
+impl Reach {
+    /// Takes the outcome of a check of the store. Returns within a second.
+    pub async fn report(&mut self, context: &TierContext, is_reached: bool) {
+        let controller = &context.controller;
+        let image = controller.image();
+        let Some(store) = guarded_store(&image) else { return };
+        if !is_reached {
+            if self.outage.is_none() {
+                let outage = follow_outage(context.partitions.clone(), store, context.settings.task_interval);
+                self.outage = Some(task::spawn("tier outage", outage));
+            }
+            return;
+        }
+
+        self.outage = None;
+        let is_under_way = self.found.as_ref().is_some_and(|task| !task.is_finished());
+        if is_under_way || image.store_reach(controller.node()) == StoreReach::Found {
+            return;
+        }
+        let mut found = task::spawn("tier report", report_found(controller.clone(), store));
+        let answered = clock::timeout_at(clock::now() + REPORT_WAIT, &mut found);
+        if task::wait(|| "the controller to record the store's reach".into(), answered).await.is_err() {
+            self.found = Some(found);
+        }
+    }
+}
+
+async fn report_found(controller: Controller, store: Uuid) {
+    let brokers = vec![(controller.node(), controller.broker_epoch())];
+    let request = Request::Tier(TierRequest::Reach(ReachRequest::Found { store, brokers }));
+    if let Err(error) = controller.request_until_answered(request).await {
+        debug!("the controller has not recorded that this broker reaches the remote storage: {error}");
+    }
+}
+
+/// Looks for witnesses as long as the checks fail. It ends when it is dropped.
+async fn follow_outage(service: Arc<PartitionService>, store: Uuid, task_interval: Duration) {
+    let controller = &service.controller;
+    let tolerated = task_interval.saturating_mul(OUTAGE_INTERVALS).clamp(OUTAGE_MIN, OUTAGE_MAX);
+    let tolerated_until = clock::now() + tolerated;
+    let pause = task_interval.clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX);
+    loop {
+        let is_lasting = clock::now() >= tolerated_until;
+        // A process that has never found the store may have a wrong URL, and should not be elected meanwhile.
+        let is_new = matches!(
+            controller.image().store_reach(controller.node()),
+            StoreReach::Unknown | StoreReach::Earlier
+        );
+        if is_lasting || is_new {
+            if let Err(error) = report_lack(&service, store, is_lasting).await {
+                debug!("the controller has not learnt that this broker lacks the remote storage: {error}");
+            }
+        }
+        task::idle(|| "the next search for a broker with the store".into(), clock::sleep(pause)).await;
+    }
+}
+
+async fn report_lack(service: &PartitionService, store: Uuid, hands_over: bool) -> Result<(), RequestError> {
+    let controller = &service.controller;
+    let node = controller.node();
+    let witnesses = witnesses(controller, store).await;
+    if witnesses.is_empty() {
+        return Ok(());
+    }
+
+    if controller.image().reaches_store(node) {
+        let lacking = ReachRequest::Lacking { store, node, broker_epoch: controller.broker_epoch() };
+        controller.request(Request::Tier(TierRequest::Reach(lacking)), clock::now() + CALL_TIMEOUT).await?;
+        warn!(
+            "this broker does not reach the remote storage, unlike broker(s) {}: it gets no new tiered replicas, other replicas \
+             lead if they can, and moves that depend on it are cancelled. Check its remote.log.storage.url and its access",
+            listed(witnesses.iter().copied())
+        );
+    }
+    if hands_over {
+        hand_over_tiered(service, &witnesses).await?;
+    }
+    Ok(())
+}
+
+/// The brokers that read the marker before and after this one fails to. An outage that begins or ends meanwhile has none.
+async fn witnesses(controller: &Controller, store: Uuid) -> Vec<NodeId> {
+    let own = controller.node();
+    let mut others = active_brokers(&controller.image());
+    others.retain(|node| *node != own);
+
+    let before = readers(controller, store, &others, clock::now() + CALL_TIMEOUT).await;
+    if before.is_empty() || reads_marker(controller, store, own, clock::now() + CALL_TIMEOUT).await {
+        return vec![];
+    }
+    readers(controller, store, &before, clock::now() + CALL_TIMEOUT).await
+}
+
+/// Lets the running brokers that have not found the store look for it now. A change of tiered replicas then need not fail for a
+/// broker that has just started. This takes at most half of the time until the deadline.
+pub(crate) async fn confirm_reach(controller: &Controller, deadline: Instant) {
+    let image = controller.image();
+    let Some(store) = guarded_store(&image) else { return };
+    let mut pending = active_brokers(&image);
+    pending.retain(|node| image.store_reach(*node) != StoreReach::Found);
+    if pending.is_empty() || !image.topics().any(|topic| topic.is_tiered()) {
+        return;
+    }
+
+    let now = clock::now();
+    let allowed = deadline.saturating_duration_since(now) / 2;
+    let found = readers(controller, store, &pending, now + CONFIRM_TIMEOUT.min(allowed / 2)).await;
+    if let Err(error) = record_found(controller, &image, &found, now + allowed).await {
+        debug!("the controller has not recorded which brokers reach the remote storage: {error}");
+    }
+}
+
+/// Records that all active brokers of this image have passed the probe. They check the store themselves only while it is in use.
+pub(super) async fn record_probe(
+    controller: &Controller,
+    image: &Image,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    record_found(controller, image, &active_brokers(image), deadline).await
+}
+
+/// Records that these brokers have read the marker. The `image` is from before they did, so no later process counts.
+async fn record_found(
+    controller: &Controller,
+    image: &Image,
+    nodes: &[NodeId],
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    let Some(store) = guarded_store(image) else { return Ok(()) };
+    let mut brokers = vec![];
+    for broker in image.brokers() {
+        if nodes.contains(&broker.node) && image.store_reach(broker.node) != StoreReach::Found {
+            brokers.push((broker.node, broker.epoch));
+        }
+    }
+    if !brokers.is_empty() {
+        let found = ReachRequest::Found { store, brokers };
+        controller.request(Request::Tier(TierRequest::Reach(found)), deadline).await?;
+    }
+    Ok(())
+}
+
+/// The brokers among `nodes` that read the marker now.
+async fn readers(controller: &Controller, store: Uuid, nodes: &[NodeId], deadline: Instant) -> Vec<NodeId> {
+    let mut calls = vec![];
+    for node in nodes {
+        calls.push(reads_marker(controller, store, *node, deadline));
+    }
+    let answers = join_all(calls).await;
+    nodes.iter().zip(answers).filter(|(_, has_read)| *has_read).map(|(node, _)| *node).collect()
+}
+
+async fn reads_marker(controller: &Controller, store: Uuid, node: NodeId, deadline: Instant) -> bool {
+    let request = ProbeStoreRequest { store: store.as_bytes().to_vec(), ..Default::default() };
+    controller.calls().ask(node, request, deadline).await.is_some_and(|response| response.code == 0)
+}
+
+fn active_brokers(image: &Image) -> Vec<NodeId> {
+    image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node).collect()
+}
+
+/// The id of the cluster's store, if the metadata may have reports about it.
+fn guarded_store(image: &Image) -> Option<Uuid> {
+    let store = image.tier_store()?;
+    image.has_level(FeatureLevel::GUARDED_STORE).then_some(store.id)
+}

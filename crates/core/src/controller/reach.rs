@@ -1,0 +1,243 @@
+//! Keeps tiered partitions on brokers that have found the object store: the reports about them, and the rules for placement,
+//! elections, moves and removals. No rule has an effect below feature level 7.
+
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
+use norn_protocol::ErrorCode;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::draft::Draft;
+use super::error::ControllerError;
+use super::message::{Failure, Response};
+use super::nodes::NodeError;
+use super::placement::Placement;
+use super::reassignment::cancel_moves;
+use super::replication::{min_insync_replicas, partition, record_of_change};
+use super::sessions::Sessions;
+use crate::metadata::{
+    FeatureLevel, Image, Partition, PartitionEpoch, ReachReport, Record, StoreReach, Topic,
+};
+use crate::nodes::listed;
+
+/// A request about the brokers that reach the store. Each may be repeated, and its outdated parts change nothing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ReachRequest {
+    /// These registrations have found the store with this id.
+    Found { store: Uuid, brokers: Vec<(NodeId, BrokerEpoch)> },
+    /// This registration cannot read the store's marker, although another broker can.
+    Lacking { store: Uuid, node: NodeId, broker_epoch: BrokerEpoch },
+    /// The leaders of these partitions lack the store, and are drained. The `successors` have just read its marker.
+    HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
+}
+
+pub(super) fn decide(
+    draft: &mut Draft<'_>,
+    sessions: &Sessions,
+    request: ReachRequest,
+) -> Result<Response, ControllerError> {
+    draft.image().require_level(FeatureLevel::GUARDED_STORE, "A report about the remote storage")?;
+    match request {
+        ReachRequest::Found { store, brokers } => {
+            for (node, broker_epoch) in brokers {
+                record(draft, node, ReachReport { store, broker_epoch, is_found: true });
+            }
+        }
+        ReachRequest::Lacking { store, node, broker_epoch } => {
+            record(draft, node, ReachReport { store, broker_epoch, is_found: false });
+            cancel_stranding_moves(draft);
+        }
+        ReachRequest::HandOver { partitions, successors } => {
+            for (id, epoch) in partitions {
+                let is_successor = |node| successors.contains(&node) && !sessions.is_offline(node, id);
+                if let Some(record) = record_of_handover(draft.image(), id, epoch, is_successor) {
+                    draft.write_splitting(&record);
+                }
+            }
+        }
+    }
+    Ok(Response::Done)
+}
+
+fn record(draft: &mut Draft<'_>, node: NodeId, report: ReachReport) {
+    let image = draft.image();
+    let is_current = image.tier_store().is_some_and(|store| store.id == report.store)
+        && image.broker_in(node, report.broker_epoch).is_ok();
+    if is_current && image.reach_report(node) != Some(report) {
+        draft.write_splitting(&Record::TierReach { node, report: Some(report) });
+    }
+}
+
+/// Drops the report about a broker that has left, or whose disks were replaced.
+pub(super) fn forget(draft: &mut Draft<'_>, node: NodeId) {
+    if draft.image().reach_report(node).is_some() {
+        draft.write_splitting(&Record::TierReach { node, report: None });
+    }
+}
+
+/// Cancels the moves of tiered partitions whose whole targets have lost the store since they began.
+fn cancel_stranding_moves(draft: &mut Draft<'_>) {
+    let image = draft.image();
+    let has_store = |nodes: &[NodeId]| nodes.iter().any(|node| image.reaches_store(*node));
+    let mut stranding = vec![];
+    for (topic, index, partition) in image.reassignments() {
+        if topic.is_tiered() && has_store(partition.original()) && !has_store(partition.target()) {
+            stranding.push((topic.id, index));
+        }
+    }
+    cancel_moves(draft, stranding);
+}
+
+/// The election of a successor. The partition epoch proves that each member of the ISR took part in the drain.
+fn record_of_handover(
+    image: &Image,
+    id: PartitionId,
+    epoch: PartitionEpoch,
+    is_successor: impl Fn(NodeId) -> bool,
+) -> Option<Record> {
+    let (topic, index) = id;
+    let present = partition(image, topic, index).ok().filter(|present| present.partition_epoch == epoch)?;
+    let successor = image.successors_with_store(topic, present).find(|node| is_successor(*node))?;
+    let next = present.elect(|node| node == successor);
+    Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic)))
+}
+
+impl Image {
+    /// The replicas that should take a tiered partition from a leader that lacks the store, in order of preference.
+    pub fn successors_with_store<'a>(
+        &'a self,
+        topic: TopicId,
+        partition: &'a Partition,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        let lacking = partition.leader.filter(|leader| !self.reaches_store(*leader));
+        partition.replicas.iter().copied().filter(move |node| {
+            lacking.is_some_and(|leader| self.is_worse_leader(topic, leader, *node))
+                && partition.isr.contains(node)
+                && self.is_eligible(partition, *node)
+        })
+    }
+}
+
+/// The first of the candidates that none of the others surpasses as a leader of the topic.
+pub(super) fn best_leader(
+    image: &Image,
+    topic: TopicId,
+    candidates: impl Iterator<Item = NodeId>,
+) -> Option<NodeId> {
+    candidates.reduce(|best, next| if image.is_worse_leader(topic, best, next) { next } else { best })
+}
+
+/// As [`Partition::elect`], with a preference for brokers that have found the store. The ISR still comes before the ELR.
+pub(super) fn elect(
+    image: &Image,
+    topic: TopicId,
+    partition: &Partition,
+    can_lead: impl Fn(NodeId) -> bool,
+) -> Partition {
+    let leader = [&partition.isr, &partition.elr].into_iter().find_map(|electable| {
+        let replicas = partition.replicas.iter().copied();
+        best_leader(image, topic, replicas.filter(|node| electable.contains(node) && can_lead(*node)))
+    });
+    partition.elect(|node| Some(node) == leader)
+}
+
+/// The brokers that get no replicas of a topic's new partitions.
+pub(super) struct Excluded(Vec<NodeId>);
+
+impl Excluded {
+    pub fn of(image: &Image, is_tiered: bool) -> Excluded {
+        // Right after the level has risen no broker has reported, and an empty partition strands nothing.
+        if is_tiered && image.brokers().any(|broker| image.reach_report(broker.node).is_some()) {
+            Excluded(image.brokers_below(StoreReach::Earlier).collect())
+        } else {
+            Excluded(vec![])
+        }
+    }
+
+    /// As [`Placement::assign`], among the other brokers.
+    pub fn assign(
+        &self,
+        placement: &Placement,
+        grown: Option<&Topic>,
+        partitions: usize,
+        factor: usize,
+    ) -> Result<Vec<Vec<NodeId>>, Failure> {
+        if self.0.is_empty() {
+            return Ok(placement.assign(grown, partitions, factor)?);
+        }
+        placement.check_factor(factor)?;
+        placement.without(&self.0).assign(grown, partitions, factor).map_err(|_| Failure {
+            code: ErrorCode::InvalidReplicationFactor,
+            message: format!(
+                "Unable to replicate the partition {factor} time(s), since {}.",
+                lack_of_store(&self.0)
+            ),
+        })
+    }
+
+    /// Checks a manual assignment.
+    pub fn check(&self, assignments: &[Vec<NodeId>]) -> Result<(), Failure> {
+        match assignments.iter().flatten().find(|node| self.0.contains(node)) {
+            Some(node) => Err(invalid_assignment(&[*node])),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Checks the new target of a partition.
+pub(super) fn check_move(
+    image: &Image,
+    topic: TopicId,
+    present: &Partition,
+    target: &[NodeId],
+) -> Result<(), Failure> {
+    if !image.is_tiered_topic(topic) {
+        return Ok(());
+    }
+    let mut added = target.iter().filter(|node| !present.replicas.contains(node));
+    if let Some(node) = added.find(|node| image.store_reach(**node) < StoreReach::Earlier) {
+        return Err(invalid_assignment(&[*node]));
+    }
+    let mut removed = present.original().iter().filter(|node| !target.contains(node));
+    if removed.any(|node| may_strand(image, *node, target)) {
+        return Err(invalid_assignment(target));
+    }
+    Ok(())
+}
+
+/// Checks that the store does not leave with this node. Its replicas do not matter, since the store may be on its disk.
+pub(crate) fn check_store_remains(image: &Image, node: NodeId) -> Result<(), NodeError> {
+    let brokers = image.brokers().map(|broker| broker.node);
+    let staying: Vec<NodeId> = brokers.filter(|other| *other != node && !image.is_leaving(*other)).collect();
+    if !image.is_broker(node) || !may_strand(image, node, &staying) {
+        return Ok(());
+    }
+    let Some(topic) = image.topics_by_name().find(|topic| topic.is_tiered()) else { return Ok(()) };
+    let reasons = format!(
+        "the tiered records of topic {} would be left behind, since {}. Copy a store that only node {node} has to a shared one \
+         first. If the store is lost, delete the tiered topics, or switch their tiering off",
+        topic.name,
+        lack_of_store(&staying)
+    );
+    Err(NodeError::Stranded { node, reasons })
+}
+
+/// Whether the `leaving` broker may have the store while none of the `staying` ones has.
+fn may_strand(image: &Image, leaving: NodeId, staying: &[NodeId]) -> bool {
+    let Some(best) = staying.iter().map(|node| image.store_reach(*node)).max() else { return false };
+    best != StoreReach::Found && best <= image.store_reach(leaving) && image.reaches_store(leaving)
+}
+
+fn invalid_assignment(nodes: &[NodeId]) -> Failure {
+    let message = format!("A tiered partition cannot have these replicas, since {}.", lack_of_store(nodes));
+    Failure { code: ErrorCode::InvalidReplicaAssignment, message }
+}
+
+/// The reason why these brokers cannot take tiered partitions, with advice.
+pub(crate) fn lack_of_store(nodes: &[NodeId]) -> String {
+    format!(
+        "the cluster's remote storage has not been found by broker(s) {}: they must run, and remote.log.storage.url must name \
+         the same bucket or shared directory on all brokers (see `norn cluster health`)",
+        listed(nodes.iter().copied())
+    )
+}

@@ -1,0 +1,98 @@
+//! Which brokers have found the cluster's object store, from feature level 7 on. A broker without it cannot serve tiered records.
+
+use imbl::OrdMap;
+use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::image::Image;
+use super::level::FeatureLevel;
+use super::record::Record;
+use super::size::Resize;
+
+/// The last report about one broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ReachReport {
+    /// The id of the store that the broker has looked for.
+    pub store: Uuid,
+    pub broker_epoch: BrokerEpoch,
+    pub is_found: bool,
+}
+
+/// What is known about a broker and the store, from the worst to the best. An outage for all brokers does not change it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum StoreReach {
+    /// The broker has failed to read the store's marker while another one could.
+    Lacking,
+    Unknown,
+    /// A former process of the broker has found the store. The present one may have another URL.
+    Earlier,
+    Found,
+}
+
+/// The reports, at most one for each registered broker.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct ReachImage {
+    reports: OrdMap<NodeId, ReachReport>,
+}
+
+impl ReachImage {
+    pub fn set(&mut self, node: NodeId, report: Option<ReachReport>) -> Resize {
+        match report {
+            Some(report) => self.reports.insert(node, report),
+            None => self.reports.remove(&node),
+        };
+        Resize::default()
+    }
+
+    /// The records of a snapshot.
+    pub fn records(self) -> impl Iterator<Item = Record> + Send {
+        self.reports.into_iter().map(|(node, report)| Record::TierReach { node, report: Some(report) })
+    }
+}
+
+impl Image {
+    /// What is known about this broker and the store. Below feature level 7, and without a store, each counts as having found it.
+    pub fn store_reach(&self, node: NodeId) -> StoreReach {
+        let Some(store) = self.tier_store() else { return StoreReach::Found };
+        if !self.has_level(FeatureLevel::GUARDED_STORE) {
+            return StoreReach::Found;
+        }
+
+        let epoch = self.broker(node).map(|broker| broker.epoch);
+        match self.reach_report(node).filter(|report| report.store == store.id) {
+            None => StoreReach::Unknown,
+            Some(report) if !report.is_found => StoreReach::Lacking,
+            Some(report) if Some(report.broker_epoch) == epoch => StoreReach::Found,
+            Some(_) => StoreReach::Earlier,
+        }
+    }
+
+    /// Whether the broker reaches the store: true unless it is known to lack it.
+    pub fn reaches_store(&self, node: NodeId) -> bool {
+        self.store_reach(node) != StoreReach::Lacking
+    }
+
+    /// Whether `node` would serve the topic's tiered records worse than `other`. A mere restart makes no difference.
+    pub fn is_worse_leader(&self, topic: TopicId, node: NodeId, other: NodeId) -> bool {
+        self.store_reach(node) < self.store_reach(other).min(StoreReach::Earlier)
+            && self.is_tiered_topic(topic)
+    }
+
+    /// Whether the topic exists, and is tiered.
+    pub fn is_tiered_topic(&self, topic: TopicId) -> bool {
+        self.topic(topic).is_some_and(|topic| topic.is_tiered())
+    }
+
+    pub(crate) fn reach_report(&self, node: NodeId) -> Option<ReachReport> {
+        self.reach.reports.get(&node).copied()
+    }
+
+    /// The brokers that stay in the cluster, and of which less than `needed` is known.
+    pub(crate) fn brokers_below(&self, needed: StoreReach) -> impl Iterator<Item = NodeId> + '_ {
+        let nodes = self.brokers().map(|broker| broker.node);
+        nodes.filter(move |node| !self.is_leaving(*node) && self.store_reach(*node) < needed)
+    }
+}
