@@ -1,7 +1,8 @@
 //! `feature-level`: until the level is raised, a build that knows only the first can read each entry, each snapshot (KAFKA-16583) and
 //! the members of the quorum. All nodes of a world run one build, which reads more. So this check has a decoder of its own.
+//! A snapshot at level 6 has no record of level 7.
 
-use norn_core::metadata::{Batch, Record, State};
+use norn_core::metadata::{Batch, FeatureLevel, Record, State};
 use norn_quorum::Members;
 
 use super::{ensure, Checked};
@@ -53,6 +54,12 @@ impl LevelCheck {
     }
 
     pub fn snapshot(state: &State) -> Checked {
+        if state.image().feature_level() == FeatureLevel::TIERS_AND_MIRRORS {
+            let new = state.records().find(|record| {
+                matches!(record, Record::TierOwner(_) | Record::TierPurge { .. } | Record::TierReach { .. })
+            });
+            return ensure(new.is_none(), CHECKER, || format!("a snapshot at level 6 has {new:?}"));
+        }
         if state.image().feature_level().0 > 1 {
             return Ok(());
         }

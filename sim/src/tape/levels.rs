@@ -32,6 +32,12 @@ pub(super) fn install_old_build(rng: &Stream, founders: &mut [BrokerNode]) {
     }
 }
 
+/// Whether the world begins with an old build that has tiered storage.
+pub(super) fn has_old_tiers(world: &World) -> bool {
+    let cap = world.brokers[0].config.get(LEVEL_MAX).and_then(|level| level.parse::<u16>().ok());
+    cap.is_some_and(|level| level >= FeatureLevel::TIERS_AND_MIRRORS.0)
+}
+
 /// Restarts the founders with the new build, in some clusters back and forth. Before the last has it, an upgrade must be refused.
 /// Returns the time of the end (ms), and lets the faults last beyond it.
 pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) -> u64 {

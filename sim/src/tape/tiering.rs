@@ -115,10 +115,14 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     switch_on(rng, tape, later);
 }
 
-/// Lets the operator tier these topics, after the upgrade if there is one.
+/// Lets the operator tier these topics, after the upgrade if there is one. An old build with tiers gets them before it.
 fn switch_on(rng: &Stream, tape: &mut Tape, topics: Vec<String>) {
     let upgrade_ms = tape.faults.iter().rfind(|timed| timed.fault == Fault::Upgrade).map(|timed| timed.at_ms);
     for topic in topics {
+        if super::levels::has_old_tiers(&tape.world) {
+            let early = Fault::SwitchTier { topic: topic.clone(), mode: TierMode::On, for_ms: 0 };
+            tape.faults.push(Timed::new(0, early));
+        }
         let at_ms = upgrade_ms.unwrap_or(rng.below(tape.world.phases.chaos_ms / 2));
         tape.faults.push(Timed::new(at_ms, Fault::SwitchTier { topic, mode: TierMode::On, for_ms: 0 }));
     }

@@ -5,6 +5,7 @@
 //! record a new version, kind or field instead, and add files of that format beside these.
 
 use super::golden_level_6::tiers_and_mirrors;
+use super::golden_level_7::guarded_store;
 use super::*;
 
 /// A log, the snapshot of its state, and the digest of that state.
@@ -28,8 +29,12 @@ macro_rules! golden {
     };
 }
 
-const GOLDEN: [Golden; 3] =
-    [golden!("v1", story), golden!("v1-failover", failover_story), golden!("v1-level-6", level_6_story)];
+const GOLDEN: [Golden; 4] = [
+    golden!("v1", story),
+    golden!("v1-failover", failover_story),
+    golden!("v1-level-6", level_6_story),
+    golden!("v1-level-7", level_7_story),
+];
 
 /// The length of a snapshot's chunk, so that there are several.
 const CHUNK_BYTES: usize = 200;
@@ -69,6 +74,10 @@ fn story() -> Vec<Batch> {
 
 fn level_6_story() -> Vec<Batch> {
     story().into_iter().chain([tiers_and_mirrors()]).collect()
+}
+
+fn level_7_story() -> Vec<Batch> {
+    level_6_story().into_iter().chain([guarded_store()]).collect()
 }
 
 /// The partition or change with these eligible leader replicas and this last unclean epoch.
@@ -219,6 +228,6 @@ fn the_golden_logs_have_each_kind_of_record() {
     let mut names: BTreeSet<_> =
         batches.flat_map(|batch| batch.records).map(|record| record.name()).collect();
     names.extend(["SnapshotHeaderRecord", "SnapshotFooterRecord"]);
-    let kinds = [one_of_each_kind(), tiers_and_mirrors().records].concat();
+    let kinds = [one_of_each_kind(), tiers_and_mirrors().records, guarded_store().records].concat();
     assert_eq!(names, kinds.iter().map(Record::name).collect());
 }

@@ -4,6 +4,7 @@ mod deltas;
 mod encoding;
 mod golden;
 mod golden_level_6;
+mod golden_level_7;
 mod histories;
 mod stories;
 
