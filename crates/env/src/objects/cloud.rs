@@ -1,124 +1,213 @@
-//! The clients of S3, GCS and Azure: which options they get, and what their errors mean to an operator.
+//! The clients of S3, GCS and Azure, and the options that they get.
 
-use std::{error::Error as _, str::FromStr, sync::Arc};
+use std::{str::FromStr, sync::Arc};
 
 use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key},
     azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder},
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey},
+    list::PaginatedListStore,
     prefix::PrefixStore,
-    ClientOptions, Error, ObjectStore, RetryConfig,
+    Certificate, ClientOptions, Error, ObjectStore, RetryConfig,
 };
 
 use super::{
     location::{consists_of, Location, Provider},
-    StoreError, StoreErrorKind,
+    responses::explain_setup,
+    StoreError,
 };
 
-/// Norn's own option. Without credentials, `object_store` would ask the machine's metadata address for some.
+/// Without credentials, `object_store` would ask the machine's metadata address for some.
 const CREDENTIALS: &str = "credentials";
 const INSTANCE: &str = "instance";
+/// The broker replaces this option by the file's entries.
+const CREDENTIALS_FILE: &str = "credentials_file";
+const AUTHORITIES: &str = "ssl_ca_location";
+/// The options that `object_store` does not know.
+const OWN_OPTIONS: [&str; 3] = [CREDENTIALS, CREDENTIALS_FILE, AUTHORITIES];
 
-/// The most characters that an error quotes from the store's message.
-const CAUSE_CHARS_MAX: usize = 300;
-
-/// A client whose options are checked. Building it reads files.
-#[derive(Clone)]
-pub(super) enum Builder {
-    S3(Box<AmazonS3Builder>),
-    Google(Box<GoogleCloudStorageBuilder>),
-    Azure(Box<MicrosoftAzureBuilder>),
+/// A client with its own connections.
+pub(super) struct Bucket {
+    /// Takes names within the store's folder.
+    pub objects: Arc<dyn ObjectStore>,
+    /// Takes and returns names that begin with the store's folder.
+    pub pages: Arc<dyn PaginatedListStore>,
 }
 
-impl Builder {
-    pub fn new(provider: Provider, bucket: &str, location: &Location) -> Result<Builder, StoreError> {
-        check_addresses(location)?;
-        let of_instance = match location.options.get(CREDENTIALS).map(String::as_str) {
-            None => false,
-            Some(INSTANCE) => true,
-            Some(_) => {
-                return Err(StoreError::settings("rsm.config.credentials must be instance, or not be set"))
-            }
-        };
-
-        // A machine without trusted certificates can still reach a store that needs none.
-        let needs_no_tls = provider == Provider::S3
-            && is_plaintext(location)
-            && location.options.keys().any(|name| name.ends_with("access_key_id"));
-        // Callers have their own deadlines and retries.
-        let client = ClientOptions::new().with_timeout_disabled().with_no_system_certificates(needs_no_tls);
-        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        Ok(match provider {
-            Provider::S3 => {
-                let stated = options::<S3Key>(location)?;
-                let sufficient: [&[S3Key]; 2] = [
-                    &[S3Key::AccessKeyId, S3Key::SecretAccessKey],
-                    &[S3Key::WebIdentityTokenFile, S3Key::RoleArn],
-                ];
-                let usual = "rsm.config.access.key.id and rsm.config.secret.access.key";
-                require_credentials(of_instance || has_any(&stated, &sufficient), usual)?;
-
-                let new = if of_instance { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
-                // TLS protects a payload already, and its SHA-256 would cost more than all other work of a put.
-                let new = new.with_client_options(client).with_unsigned_payload(!is_plaintext(location));
-                // The crate panics if the answer to a bulk delete names another object than those of the request.
-                let mut builder = new.with_config(S3Key::DisableBulkDelete, "true");
-                for (key, value) in stated {
-                    builder = builder.with_config(key, value);
-                }
-                Builder::S3(Box::new(builder.with_bucket_name(bucket).with_retry(retry)))
-            }
-            Provider::Google => {
-                let stated = options::<GoogleKey>(location)?;
-                let sufficient: [&[GoogleKey]; 4] = [
-                    &[GoogleKey::ServiceAccount],
-                    &[GoogleKey::ServiceAccountKey],
-                    &[GoogleKey::ApplicationCredentials],
-                    &[GoogleKey::BearerToken],
-                ];
-                require_credentials(
-                    of_instance || has_any(&stated, &sufficient),
-                    "rsm.config.service.account.path",
-                )?;
-
-                let new = if of_instance {
-                    GoogleCloudStorageBuilder::from_env()
-                } else {
-                    GoogleCloudStorageBuilder::new()
-                };
-                let mut builder = new.with_client_options(client);
-                for (key, value) in stated {
-                    builder = builder.with_config(key, value);
-                }
-                Builder::Google(Box::new(builder.with_bucket_name(bucket).with_retry(retry)))
-            }
-            Provider::Azure => {
-                let stated = options::<AzureKey>(location)?;
-                let usual = "rsm.config.account.name and rsm.config.account.key";
-                require_credentials(of_instance || has_azure_credentials(&stated), usual)?;
-                let new = if of_instance {
-                    MicrosoftAzureBuilder::from_env()
-                } else {
-                    MicrosoftAzureBuilder::new()
-                };
-                let mut builder = new.with_client_options(client);
-                for (key, value) in stated {
-                    builder = builder.with_config(key, value);
-                }
-                Builder::Azure(Box::new(builder.with_container_name(bucket).with_retry(retry)))
-            }
-        })
+impl Bucket {
+    fn of<S: ObjectStore + PaginatedListStore + Clone>(store: S, folder: &str) -> Bucket {
+        Bucket { objects: Arc::new(PrefixStore::new(store.clone(), folder)), pages: Arc::new(store) }
     }
 
-    pub fn build(self, folder: &str) -> Result<Arc<dyn ObjectStore>, Error> {
+    /// Builds a client from options that have passed [`check`]. It reads files, and so blocks.
+    pub fn open(
+        provider: Provider,
+        bucket: &str,
+        folder: &str,
+        location: &Location,
+    ) -> Result<Bucket, StoreError> {
+        if location.options.contains_key(CREDENTIALS_FILE) {
+            return Err(StoreError::settings("only a broker reads rsm.config.credentials.file"));
+        }
         // The HTTP client takes the default provider. A program that embeds the broker may have installed its own.
         let _ = crate::crypto::provider().install_default();
-        Ok(match self {
-            Builder::S3(builder) => Arc::new(PrefixStore::new(builder.build()?, folder)),
-            Builder::Google(builder) => Arc::new(PrefixStore::new(builder.build()?, folder)),
-            Builder::Azure(builder) => Arc::new(PrefixStore::new(builder.build()?, folder)),
-        })
+
+        let client = client_options(provider, location)?;
+        let variables = if is_of_instance(location) { environment() } else { vec![] };
+        // Callers have their own retries.
+        let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        let built: Result<Bucket, Error> = match provider {
+            Provider::S3 => {
+                let builder = s3(location, client, &variables)?.with_bucket_name(bucket);
+                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+            }
+            Provider::Google => {
+                let builder = google(location, client, &variables)?.with_bucket_name(bucket);
+                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+            }
+            Provider::Azure => {
+                let builder = azure(location, client, &variables)?.with_container_name(bucket);
+                builder.with_retry(retry).build().map(|store| Bucket::of(store, folder))
+            }
+        };
+        built.map_err(|error| explain_setup(&error, location))
     }
+}
+
+/// Checks the options, without reading a file.
+pub(super) fn check(provider: Provider, location: &Location) -> Result<(), StoreError> {
+    check_addresses(location)?;
+    if location.options.get(CREDENTIALS).is_some_and(|value| value != INSTANCE) {
+        return Err(StoreError::settings("rsm.config.credentials must be instance, or not be set"));
+    }
+
+    let has_others = is_of_instance(location) || location.options.contains_key(CREDENTIALS_FILE);
+    match provider {
+        Provider::S3 => {
+            let stated = options::<S3Key>(location)?;
+            let sufficient: [&[S3Key]; 2] = [
+                &[S3Key::AccessKeyId, S3Key::SecretAccessKey],
+                &[S3Key::WebIdentityTokenFile, S3Key::RoleArn],
+            ];
+            let usual = "rsm.config.access.key.id and rsm.config.secret.access.key";
+            require_credentials(has_others || has_any(&stated, &sufficient), usual)
+        }
+        Provider::Google => {
+            let stated = options::<GoogleKey>(location)?;
+            let sufficient: [&[GoogleKey]; 4] = [
+                &[GoogleKey::ServiceAccount],
+                &[GoogleKey::ServiceAccountKey],
+                &[GoogleKey::ApplicationCredentials],
+                &[GoogleKey::BearerToken],
+            ];
+            require_credentials(
+                has_others || has_any(&stated, &sufficient),
+                "rsm.config.service.account.path",
+            )
+        }
+        Provider::Azure => {
+            let stated = options::<AzureKey>(location)?;
+            let usual = "rsm.config.account.name and rsm.config.account.key";
+            require_credentials(has_others || has_azure_credentials(&stated), usual)
+        }
+    }
+}
+
+fn is_of_instance(location: &Location) -> bool {
+    location.options.get(CREDENTIALS).is_some_and(|value| value == INSTANCE)
+}
+
+fn client_options(provider: Provider, location: &Location) -> Result<ClientOptions, StoreError> {
+    // A machine without trusted certificates can still reach a store that needs none.
+    let needs_no_tls = provider == Provider::S3
+        && is_plaintext(location)
+        && location.options.keys().any(|name| name.ends_with("access_key_id"));
+    // Callers have their own deadlines.
+    let client = ClientOptions::new().with_timeout_disabled().with_no_system_certificates(needs_no_tls);
+    let Some(path) = location.options.get(AUTHORITIES) else { return Ok(client) };
+
+    let file = "the file that rsm.config.ssl.ca.location names";
+    let pem =
+        std::fs::read(path).map_err(|cause| StoreError::settings(format!("cannot read {file}: {cause}")))?;
+    let authorities = Certificate::from_pem_bundle(&pem).unwrap_or_default();
+    if authorities.is_empty() {
+        return Err(StoreError::settings(format!("{file} must have whole certificates in the PEM format")));
+    }
+    Ok(authorities.into_iter().fold(client, ClientOptions::with_root_certificate))
+}
+
+fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
+}
+
+/// The options in a provider's environment variables. `from_env` reads them too, but `with_client_options` then discards some.
+fn inherited<'a, K: FromStr>(variables: &'a [(String, String)], prefix: &str) -> Vec<(K, &'a str)> {
+    let own = variables.iter().filter(|(name, _)| name.starts_with(prefix));
+    own.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse::<K>().ok()?, value.as_str())))
+        .collect()
+}
+
+fn s3(
+    location: &Location,
+    client: ClientOptions,
+    variables: &[(String, String)],
+) -> Result<AmazonS3Builder, StoreError> {
+    let stated = options::<S3Key>(location)?;
+    let mut all = inherited::<S3Key>(variables, "AWS_");
+    let is_endpoint = |key: &S3Key| matches!(key, S3Key::Endpoint | S3Key::S3Endpoint);
+    // The crate prefers AWS_ENDPOINT_URL_S3 to every other endpoint.
+    if stated.iter().any(|(key, _)| is_endpoint(key)) {
+        all.retain(|(key, _)| !is_endpoint(key));
+    }
+    // The crate panics if the answer to a bulk delete names another object than those of the request.
+    all.push((S3Key::DisableBulkDelete, "true"));
+    all.extend(stated);
+
+    // TLS protects a payload already, and its SHA-256 would cost more than all other work of a put.
+    let has_tls = !all.iter().any(|(key, value)| is_endpoint(key) && value.starts_with("http:"));
+    let mut builder = AmazonS3Builder::new().with_client_options(client).with_unsigned_payload(has_tls);
+    for (key, value) in all {
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
+}
+
+fn google(
+    location: &Location,
+    client: ClientOptions,
+    variables: &[(String, String)],
+) -> Result<GoogleCloudStorageBuilder, StoreError> {
+    let new = if is_of_instance(location) {
+        GoogleCloudStorageBuilder::from_env()
+    } else {
+        GoogleCloudStorageBuilder::new()
+    };
+    let stated = options::<GoogleKey>(location)?;
+    let mut builder = new.with_client_options(client);
+    for (key, value) in inherited::<GoogleKey>(variables, "GOOGLE_").into_iter().chain(stated) {
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
+}
+
+fn azure(
+    location: &Location,
+    client: ClientOptions,
+    variables: &[(String, String)],
+) -> Result<MicrosoftAzureBuilder, StoreError> {
+    let new = if is_of_instance(location) {
+        MicrosoftAzureBuilder::from_env()
+    } else {
+        MicrosoftAzureBuilder::new()
+    };
+    let stated = options::<AzureKey>(location)?;
+    let mut builder = new.with_client_options(client);
+    for (key, value) in inherited::<AzureKey>(variables, "AZURE_").into_iter().chain(stated) {
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
 }
 
 fn is_plaintext(location: &Location) -> bool {
@@ -159,7 +248,7 @@ fn setting(option: &str) -> String {
 
 fn options<K: FromStr>(location: &Location) -> Result<Vec<(K, &str)>, StoreError> {
     let mut parsed = vec![];
-    for (name, value) in location.options.iter().filter(|(name, _)| *name != CREDENTIALS) {
+    for (name, value) in location.options.iter().filter(|(name, _)| !OWN_OPTIONS.contains(&name.as_str())) {
         let unknown = |_| StoreError::settings(format!("{} is no option of {}", setting(name), location.url));
         parsed.push((name.parse::<K>().map_err(unknown)?, value.as_str()));
     }
@@ -192,52 +281,26 @@ fn require_credentials(has_some: bool, usual: &str) -> Result<(), StoreError> {
     )))
 }
 
-/// Explains an error to an operator. Keeps only a response's status and code, since its body may repeat the credentials.
-pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
-    let innermost = std::iter::successors(error.source(), |&cause| cause.source()).last();
-    let cause = innermost.map_or_else(|| error.to_string(), |cause| cause.to_string());
-    let between = |before: &str, after: char| {
-        let (_, rest) = cause.split_once(before)?;
-        let (inner, _) = rest.split_once(after)?;
-        Some(inner)
-    };
-    let code = between("<Code>", '<').filter(|code| consists_of(code, "")).unwrap_or_default();
-    let status = between("status code: ", ':').unwrap_or_default();
-    let (kind, advice) = match (status.get(..3), code) {
-        (_, "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName") => (
-            StoreErrorKind::Settings,
-            "the bucket does not exist; create it, or correct remote.log.storage.url",
-        ),
-        (_, "AuthorizationHeaderMalformed") => (StoreErrorKind::Settings, "check rsm.config.region"),
-        (_, "RequestTimeTooSkewed") => (StoreErrorKind::Denied, "this machine's clock is wrong"),
-        (_, "InvalidAccessKeyId") => {
-            (StoreErrorKind::Denied, "the credentials are rejected; check rsm.config.access.key.id")
-        }
-        (_, "SignatureDoesNotMatch") => {
-            (StoreErrorKind::Denied, "the credentials are rejected; check rsm.config.secret.access.key")
-        }
-        (Some("401" | "403"), _) | (_, "ExpiredToken" | "InvalidToken") => (
-            StoreErrorKind::Denied,
-            "access is denied; check the credentials in rsm.config.* and their permissions",
-        ),
-        (Some("404"), _) => (StoreErrorKind::NotFound, "the object or its bucket does not exist"),
-        (Some("416"), _) => return StoreError::length(),
-        (None, "") => return StoreError::new(StoreErrorKind::Unavailable, without_secrets(&cause, location)),
-        _ => (StoreErrorKind::Unavailable, "the store has failed"),
-    };
-    let response = without_secrets(format!("{status} {code}").trim(), location);
-    StoreError::new(kind, format!("{advice} ({response})"))
-}
+#[cfg(test)]
+mod tests {
+    use object_store::ClientConfigKey;
 
-fn without_secrets(text: &str, location: &Location) -> String {
-    let mut values: Vec<_> = location.options.values().collect();
-    // One value may contain another.
-    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
-    let mut hidden = text.to_owned();
-    for value in values {
-        hidden = hidden.replace(value.as_str(), "(hidden)");
+    use super::*;
+
+    #[test]
+    fn the_environment_sets_the_clients_options_but_not_a_stated_endpoint() {
+        let stated = "https://127.0.0.1:1";
+        let other = "https://127.0.0.1:2";
+        let location = Location::parse("s3://a", [("endpoint".to_owned(), stated.to_owned())]).unwrap();
+        let variables =
+            ["AWS_ENDPOINT_URL_S3", "AWS_PROXY_URL"].map(|name| (name.to_owned(), other.to_owned()));
+
+        let builder = s3(&location, ClientOptions::new(), &variables).unwrap();
+        assert_eq!(builder.get_config_value(&S3Key::Endpoint).as_deref(), Some(stated));
+        assert_eq!(builder.get_config_value(&S3Key::S3Endpoint), None);
+        assert_eq!(
+            builder.get_config_value(&S3Key::Client(ClientConfigKey::ProxyUrl)).as_deref(),
+            Some(other)
+        );
     }
-
-    // A query may be a signature, and markup is the body of a response.
-    hidden.chars().take_while(|c| !c.is_control() && !"?<".contains(*c)).take(CAUSE_CHARS_MAX).collect()
 }

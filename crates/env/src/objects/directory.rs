@@ -1,14 +1,15 @@
-//! Lists and deletes the objects in a directory. All functions block.
+//! Creates, lists and deletes the objects in a directory. All functions block.
 //!
 //! `object_store` lists in no order, and hides the temporary file of a put. Such a file would stay for ever once its process is killed.
 
 use std::{
     fs::{self, DirEntry},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, Write},
     path::{Component, Path, PathBuf},
 };
 
-use super::Listed;
+use super::{Created, Listed};
+use crate::rand;
 
 /// The path of an object or a folder, which never leaves the root.
 fn path_of(root: &Path, name: &str) -> io::Result<PathBuf> {
@@ -56,6 +57,52 @@ pub(super) fn list(root: &Path, folder: &str, after: &str, limit: usize) -> io::
 pub(super) fn folders(root: &Path, folder: &str) -> io::Result<Vec<String>> {
     let names = entries(root, folder)?.into_iter();
     Ok(names.filter_map(|(name, _)| Some(name.strip_prefix(folder)?.strip_suffix('/')?.to_owned())).collect())
+}
+
+/// Creates the missing directories of a path, so that they survive a power loss.
+pub(super) fn create_durably(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
+    fs::create_dir_all(&path)?;
+    for parent in path.ancestors().skip(1).take(missing) {
+        let parent = fs::File::open(parent)?;
+        parent.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Writes a temporary file and links it to the name, which fails if the name exists. That is atomic on NFS too.
+pub(super) fn create(root: &Path, name: &str, content: &[u8]) -> io::Result<Created> {
+    let path = path_of(root, name)?;
+    let folder = path.parent().unwrap_or(root);
+    create_durably(folder)?;
+
+    // With a counter as its suffix, a temporary file that a sweep has removed could come back as another writer's.
+    let temporary = path_of(root, &format!("{name}#{}", rand::u64()))?;
+    let linked = write_synced(&temporary, content).and_then(|()| link(&temporary, &path));
+    // A file that stays is listed like that of any interrupted put.
+    let _ = fs::remove_file(&temporary);
+    let created = linked?;
+
+    // An existing object may be from an attempt that ended before this sync.
+    fs::File::open(folder)?.sync_all()?;
+    Ok(created)
+}
+
+fn write_synced(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = fs::File::create_new(path)?;
+    file.write_all(content)?;
+    file.sync_all()
+}
+
+fn link(temporary: &Path, path: &Path) -> io::Result<Created> {
+    let Err(error) = fs::hard_link(temporary, path) else { return Ok(Created::Yes) };
+    match error.raw_os_error() {
+        Some(libc::EEXIST) => Ok(Created::Exists),
+        // File systems without hard links differ in how they say so.
+        Some(libc::EPERM | libc::EOPNOTSUPP | libc::ENOSYS) => Ok(Created::Unsupported),
+        _ => Err(error),
+    }
 }
 
 /// Deletes objects and the folders that become empty, which a bucket would not list either.

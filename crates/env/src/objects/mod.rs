@@ -9,6 +9,8 @@ mod directory;
 mod location;
 #[cfg(not(madsim))]
 mod real;
+#[cfg(not(madsim))]
+mod responses;
 #[cfg(test)]
 mod tests;
 
@@ -46,14 +48,21 @@ pub enum StoreErrorKind {
 pub struct StoreError {
     kind: StoreErrorKind,
     text: String,
+    is_transient: bool,
 }
 
 impl StoreError {
     pub(crate) fn new(kind: StoreErrorKind, text: impl Into<String>) -> Self {
-        StoreError { kind, text: text.into() }
+        StoreError { kind, text: text.into(), is_transient: kind == StoreErrorKind::Unavailable }
     }
 
-    fn settings(text: impl Into<String>) -> Self {
+    /// The store is unavailable until an operator acts, as when it is full.
+    pub(crate) fn lasting(text: impl Into<String>) -> Self {
+        StoreError { kind: StoreErrorKind::Unavailable, text: text.into(), is_transient: false }
+    }
+
+    /// An error in the store's settings. The text must contain no secret.
+    pub fn settings(text: impl Into<String>) -> Self {
         StoreError::new(StoreErrorKind::Settings, text)
     }
 
@@ -68,6 +77,31 @@ impl StoreError {
     pub fn kind(&self) -> StoreErrorKind {
         self.kind
     }
+
+    /// Whether the same request may succeed a moment later, within the same deadline.
+    pub fn is_transient(&self) -> bool {
+        self.is_transient
+    }
+}
+
+/// The outcome of [`ObjectStore::create`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Created {
+    Yes,
+    /// The name is taken, and its object is unchanged.
+    Exists,
+    /// The store has no conditional puts. Nothing was written.
+    Unsupported,
+}
+
+/// A part of a listing, in any order.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// The token with which to ask for the next page. `None` on the last one.
+    pub next: Option<String>,
 }
 
 /// An object in a list.
@@ -135,6 +169,11 @@ impl ObjectStore {
         self.attempt("write", name, deadline, self.backend()?.put(name, parts, deadline)).await
     }
 
+    /// Stores an object unless its name exists. Some stores ignore that condition, which only a second call with one name reveals.
+    pub async fn create(&self, name: &str, content: Bytes, deadline: Instant) -> Result<Created, StoreError> {
+        self.attempt("write", name, deadline, self.backend()?.create(name, content, deadline)).await
+    }
+
     /// Reads exactly this range.
     pub async fn get(&self, name: &str, range: Range<u64>, deadline: Instant) -> Result<Bytes, StoreError> {
         Ok(self.get_parts(name, Vec::from([range]), deadline).await?.pop().unwrap_or_default())
@@ -178,12 +217,36 @@ impl ObjectStore {
         self.attempt("list", &folder, deadline, list).await
     }
 
+    /// All objects in `folder` and its subfolders, sorted.
+    pub async fn list_all(&self, folder: &str, deadline: Instant) -> Result<Vec<Listed>, StoreError> {
+        all_pages(|token| self.list_page(folder, token, deadline)).await
+    }
+
+    /// One page of [`ObjectStore::list_all`]. The first has no token.
+    pub async fn list_page(
+        &self,
+        folder: &str,
+        token: Option<String>,
+        deadline: Instant,
+    ) -> Result<Page<Listed>, StoreError> {
+        let folder = with_slash(folder);
+        self.attempt("list", &folder, deadline, self.backend()?.list_page(&folder, token)).await
+    }
+
     /// The names of the folders directly in `folder`, sorted. The root is "".
     pub async fn folders(&self, folder: &str, deadline: Instant) -> Result<Vec<String>, StoreError> {
+        all_pages(|token| self.folders_page(folder, token, deadline)).await
+    }
+
+    /// One page of [`ObjectStore::folders`]. The first has no token.
+    pub async fn folders_page(
+        &self,
+        folder: &str,
+        token: Option<String>,
+        deadline: Instant,
+    ) -> Result<Page<String>, StoreError> {
         let folder = with_slash(folder);
-        let mut names = self.attempt("list", &folder, deadline, self.backend()?.folders(&folder)).await?;
-        names.sort_unstable();
-        Ok(names)
+        self.attempt("list", &folder, deadline, self.backend()?.folders_page(&folder, token)).await
     }
 
     /// Deletes the objects in any order, and ignores missing ones.
@@ -212,13 +275,33 @@ impl ObjectStore {
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let what = || format!("the object store to {verb} {name:?}");
-        let answer = task::wait(what, clock::timeout_at(deadline, request)).await;
+        // A process that was paused must not begin a change that it decided on long ago.
+        let answer = if clock::now() < deadline {
+            task::wait(what, clock::timeout_at(deadline, request)).await
+        } else {
+            Err(clock::Elapsed)
+        };
         let answer =
             answer.unwrap_or_else(|_| Err(StoreError::new(StoreErrorKind::TimedOut, "no answer in time")));
         answer.map_err(|cause| {
-            StoreError::new(cause.kind, format!("cannot {verb} {name:?} in {}: {cause}", self.shown))
+            let text = format!("cannot {verb} {name:?} in {}: {cause}", self.shown);
+            StoreError { text, ..cause }
         })
     }
+}
+
+async fn all_pages<T: Ord, F: Future<Output = Result<Page<T>, StoreError>>>(
+    list: impl Fn(Option<String>) -> F,
+) -> Result<Vec<T>, StoreError> {
+    let Page { mut items, mut next } = list(None).await?;
+    while next.is_some() {
+        let page = list(next).await?;
+        items.extend(page.items);
+        next = page.next;
+    }
+    items.sort_unstable();
+    items.dedup();
+    Ok(items)
 }
 
 /// The text with which the names in a folder begin.

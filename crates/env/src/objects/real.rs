@@ -17,8 +17,10 @@ use futures::{
     StreamExt, TryStreamExt,
 };
 use object_store::{
-    local::LocalFileSystem, path::Path, Error, GetOptions, GetResultPayload, ObjectStore, PutOptions,
-    PutPayload,
+    list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
+    local::LocalFileSystem,
+    path::Path,
+    Error, GetOptions, GetResultPayload, ObjectStore, PutMode, PutOptions, PutPayload,
 };
 use tokio::{
     runtime::{Builder, Runtime},
@@ -26,9 +28,10 @@ use tokio::{
 };
 
 use super::{
-    cloud, directory,
+    cloud::{self, Bucket},
+    directory,
     location::{Location, Place},
-    Listed, StoreError, StoreErrorKind, Wanted,
+    responses, with_slash, Created, Listed, Page, StoreError, StoreErrorKind, Wanted,
 };
 use crate::{
     clock::Instant,
@@ -74,10 +77,29 @@ impl Pool {
     }
 }
 
-#[derive(Clone)]
-enum Target {
-    Directory(PathBuf),
-    Bucket { builder: cloud::Builder, folder: String },
+/// A connection runs on the pool that has opened it, so puts share none with other requests.
+struct Clients {
+    puts: Arc<dyn ObjectStore>,
+    others: Arc<dyn ObjectStore>,
+    /// `None` for a directory.
+    pages: Option<Arc<dyn PaginatedListStore>>,
+}
+
+impl Clients {
+    fn open(location: &Location) -> Result<Clients, Failure> {
+        match &location.place {
+            Place::Directory(root) => {
+                let files: Arc<dyn ObjectStore> =
+                    Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true));
+                Ok(Clients { puts: files.clone(), others: files, pages: None })
+            }
+            Place::Bucket { provider, bucket, folder } => {
+                let puts = Bucket::open(*provider, bucket, folder, location)?;
+                let others = Bucket::open(*provider, bucket, folder, location)?;
+                Ok(Clients { puts: puts.objects, others: others.objects, pages: Some(others.pages) })
+            }
+        }
+    }
 }
 
 /// Why a request has failed, in words that may still contain secrets.
@@ -89,43 +111,64 @@ enum Failure {
     Name(#[from] object_store::path::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Explained(#[from] StoreError),
     #[error("another length")]
     Length,
 }
 
 pub(super) struct Backend {
     location: Location,
-    target: Target,
-    client: OnceCell<Arc<dyn ObjectStore>>,
+    clients: OnceCell<Clients>,
 }
 
 impl Backend {
     pub fn new(location: Location) -> Result<Backend, StoreError> {
-        let target = match &location.place {
-            Place::Directory(path) => Target::Directory(path.into()),
-            Place::Bucket { provider, bucket, folder } => Target::Bucket {
-                builder: cloud::Builder::new(*provider, bucket, &location)?,
-                folder: folder.clone(),
-            },
-        };
-        Ok(Backend { location, target, client: OnceCell::new() })
+        if let Place::Bucket { provider, .. } = &location.place {
+            cloud::check(*provider, &location)?;
+        }
+        Ok(Backend { location, clients: OnceCell::new() })
     }
 
     pub async fn put(self: &Arc<Self>, name: &str, parts: Vec<Bytes>, _: Instant) -> Result<(), StoreError> {
         let this = self.clone();
         let name = name.to_owned();
         let put = async move {
-            if !this.client.initialized() {
+            if !this.clients.initialized() {
                 if let Some(root) = this.directory() {
-                    task::blocking("create the store", move || create_durably(&root)).await?;
+                    task::blocking("create the store", move || directory::create_durably(&root)).await?;
                 }
             }
             let path = Path::parse(name)?;
             let payload: PutPayload = parts.into_iter().collect();
-            this.client().await?.put_opts(&path, payload, PutOptions::default()).await?;
+            this.clients().await?.puts.put_opts(&path, payload, PutOptions::default()).await?;
             Ok(())
         };
         self.run(&PUTS, put).await
+    }
+
+    pub async fn create(
+        self: &Arc<Self>,
+        name: &str,
+        content: Bytes,
+        _: Instant,
+    ) -> Result<Created, StoreError> {
+        let this = self.clone();
+        let name = name.to_owned();
+        let create = async move {
+            if let Some(root) = this.directory() {
+                let create = move || directory::create(&root, &name, &content);
+                return Ok(task::blocking("create an object", create).await?);
+            }
+            let path = Path::parse(name)?;
+            let put =
+                this.clients().await?.puts.put_opts(&path, content.into(), PutMode::Create.into()).await;
+            match put {
+                Ok(_) => Ok(Created::Yes),
+                Err(error) => responses::creation(&error).ok_or(Failure::Store(error)),
+            }
+        };
+        self.run(&PUTS, create).await
     }
 
     pub async fn get(self: &Arc<Self>, name: &str, wanted: Wanted) -> Result<Vec<Bytes>, StoreError> {
@@ -140,7 +183,7 @@ impl Backend {
             };
             let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
             let path = Path::parse(name)?;
-            let got = this.client().await?.get_opts(&path, options).await?;
+            let got = this.clients().await?.others.get_opts(&path, options).await?;
             let parts = match wanted {
                 Wanted::Whole { bytes_max } if got.range.end <= bytes_max => Vec::from([got.range]),
                 Wanted::Parts(parts) if range.as_ref() == Some(&got.range) => parts,
@@ -178,7 +221,7 @@ impl Backend {
                 .await?);
             }
 
-            let client = this.client().await?;
+            let client = this.clients().await?.others.clone();
             let folder = Path::parse(folder)?;
             let objects = match after.as_str() {
                 "" => client.list(Some(&folder)),
@@ -192,16 +235,70 @@ impl Backend {
         self.run(&OTHERS, list).await
     }
 
-    pub async fn folders(self: &Arc<Self>, folder: &str) -> Result<Vec<String>, StoreError> {
-        let this = self.clone();
-        let folder = folder.to_owned();
-        let list = async move {
-            if let Some(root) = this.directory() {
-                return Ok(task::blocking("list folders", move || directory::folders(&root, &folder)).await?);
+    pub async fn list_page(
+        self: &Arc<Self>,
+        folder: &str,
+        token: Option<String>,
+    ) -> Result<Page<Listed>, StoreError> {
+        let Place::Bucket { folder: root, .. } = &self.location.place else {
+            return Ok(Page { items: self.list(folder, "", usize::MAX).await?, next: None });
+        };
+        let root = with_slash(root);
+        let options = PaginatedListOptions { page_token: token, ..PaginatedListOptions::default() };
+        let page = self.page(format!("{root}{folder}"), options).await?;
+
+        let mut items = vec![];
+        for object in page.result.objects {
+            let full_name = String::from(object.location);
+            // A console's placeholder for the store's own folder has no name within it.
+            if let Some(name) = full_name.strip_prefix(root.as_str()) {
+                items.push(Listed { name: name.to_owned(), len: object.size });
             }
-            let folder = Path::parse(folder)?;
-            let found = this.client().await?.list_with_delimiter(Some(&folder)).await?.common_prefixes;
-            Ok(found.iter().filter_map(Path::filename).map(str::to_owned).collect::<Vec<_>>())
+        }
+        Ok(Page { items, next: page.page_token })
+    }
+
+    pub async fn folders_page(
+        self: &Arc<Self>,
+        folder: &str,
+        token: Option<String>,
+    ) -> Result<Page<String>, StoreError> {
+        match &self.location.place {
+            Place::Directory(root) => {
+                let root = PathBuf::from(root);
+                let folder = folder.to_owned();
+                let list = async move {
+                    Ok(task::blocking("list folders", move || directory::folders(&root, &folder)).await?)
+                };
+                Ok(Page { items: self.run(&OTHERS, list).await?, next: None })
+            }
+            Place::Bucket { folder: root, .. } => {
+                let options = PaginatedListOptions {
+                    page_token: token,
+                    delimiter: Some("/".into()),
+                    ..PaginatedListOptions::default()
+                };
+                let page = self.page(with_slash(root) + folder, options).await?;
+                let names = page.result.common_prefixes.iter().filter_map(Path::filename);
+                Ok(Page { items: names.map(str::to_owned).collect(), next: page.page_token })
+            }
+        }
+    }
+
+    /// One page of a bucket's listing. `prefix` begins with the store's folder.
+    async fn page(
+        self: &Arc<Self>,
+        prefix: String,
+        options: PaginatedListOptions,
+    ) -> Result<PaginatedListResult, StoreError> {
+        let this = self.clone();
+        let list = async move {
+            let pages = this.clients().await?.pages.clone().expect("the store is a bucket");
+            let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
+            let mut page = pages.list_paginated(prefix, options).await?;
+            // Some stores end a listing with an empty token.
+            page.page_token = page.page_token.filter(|token| !token.is_empty());
+            Ok(page)
         };
         self.run(&OTHERS, list).await
     }
@@ -215,14 +312,10 @@ impl Backend {
             }
             let paths: Vec<_> =
                 names.into_iter().map(|name| Path::parse(name).map_err(Error::from)).collect();
-            let mut outcomes = this.client().await?.delete_stream(stream::iter(paths).boxed());
+            let mut outcomes = this.clients().await?.others.delete_stream(stream::iter(paths).boxed());
             while let Some(outcome) = outcomes.next().await {
-                let is_failure = |error: &Error| {
-                    !matches!(error, Error::NotFound { .. })
-                        || cloud::explain(error, &this.location).kind() == StoreErrorKind::Settings
-                };
                 let Err(error) = outcome else { continue };
-                if is_failure(&error) {
+                if responses::explain(&error, &this.location).kind() != StoreErrorKind::NotFound {
                     return Err(Failure::Store(error));
                 }
             }
@@ -241,24 +334,18 @@ impl Backend {
     }
 
     fn directory(&self) -> Option<PathBuf> {
-        match &self.target {
-            Target::Directory(root) => Some(root.clone()),
-            Target::Bucket { .. } => None,
+        match &self.location.place {
+            Place::Directory(root) => Some(PathBuf::from(root)),
+            Place::Bucket { .. } => None,
         }
     }
 
-    async fn client(&self) -> Result<Arc<dyn ObjectStore>, Error> {
-        let build = || {
-            let target = self.target.clone();
-            task::blocking("open the store", move || match target {
-                Target::Bucket { builder, folder } => builder.build(&folder),
-                Target::Directory(root) => {
-                    Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true))
-                        as Arc<dyn ObjectStore>)
-                }
-            })
+    async fn clients(self: &Arc<Self>) -> Result<&Clients, Failure> {
+        let open = || {
+            let this = self.clone();
+            task::blocking("open the store", move || Clients::open(&this.location))
         };
-        self.client.get_or_try_init(build).await.cloned()
+        self.clients.get_or_try_init(open).await
     }
 
     /// Runs a request on a pool. Dropping the future cancels a request to a bucket, but a request to a directory runs to its
@@ -268,9 +355,9 @@ impl Backend {
         pool: &'static Pool,
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let permit = match self.target {
-            Target::Directory(_) => pool.in_directory.acquire().await.ok(),
-            Target::Bucket { .. } => None,
+        let permit = match self.location.place {
+            Place::Directory(_) => pool.in_directory.acquire().await.ok(),
+            Place::Bucket { .. } => None,
         };
         let (mut reply, answer) = oneshot::channel();
         pool.runtime().map_err(|error| explain_io(&error))?.spawn(async move {
@@ -285,12 +372,13 @@ impl Backend {
     }
 
     fn explain(&self, failure: Failure) -> StoreError {
-        match (failure, &self.target) {
+        match (failure, &self.location.place) {
+            (Failure::Explained(error), _) => error,
             (Failure::Length, _) => StoreError::length(),
             (Failure::Name(_), _) => StoreError::settings("the name is invalid"),
             (Failure::Io(error), _) => explain_io(&error),
-            (Failure::Store(error), Target::Bucket { .. }) => cloud::explain(&error, &self.location),
-            (Failure::Store(error), Target::Directory(_)) => {
+            (Failure::Store(error), Place::Bucket { .. }) => responses::explain(&error, &self.location),
+            (Failure::Store(error), Place::Directory(_)) => {
                 let mut causes =
                     std::iter::successors(std::error::Error::source(&error), |&cause| cause.source());
                 match causes.find_map(|cause| cause.downcast_ref::<io::Error>()) {
@@ -308,20 +396,12 @@ fn explain_io(error: &io::Error) -> StoreError {
     match error.kind() {
         ErrorKind::NotFound => StoreError::not_found(),
         ErrorKind::PermissionDenied => StoreError::new(StoreErrorKind::Denied, error.to_string()),
+        ErrorKind::StorageFull
+        | ErrorKind::QuotaExceeded
+        | ErrorKind::ReadOnlyFilesystem
+        | ErrorKind::NotADirectory => StoreError::lasting(error.to_string()),
         _ => StoreError::new(StoreErrorKind::Unavailable, error.to_string()),
     }
-}
-
-/// Creates the missing directories of a path, so that they survive a power loss.
-fn create_durably(path: &std::path::Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
-    fs::create_dir_all(&path)?;
-    for parent in path.ancestors().skip(1).take(missing) {
-        let parent = fs::File::open(parent)?;
-        parent.sync_all()?;
-    }
-    Ok(())
 }
 
 fn read(mut file: &fs::File, parts: Vec<Range<u64>>, buffers: Vec<Vec<u8>>) -> Result<Vec<Bytes>, Failure> {

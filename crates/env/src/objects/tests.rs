@@ -42,6 +42,48 @@ fn objects_are_put_read_listed_in_pages_and_deleted() {
 }
 
 #[test]
+fn one_of_several_creations_of_a_name_wins() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = ObjectStore::new(&format!("file://{}/new", dir.path().display()), []);
+    run(|| async move {
+        let contents = ["0", "1", "2", "3"];
+        let creations = contents.map(|content| store.create("a/1", content.into(), soon()));
+        let mut outcomes = futures::future::try_join_all(creations).await.unwrap();
+        let winner = outcomes.iter().position(|created| *created == Created::Yes).unwrap();
+        outcomes.remove(winner);
+        assert_eq!(outcomes, [Created::Exists; 3]);
+        assert_eq!(store.get_whole("a/1", 1, soon()).await.unwrap(), contents[winner]);
+        assert_eq!(store.list_all("", soon()).await.unwrap(), [Listed { name: "a/1".to_owned(), len: 1 }]);
+    });
+}
+
+#[cfg(madsim)]
+#[test]
+fn a_simulated_store_can_miss_once_be_unmounted_and_be_full() {
+    run(|| async {
+        let store = ObjectStore::new("s3://a", []);
+        let control = crate::sim::ObjectsCtl::of("s3://a");
+        for number in 0..2500 {
+            control.insert(&number.to_string(), "x".into());
+        }
+        control.set_false_misses(1.0);
+        assert_eq!(store.get("0", 0..1, soon()).await.unwrap_err().kind(), StoreErrorKind::NotFound);
+        assert_eq!(store.get("0", 0..1, soon()).await.unwrap(), "x");
+
+        control.set_unmounted(None, true);
+        assert!(store.list_all("", soon()).await.unwrap().is_empty());
+        store.put("a", vec![], soon()).await.unwrap_err();
+        store.delete(&["0".to_owned()], soon()).await.unwrap();
+
+        control.heal();
+        control.set_full(true);
+        store.create("a", Bytes::new(), soon()).await.unwrap_err();
+        store.delete(&["1".to_owned()], soon()).await.unwrap();
+        assert_eq!(store.list_all("", soon()).await.unwrap().len(), 2499);
+    });
+}
+
+#[test]
 fn an_invalid_address_is_refused_and_not_repeated() {
     for url in ["", "norn", "ftp://a", "s3:a", "s3://", "s3://a/../b", "s3://user:Hunter2@a", "file://mnt/a"]
     {

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
@@ -14,13 +14,17 @@ use bytes::Bytes;
 use super::{node, world, Stream};
 use crate::{
     clock::{self, Duration, Instant},
-    objects::{with_slash, Listed, Location, StoreError, StoreErrorKind, Wanted},
+    objects::{with_slash, Created, Listed, Location, Page, StoreError, StoreErrorKind, Wanted},
     sync::{Mutex, MutexGuard},
 };
 
 const LATENCY: Range<Duration> = Duration::from_millis(1)..Duration::from_millis(20);
 /// How often a request that hangs looks whether its fault is over.
 const HANG_STEP: Duration = Duration::from_millis(250);
+/// The names on one page of a listing.
+const PAGE_NAMES: usize = 1000;
+/// A node gets one wrong 404 for a name in this time, which outlasts a request. So its second look finds the object.
+const FALSE_MISS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How a store treats requests. The numbers are probabilities.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -65,6 +69,8 @@ struct QueuedChange {
     name: String,
     /// The new content, or `None` for a delete.
     content: Option<Bytes>,
+    /// Receives the outcome of a conditional put.
+    created: Option<Arc<OnceLock<Created>>>,
 }
 
 #[derive(Default)]
@@ -75,8 +81,31 @@ struct State {
     latency: Option<Range<Duration>>,
     faults: BTreeMap<Option<u64>, ObjectFaults>,
     read_only: BTreeSet<u64>,
+    is_full: bool,
+    /// The nodes that see an empty store. `None` stands for all.
+    unmounted: BTreeSet<Option<u64>>,
+    false_misses: f64,
+    /// When each node last got a wrong 404 for a name.
+    missed: BTreeMap<(u64, String), Instant>,
     changes: u64,
     overwritten: Vec<String>,
+}
+
+impl State {
+    /// Removes the next change that is due and has an effect. A conditional put of an existing name has none.
+    fn take_due(&mut self, now: Instant) -> Option<QueuedChange> {
+        while self.queued.first()?.due <= now {
+            let change = self.queued.remove(0);
+            let Some(created) = &change.created else { return Some(change) };
+            let outcome =
+                if self.objects.contains_key(&change.name) { Created::Exists } else { Created::Yes };
+            created.set(outcome).expect("a change is applied once");
+            if outcome == Created::Yes {
+                return Some(change);
+            }
+        }
+        None
+    }
 }
 
 /// The simulator's access to one store. Nothing here takes time, fails or draws a number.
@@ -112,9 +141,32 @@ impl ObjectsCtl {
         self.state().read_only.insert(node);
     }
 
+    /// Lets all puts fail. Deletes still work.
+    pub fn set_full(&self, is_full: bool) {
+        self.state().is_full = is_full;
+    }
+
+    /// Lets the node with this key, or all nodes, see an empty store. Their puts fail, and their deletes have no effect.
+    pub fn set_unmounted(&self, node: Option<u64>, is_unmounted: bool) {
+        if is_unmounted {
+            self.state().unmounted.insert(node);
+        } else {
+            self.state().unmounted.remove(&node);
+        }
+    }
+
+    /// Sets the probability with which a get misses an existing object. That happens at most once a minute for a node and a name.
+    pub fn set_false_misses(&self, probability: f64) {
+        self.state().false_misses = probability;
+    }
+
     /// Ends all faults. Late puts still arrive.
     pub fn heal(&self) {
-        self.state().faults.clear();
+        let mut state = self.state();
+        state.faults.clear();
+        state.is_full = false;
+        state.unmounted.clear();
+        state.false_misses = 0.0;
     }
 
     pub fn get(&self, name: &str) -> Option<Bytes> {
@@ -140,6 +192,18 @@ impl ObjectsCtl {
 
     pub fn remove(&self, name: &str) {
         self.state().objects.remove(name);
+    }
+
+    /// Truncates an object to at most `len` bytes.
+    pub fn shorten(&self, name: &str, len: usize) {
+        if let Some(bytes) = self.state().objects.get_mut(name) {
+            bytes.truncate(len);
+        }
+    }
+
+    /// Replaces all objects by an earlier [`ObjectsCtl::snapshot`]. Changes that are on their way still arrive.
+    pub fn roll_back(&self, snapshot: BTreeMap<String, Bytes>) {
+        self.state().objects = snapshot;
     }
 
     /// The number of puts and deletes that have taken effect.
@@ -170,10 +234,29 @@ impl ObjectsCtl {
         state.faults.get(&Some(node::current())).or(state.faults.get(&None)).copied().unwrap_or_default()
     }
 
-    fn queue(&self, due: Instant, name: &str, content: Option<Bytes>) {
+    fn is_unmounted(&self) -> bool {
+        let state = self.state();
+        state.unmounted.contains(&None) || state.unmounted.contains(&Some(node::current()))
+    }
+
+    fn misses_falsely(&self, name: &str, random: &Stream) -> bool {
         let mut state = self.state();
-        let index = state.queued.partition_point(|other| other.due <= due);
-        state.queued.insert(index, QueuedChange { due, name: name.to_owned(), content });
+        if !random.chance(state.false_misses) {
+            return false;
+        }
+        let key = (node::current(), name.to_owned());
+        let now = clock::now();
+        if state.missed.get(&key).is_some_and(|at| now < *at + FALSE_MISS_INTERVAL) {
+            return false;
+        }
+        state.missed.insert(key, now);
+        true
+    }
+
+    fn queue(&self, change: QueuedChange) {
+        let mut state = self.state();
+        let index = state.queued.partition_point(|other| other.due <= change.due);
+        state.queued.insert(index, change);
     }
 
     fn apply_due(&self) {
@@ -184,12 +267,7 @@ impl ObjectsCtl {
 
     fn apply_next(&self, now: Instant) -> Option<Change> {
         let mut state = self.state();
-        let next = state.queued.first()?;
-        if next.due > now {
-            return None;
-        }
-
-        let QueuedChange { name, content, .. } = state.queued.remove(0);
+        let QueuedChange { name, content, .. } = state.take_due(now)?;
         state.changes += 1;
         let kind = match (state.objects.remove(&name), &content) {
             (_, None) => ChangeKind::Deleted,
@@ -250,7 +328,8 @@ impl Request {
     async fn answer<T>(&self, read: impl FnOnce(&ObjectsCtl) -> T) -> Result<T, StoreError> {
         clock::sleep_until(self.due).await;
         self.store.apply_due();
-        let answer = read(&self.store);
+        let visible = if self.store.is_unmounted() { ObjectsCtl::default() } else { self.store.clone() };
+        let answer = read(&visible);
         clock::sleep_until(self.answered).await;
         if self.random.chance(self.faults.loses_answers) {
             Err(StoreError::new(StoreErrorKind::Unavailable, "the connection was reset"))
@@ -270,20 +349,50 @@ impl Backend {
     }
 
     pub async fn put(&self, name: &str, parts: Vec<Bytes>, deadline: Instant) -> Result<(), StoreError> {
+        self.write(name, Bytes::from(parts.concat()), None, deadline).await
+    }
+
+    pub async fn create(&self, name: &str, content: Bytes, deadline: Instant) -> Result<Created, StoreError> {
+        let created = Arc::new(OnceLock::<Created>::new());
+        self.write(name, content, Some(created.clone()), deadline).await?;
+        Ok(*created.get().expect("a put is applied before its answer"))
+    }
+
+    async fn write(
+        &self,
+        name: &str,
+        content: Bytes,
+        created: Option<Arc<OnceLock<Created>>>,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
         let request = Request::begin_change(&self.url).await?;
         let Request { store, random, faults, due, .. } = &request;
-        let content = Some(Bytes::from(parts.concat()));
+        let is_full = store.state().is_full;
+        if is_full || store.is_unmounted() {
+            request.answer(|_| ()).await?;
+            return Err(StoreError::lasting(if is_full {
+                "the store is full"
+            } else {
+                "the store is not mounted"
+            }));
+        }
+
+        let mut change = QueuedChange { due: *due, name: name.to_owned(), content: Some(content), created };
         if random.chance(faults.late_puts) {
-            store.queue(deadline + faults.late_by.mul_f64(random.unit()), name, content);
+            change.due = deadline + faults.late_by.mul_f64(random.unit());
+            store.queue(change);
             return std::future::pending().await;
         }
-        store.queue(*due, name, content);
+        store.queue(change);
         request.answer(|_| ()).await
     }
 
     pub async fn get(&self, name: &str, wanted: Wanted) -> Result<Vec<Bytes>, StoreError> {
         let request = Request::begin(&self.url).await?;
         let object = request.answer(|store| store.get(name)).await?.ok_or_else(StoreError::not_found)?;
+        if request.store.misses_falsely(name, &request.random) {
+            return Err(StoreError::not_found());
+        }
         let len = object.len() as u64;
         let mut parts = match wanted {
             Wanted::Whole { bytes_max } if len <= bytes_max => vec![object],
@@ -308,22 +417,37 @@ impl Backend {
         Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())
     }
 
+    pub async fn list_page(&self, folder: &str, token: Option<String>) -> Result<Page<Listed>, StoreError> {
+        let mut items = self.list(folder, &token.unwrap_or_default(), PAGE_NAMES).await?;
+        let next = items.get(PAGE_NAMES - 1).map(|last| last.name.clone());
+        // A page has no promised order.
+        items.reverse();
+        Ok(Page { items, next })
+    }
+
     /// The simulated store has no size.
     pub async fn space(&self) -> Result<Option<crate::disk::Space>, StoreError> {
         Ok(None)
     }
 
-    pub async fn folders(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+    pub async fn folders_page(&self, folder: &str, _: Option<String>) -> Result<Page<String>, StoreError> {
         let all = self.list(folder, "", usize::MAX).await?;
         let names = all.iter().filter_map(|object| Some(object.name[folder.len()..].split_once('/')?.0));
         let distinct: BTreeSet<_> = names.collect();
-        Ok(distinct.into_iter().map(str::to_owned).collect())
+        Ok(Page { items: distinct.into_iter().map(str::to_owned).collect(), next: None })
     }
 
     pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
         let request = Request::begin_change(&self.url).await?;
-        for name in names {
-            request.store.queue(request.due, name, None);
+        if !request.store.is_unmounted() {
+            for name in names {
+                request.store.queue(QueuedChange {
+                    due: request.due,
+                    name: name.clone(),
+                    content: None,
+                    created: None,
+                });
+            }
         }
         request.answer(|_| ()).await
     }
