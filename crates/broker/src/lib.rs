@@ -24,6 +24,7 @@ mod metrics;
 mod migration;
 mod mirror;
 mod nodes;
+mod objects;
 mod observation;
 mod partition;
 mod peers;

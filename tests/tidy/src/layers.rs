@@ -11,7 +11,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "base",
         "config effective_config security::keys security::oauth security::tls security::pending metrics status ports budgets \
-         error levels observation queue component backoff",
+         error levels observation queue component backoff objects",
     ),
     ("network", "peers rpc"),
     ("metadata", "controller client security::sasl security::quotas security::authorizer security::audit"),

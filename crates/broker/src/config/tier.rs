@@ -95,10 +95,12 @@ impl TierSettings {
 
     /// A new client of the store. It costs nothing until it is used.
     pub fn store(&self) -> ObjectStore {
-        ObjectStore::new(
-            &self.url,
-            self.options.iter().map(|(name, secret)| (name.clone(), secret.expose().to_owned())),
-        )
+        ObjectStore::new(&self.url, self.store_options())
+    }
+
+    /// The settings `rsm.config.*` without that prefix. Their values are secrets.
+    pub(crate) fn store_options(&self) -> Vec<(String, String)> {
+        self.options.iter().map(|(name, secret)| (name.clone(), secret.expose().to_owned())).collect()
     }
 }
 

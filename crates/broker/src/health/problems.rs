@@ -134,6 +134,7 @@ impl Problems {
         reasons.extend(self.metrics.txn_coordinators.troubles());
         reasons.extend(self.metrics.cleaner.trouble());
         reasons.extend(self.board.tier.trouble());
+        reasons.extend(self.metrics.store.trouble());
         reasons.extend(self.metrics.jwks.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.tls.troubles());

@@ -13,6 +13,7 @@ mod replication;
 mod request_times;
 mod share_coordinators;
 mod shares;
+mod store;
 mod tier_copying;
 mod transactions;
 mod txn_coordinators;
@@ -47,6 +48,7 @@ use request_times::RequestTimes;
 use share_coordinators::ShareCoordinatorMetrics;
 pub(crate) use shares::ShareGauges;
 use shares::ShareMetrics;
+use store::StoreMetrics;
 use tier_copying::TierMetrics;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
@@ -86,6 +88,7 @@ pub(crate) struct Metrics {
     pub cleaner: CleanerMetrics,
     pub jwks: JwksMetrics,
     pub tier: TierMetrics,
+    pub store: StoreMetrics,
     pub copying: CopyMetrics,
     pub conversions: ConversionMetrics,
     pub remote_reads: remote_reads::RemoteReadMetrics,
@@ -137,6 +140,7 @@ impl Metrics {
             cleaner: CleanerMetrics::default(),
             jwks: JwksMetrics::default(),
             tier: TierMetrics::default(),
+            store: StoreMetrics::default(),
             copying: CopyMetrics::default(),
             conversions: ConversionMetrics::default(),
             remote_reads: Default::default(),
@@ -200,6 +204,7 @@ impl Metrics {
         self.cleaner.register(r);
         self.jwks.register(r);
         self.tier.register(r);
+        self.store.register(r);
         self.copying.register(r);
         self.conversions.register(r);
         self.remote_reads.register(r);

@@ -43,7 +43,8 @@ pub(super) const STORE: [ConfigDef; 19] = [
         Long,
         "60000",
         Allowed::Between(1, 3_600_000),
-        "How long one request to the object store may take before it is repeated. Not a setting of Kafka.",
+        "How long one request to the object store may take, with its repetitions. A large one gets this time again for each \
+         32 MiB. Not a setting of Kafka.",
     ),
     with_default(
         "remote.log.copy.interval.ms",
