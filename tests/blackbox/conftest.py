@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from broker import ROOT, Broker
+from bucket import Bucket
 from profiles import AUTO_CREATE
 from tiered import Directory
 
@@ -43,3 +44,10 @@ def preload(tmp_path_factory):
 def store(tmp_path):
     """An object store for tiered topics."""
     return Directory(tmp_path / "store")
+
+
+@pytest.fixture
+def bucket():
+    """An object store whose requests a test can count, delay and fail."""
+    with Bucket() as serving:
+        yield serving

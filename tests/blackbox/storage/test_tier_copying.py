@@ -19,6 +19,8 @@ HASTY = {"remote.log.manager.task.interval.ms": 300, "internal.remote.log.sweep.
 @pytest.fixture
 def cluster(tmp_path, store):
     settings = {**HASTY, "follower.fetch.last.tiered.offset.enable": "true", "min.insync.replicas": 1}
+    # A long value fills its object, which is therefore never merged.
+    settings["internal.remote.log.object.bytes"] = 10_000
     with TieredCluster(3, tmp_path, store, **settings) as started:
         yield started
 
@@ -178,10 +180,12 @@ def recover(broker):
     assert recovered.returncode == 0, recovered.stderr
 
 
+@pytest.mark.parametrize("level", [6, 7])
 @pytest.mark.parametrize("is_recovered", [False, True], ids=["backup", "recovered"])
-def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered):
+def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered, level):
     store = Directory(tmp_path / "store")
-    original, copy = (Broker(tmp_path / name, **QUICK, **HASTY, **store.settings) for name in ("original", "copy"))
+    settings = {**QUICK, **HASTY, **store.settings, "internal.feature.level.max": level}
+    original, copy = (Broker(tmp_path / name, **settings) for name in ("original", "copy"))
 
     def write(broker, topic, start, end):
         Commands(broker.bootstrap).write(topic, numbers(start, end))
@@ -210,12 +214,18 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
         assert records == [path for path in store.objects() if path.suffix == ".records"]
         Commands(original.bootstrap).write("kept", ["only in the original"])
         wait_for(lambda: list_offset(original.port, "kept", EARLIEST_LOCAL) == 7)
+        records = [path for path in store.objects() if path.suffix == ".records"]
 
     copy.settings["remote.log.manager.task.interval.ms"] = "100"
     with copy:
         write(copy, "kept", 8, 9)
         assert Commands(copy.bootstrap).values("kept") == numbers(9)
-        wait_for(lambda: kinds(store, "").count(".manifest") == 1)
+        if level == 6:
+            wait_for(lambda: kinds(store, "").count(".manifest") == 1)
+        else:
+            # The new owner forgets the drill's deletion, and keeps the original's last record as a fork.
+            wait_for(lambda: copy.metric("norn_tier_unknown_topics") >= 1)
+            assert all(path.exists() for path in records)
 
 
 def test_old_metadata_keeps_the_records_of_a_topic_that_was_switched_off_or_on_since(tmp_path):

@@ -123,6 +123,36 @@ def test_readers_whose_chunks_exceed_the_cache_all_progress_within_it(node, stor
     wait_for(lambda: node.metric("norn_tier_read_bytes_total") > 2 * CACHE_BYTES)
 
 
+@pytest.mark.timed
+def test_readers_that_do_not_come_back_for_their_chunks_do_not_delay_a_fast_one(tmp_path, bucket):
+    record = bytes(60_000)
+    with TieredCluster(1, tmp_path, bucket, remote__log__cache__bytes=400_000, internal__remote__log__chunk__bytes=100_000) as cluster:
+        [node] = cluster.nodes
+        cluster.cli.create("local")
+        append(node, "local", [(None, b"ready")])
+        for topic, count in (("slow", 12), ("fast", 8)):
+            cluster.cli.create(topic)
+            for _ in range(count):
+                append(node, topic, [(None, record)])
+            cluster.cli.done("topic", "config", topic, "remote.storage.enable=true")
+            cluster.drop_local(topic)
+        assert fetch(node, {"slow": 11}) == [(0, [(11, record)])]
+
+        def ask_and_leave():
+            # The local record ends each request before its chunk is there.
+            for offset in range(11):
+                fetch(node, {"local": 0, "slow": offset})
+
+        ask_and_leave()
+        assert len(cluster.cli.read("fast")) == 8
+        # These chunks were evicted unread, so the cache may keep them for 10 s this time.
+        ask_and_leave()
+        wait_for(lambda: node.metric("norn_tier_cache_reloads_total"))
+        began = time.monotonic()
+        assert len(cluster.cli.read("fast")) == 8
+        assert time.monotonic() - began < 3
+
+
 def test_a_consumer_passes_a_batch_beyond_the_cache_and_goes_on_in_the_local_log(cluster):
     values = ["first", "x" * 3 * CACHE_BYTES, "local"]
     cluster.create("mixed")

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 from commands import numbers
-from tiered import EARLIEST_LOCAL, Directory, TieredCluster, exchange
+from tiered import EARLIEST_LOCAL, KEPT_LOCALLY, Directory, TieredCluster, exchange
 from waiting import wait_for
 
 INTERVAL = "remote.log.manager.task.interval.ms"
@@ -57,9 +57,11 @@ def test_an_empty_directory_does_not_replace_a_store_with_pending_deletions(tmp_
         cluster.wait_until_copied("new")
 
 
+@pytest.mark.parametrize("level", [6, 7])
 @pytest.mark.parametrize("earlier", [[], ["earlier"]], ids=["empty tier", "with records"])
-def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier):
-    with TieredCluster(1, tmp_path, store, **{INTERVAL: 600_000}) as cluster:
+def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier, level):
+    # From level 7 on, checks are as frequent as manifests.
+    with TieredCluster(1, tmp_path, store, internal__feature__level__max=level, **{INTERVAL: 600_000}) as cluster:
         cluster.create("t")
         cluster.cli.write("t", earlier)
         cluster.wait_until_only_tiered("t")
@@ -99,8 +101,45 @@ def test_local_retention_keeps_records_whose_copies_the_store_has_lost(tmp_path,
         assert cluster.cli.values("t") == numbers(3)
 
 
-def test_local_retention_stops_at_a_missing_object_and_says_so(tmp_path, store):
+LOSSES = {
+    "missing": lambda path: path.unlink(),
+    "empty": lambda path: path.write_bytes(b""),
+    "short": lambda path: path.write_bytes(path.read_bytes()[:-1]),
+    "corrupt record": lambda path: path.write_bytes(path.read_bytes().replace(b"second", b"Second")),
+    "corrupt footer": lambda path: path.write_bytes(path.read_bytes()[:-16] + bytes(16)),
+}
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+def test_a_lost_object_is_uploaded_again_before_its_records_leave_the_disk(tmp_path, store, loss):
+    values = ["first", "second", "third"]
     with TieredCluster(1, tmp_path, store) as cluster:
+        cluster.create("t", **KEPT_LOCALLY)
+        cluster.upload("t", *values)
+        _, second, _ = (path for path in store.objects() if path.suffix == ".records")
+        LOSSES[loss](second)
+        cluster.drop_local("t")
+        cluster.cli.done("tier", "verify")
+        assert cluster.cli.values("t") == values
+
+
+def test_local_retention_waits_for_a_repair_that_the_store_refuses(tmp_path, bucket):
+    with TieredCluster(1, tmp_path, bucket) as cluster:
+        cluster.create("t", **KEPT_LOCALLY)
+        cluster.upload("t", *numbers(3))
+        bucket.fault = lambda request: 403 if request.kind == "PUT" and request.name.endswith(".records") else None
+        del bucket.contents[bucket.names(".records")[1]]
+        cluster.cli.done("topic", "config", "t", "local.retention.ms=1")
+        cluster.wait_for_problem("t-0")
+        assert cluster.offset("t", EARLIEST_LOCAL) <= 1
+
+        bucket.fault = lambda _: None
+        cluster.wait_until_only_tiered("t")
+        assert cluster.cli.values("t") == numbers(3)
+
+
+def test_local_retention_stops_at_a_missing_object_at_level_6_and_says_so(tmp_path, store):
+    with TieredCluster(1, tmp_path, store, internal__feature__level__max=6) as cluster:
         cluster.create("t", **{"local.retention.ms": -2})
         for value in numbers(3):
             cluster.cli.write("t", [value])
@@ -138,13 +177,11 @@ def test_partitions_that_were_added_since_a_backup_return_with_their_records(tmp
     original = TieredCluster(1, tmp_path / "original", store)
     with original:
         original.create("t")
-    claims = set(store.objects())
     shutil.copytree(tmp_path / "original", tmp_path / "copy")
     with original:
         original.cli.done("topic", "add-partitions", "t", "--total", 2)
         original.cli.write("t", ["old"], partition=1)
         original.wait_until_copied("t", 1)
-        wait_for(lambda: set(store.path.glob("*/*/claim-????????????????-????????????????")) - claims)
     with TieredCluster(1, tmp_path / "copy", store, **HASTY) as copy:
         wait_for(lambda: "norn topic add-partitions t --total 2" in copy.logs())
         copy.cli.done("topic", "add-partitions", "t", "--total", 3)

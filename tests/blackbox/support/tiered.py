@@ -1,20 +1,31 @@
-"""Clusters with tiered topics, whose store is a directory."""
+"""Clusters with tiered topics, and a directory as their store. bucket.py has an S3 server."""
 
 import contextlib
 import ctypes
+import shutil
+import signal
 import struct
+from collections.abc import Iterator
+from typing import Self
 
-from acl_server import Connection
-from broker import Cluster, wait_until_healthy
+from acl_server import Connection, batch
+from broker import Cluster, freeze, running, wait_until_healthy
 from commands import Commands
 from waiting import wait_for
 
 # The timestamps of ListOffsets.
 LATEST, EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -1, -2, -4, -5, -6
-# Brokers copy and delete at once.
-QUICK = {"log.retention.check.interval.ms": 100, "remote.log.copy.interval.ms": 100, "offsets.topic.num.partitions": 1}
+NOT_LEADER_OR_FOLLOWER = 6
+# Brokers upload at once. Each release with tiered storage knows these settings.
+QUICK_UPLOADS = {"log.retention.check.interval.ms": 100, "remote.log.copy.interval.ms": 100, "offsets.topic.num.partitions": 1}
+# Brokers also delete at once, so no delay hides a wrong deletion.
+QUICK = {**QUICK_UPLOADS, "remote.log.delete.delay.ms": 0}
+TASK_INTERVAL = "remote.log.manager.task.interval.ms"
 # A topic whose records leave the disks as soon as the store has them.
 TIERED = {"remote.storage.enable": "true", "local.retention.ms": 1}
+# With this, they stay on the disks too.
+KEPT_LOCALLY = {"local.retention.ms": -2}
+SWITCH_OFF = ("remote.storage.enable=false", "remote.log.delete.on.disable=true")
 
 
 class Directory:
@@ -59,8 +70,55 @@ class TieredCluster(Cluster):
     def start(self):
         super().start()
         wait_until_healthy(self.bootstrap)
+        self._connect()
+
+    @contextlib.contextmanager
+    def unchecked(self) -> Iterator[Self]:
+        """The context of a cluster that need not become healthy."""
+        with running(*self.nodes):
+            self._connect()
+            yield self
+
+    def _connect(self) -> None:
         self.cli = Commands(self.bootstrap)
         self.id = self.cli.admin.list_topics(timeout=60).cluster_id
+
+    def stop(self) -> None:
+        for node in self.running():
+            assert node.stop() == 0, node.log()
+
+    def clone_into(self, clone: Self) -> None:
+        """Copies the data of a single node: a backup if the node is stopped, and a snapshot of its disk if it runs."""
+        [node], [target] = self.nodes, clone.nodes
+        if node.alive():
+            freeze(node.process)
+        shutil.copytree(node.data, target.data)
+        node.process.send_signal(signal.SIGCONT)
+
+    def wait_for_problem(self, text: str) -> None:
+        wait_for(lambda: self.nodes[0].get("/healthz")[1], lambda health: text in health)
+
+    def is_owner(self) -> bool:
+        """Whether all running brokers act for the store's owner."""
+        return all(node.metric("norn_tier_owner") == 1 for node in self.running())
+
+    def try_write(self, topic: str, value: str) -> int:
+        """Sends a record to its leader once, and returns the error code."""
+        data = [{"name": topic, "partition_data": [{"index": 0, "records": batch(value.encode())}]}]
+        with Connection(self.leader(topic).port) as connection:
+            response = connection.ask("Produce", 8, acks=-1, timeout_ms=30_000, topic_data=data)
+        return response["responses"][0]["partition_responses"][0]["error_code"]
+
+    def upload(self, topic: str, *values: str) -> None:
+        """Writes each value once the store has the one before it, so that each gets an object."""
+        for value in values:
+            wait_for(lambda: self.try_write(topic, value), lambda error: error == 0)
+            self.wait_until_copied(topic)
+
+    def drop_local(self, topic: str) -> None:
+        """Makes the store serve all records."""
+        self.cli.done("topic", "config", topic, "local.retention.ms=1")
+        self.wait_until_only_tiered(topic)
 
     def create(self, topic, partitions=1, **config):
         """Creates a tiered topic with a replica on each node."""
