@@ -13,9 +13,10 @@ SIM   := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim $(CARGO)
 BROKER := --locked --workspace --exclude norn-sim
 QUICK := target/debug/norn
 NSIM  := target/sim/release/norn-sim
-# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, and 0.3.
+# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, and 0.4, the first with tiered storage.
 OLD_COMMIT := d347db8
 LAST_COMMIT := 44a976b9
+TIERED_COMMIT := 1b733355
 # The commit whose Rust API the libraries keep.
 API_COMMIT := 1b733355
 # For builds that deploy/package.sh packs: it moves the line tables into a file of their own.
@@ -72,7 +73,7 @@ build-drive: ## build the simulator's clients for real brokers: target/debug/nor
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
 build-old: ## build earlier releases from git's history, for the tests of upgrades
-	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT); do old=target/old-$$commit; \
+	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT) $(TIERED_COMMIT); do old=target/old-$$commit; \
 	  test -f $$old/source/Cargo.toml || { rm -rf $$old/source && mkdir -p $$old && \
 	    git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
 	  (cd $$old/source && NORN_COMMIT=$$commit CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn); \
@@ -142,7 +143,8 @@ blackbox: build build-sim build-drive tools ## test the optimised broker with re
 
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
 	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
-	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn $(MAKE) blackbox
+	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn \
+	  NORN_TEST_TIERED_BINARY=$(CURDIR)/target/old-$(TIERED_COMMIT)/debug/norn $(MAKE) blackbox
 
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
 	mvn -q -B -f tests/kafka/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka
@@ -155,7 +157,7 @@ monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
 minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
-	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3.py
+	program=$$(tests/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3*.py
 
 page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page

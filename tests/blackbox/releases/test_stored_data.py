@@ -18,7 +18,7 @@ from waiting import wait_for
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
 # The feature level of each release's data, which no start raises.
-LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5}
+LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6}
 
 
 def files(directory):
@@ -57,7 +57,7 @@ def test_there_are_directories_of_each_release():
     assert {f"{release}-{ending}" for release in LEVELS for ending in ("clean", "killed")} <= set(NAMES)
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if "cluster" not in name and "features" not in name])
+@pytest.mark.parametrize("name", [name for name in NAMES if name.split("-")[1] not in ("cluster", "features", "tiers")])
 def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name):
     fixture = Fixture(name, tmp_path)
     with fixture.broker as broker:

@@ -1,7 +1,7 @@
 """The data directories in tests/fixtures, which earlier releases wrote: unpacks them, and compares what a broker serves from them.
 
 An archive has the directories of its nodes and `expected.json`: their settings, what clients saw before the nodes ended, and the last
-batch of each idempotent producer.
+batch of each idempotent producer. An archive with tiered topics also has their store.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ from confluent_kafka.admin import ConfigResource
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
 from profiles import TIMEOUTS
+from tiered import Directory
 from waiting import wait_for
 
 FIXTURES = ROOT / "tests/fixtures"
@@ -182,6 +183,10 @@ class Fixture:
             archive.extractall(directory)
         self.expected = json.loads((directory / "expected.json").read_text())
         self.brokers = [node_of(directory / name, node) for name, node in self.expected["nodes"].items()]
+        if (directory / "store").exists():
+            self.store = Directory(directory / "store")
+            for broker in self.brokers:
+                broker.settings |= self.store.settings
         self.broker = self.brokers[0]
         self.data = self.broker.directory / "data"
 

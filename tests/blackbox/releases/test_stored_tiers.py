@@ -1,0 +1,171 @@
+"""The nodes and the store of the first release with tiered storage are read, upgraded and restored.
+
+The tests that are marked `full` run that release, whose binary NORN_TEST_TIERED_BINARY names.
+"""
+
+import os
+
+import pytest
+from broker import NORN, Broker, wait_until_healthy
+from bucket import KEY
+from load import Load, Reader, create_topics
+from stored_data import Fixture
+from stored_tiers import Tiers
+from tiered import KEPT_LOCALLY, TASK_INTERVAL, TieredCluster
+from voters import bootstrap
+from waiting import wait_for
+
+CAP = "internal.feature.level.max"
+DELAY = "remote.log.delete.delay.ms"
+HASTY = {TASK_INTERVAL: 200}
+
+old_builds = pytest.mark.parametrize("build", ["capped", pytest.param("release", marks=pytest.mark.full)])
+
+
+@pytest.fixture
+def stored(tmp_path):
+    return Fixture("1b733355-tiers-killed", tmp_path)
+
+
+def raise_level(tiers, nodes):
+    assert tiers.commands.done("cluster", "upgrade", "--to=7") == "raised the feature level from 6 to 7\n"
+    wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
+
+
+def restore(stored, tiers, cluster, *flags):
+    """Restores the topics into a new cluster, to which `tiers` then leads."""
+    restored = cluster.cli.json("tier", "restore", f"--from={stored.expected['cluster_id']}", *flags)
+    assert {row["topic"] for row in restored} == set(tiers.values)
+    tiers.connect(cluster.nodes)
+    tiers.check()
+
+
+def take_over(stored, tiers, directory):
+    with TieredCluster(1, directory, stored.store, **HASTY) as new:
+        restore(stored, tiers, new, "--take-over")
+        tiers.go_on("after the take-over")
+        new.cli.done("topic", "delete", *tiers.values)
+        # Only the object that the old cluster had borrowed stays.
+        wait_for(lambda: sum(path.suffix == ".records" for path in stored.store.objects()) == 1)
+
+
+def wait_for_pending_deletions(stored):
+    for topic in ("deleted", "off"):
+        wait_for(lambda: not stored.store.objects(stored.expected["folders"][topic]))
+
+
+def test_a_new_cluster_takes_over_the_store_as_the_release_has_left_it(tmp_path, stored):
+    tiers = Tiers(stored.brokers)
+    # The store lacks the last changes.
+    tiers.values |= {"recent": ["uploaded"], "deleted": ["own"], "off": ["own"]}
+    take_over(stored, tiers, tmp_path / "new")
+
+
+def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_raised(tmp_path, stored):
+    with stored.cluster() as nodes:
+        tiers = Tiers(nodes)
+        tiers.check()
+        tiers.check_group()
+        wait_for_pending_deletions(stored)
+        tiers.go_on("at level 6")
+        assert not list(stored.store.path.glob("*/store-*/owner-*"))
+        with TieredCluster(1, tmp_path / "drill", stored.store) as drill:
+            restore(stored, tiers, drill)
+
+        tiers.connect(nodes)
+        raise_level(tiers, nodes)
+        tiers.go_on("at level 7")
+    with stored.cluster():
+        tiers.go_on("after a crash")
+        tiers.check_group()
+    take_over(stored, tiers, tmp_path / "new")
+
+
+@pytest.mark.full
+def test_a_cluster_of_the_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path, stored):
+    release = os.environ["NORN_TEST_TIERED_BINARY"]
+    for node in stored.brokers:
+        node.binary = release
+    with stored.cluster() as nodes:
+        tiers = Tiers(nodes)
+        servers = bootstrap(nodes)
+        wait_for_pending_deletions(stored)
+        create_topics(servers, "orders")
+        tiers.commands.done("topic", "config", "orders", "remote.storage.enable=true", "local.retention.ms=1")
+        load = Load(servers, "orders", 30, pause=0.2, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
+        for binary, end in [(NORN, Broker.stop), (release, Broker.kill), (NORN, Broker.kill)]:
+            for node in nodes:
+                assert not end(node), node.log()
+                node.binary = binary
+                node.start()
+                wait_until_healthy(servers)
+                load.await_ack()
+                tiers.go_on(f"after start {node.starts} of node {node.id}")
+        raise_level(tiers, nodes)
+        tiers.go_on("at level 7")
+        tiers.check_group()
+        load.await_ack()
+        load.stop()
+        tiers.wait_until_at_end("localStart", "orders")
+        reader = Reader(servers, "orders")
+        reader.catch_up()
+        reader.assert_each_once_in_order()
+        assert load.failed == 0 and not reader.missing(load.acked)
+        tiers.values["orders"] = tiers.commands.values("orders")
+        wait_for(lambda: any(path.parent.name.startswith("groups-") for path in stored.store.objects()))
+
+    with TieredCluster(1, tmp_path / "new", stored.store, **HASTY) as new:
+        restore(stored, tiers, new, "--take-over")
+        tiers.check_group()
+
+
+def old_cluster(directory, bucket, build, **settings):
+    """A single node at level 6, whose requests have the key `old`."""
+    cluster = TieredCluster(1, directory, bucket, **{KEY: "old", **settings})
+    [node] = cluster.nodes
+    del node.settings[DELAY]
+    if build == "release":
+        node.binary = os.environ["NORN_TEST_TIERED_BINARY"]
+    else:
+        node.settings[CAP] = "6"
+    return cluster
+
+
+@old_builds
+def test_an_old_node_that_boots_after_a_take_over_changes_no_object(tmp_path, bucket, build):
+    with old_cluster(tmp_path / "old", bucket, build, **HASTY) as old:
+        old.create("t", **KEPT_LOCALLY)
+        old.upload("t", "old")
+
+    with TieredCluster(1, tmp_path / "new", bucket, **HASTY) as new:
+        new.cli.done("tier", "restore", f"--from={old.id}", "--take-over")
+        new.upload("t", "new")
+        changes = bucket.changes_by("old")
+        with old.unchecked():
+            old.wait_for_problem("tiered storage fails")
+            old.cli.done("topic", "delete", "t")
+            bucket.wait_for_checks(3, "old")
+        assert bucket.changes_by("old") == changes
+        new.cli.done("tier", "verify")
+        assert new.cli.values("t") == ["old", "new"]
+
+
+@old_builds
+def test_a_backup_from_before_the_upgrade_respects_the_leases_of_its_original(tmp_path, bucket, build):
+    clone = old_cluster(tmp_path / "clone", bucket, build)
+    with TieredCluster(1, tmp_path / "original", bucket, **{CAP: 6}) as original:
+        original.create("t")
+        original.upload("t", "at level 6")
+    original.clone_into(clone)
+
+    del original.nodes[0].settings[CAP]
+    with original:
+        original.upload("t", "with the new build")
+        original.cli.done("cluster", "upgrade")
+        wait_for(lambda: {name.rpartition("-")[2] for name in bucket.names("/claim-")} == {"held"})
+        with clone.unchecked():
+            clone.cli.done("topic", "delete", "t")
+            clone.wait_for_problem("started from a backup")
+        assert bucket.changes_by("old") == []
+        original.wait_until_only_tiered("t")
+        assert original.cli.values("t") == ["at level 6", "with the new build"]
