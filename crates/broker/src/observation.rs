@@ -68,7 +68,7 @@ pub enum DerivedObservation {
     },
     /// Producers have expired whose batches lie below this offset.
     Expired(Offset),
-    /// A snapshot at this offset lacks corrupt batches that no replica has provided.
+    /// A snapshot at this offset lacks corrupt batches that no replica has provided, or producers that the object store has not.
     Incomplete(Offset),
     /// The states at a moment without a write or a repair. The log has all batches from `dense_from` on as their leaders wrote them.
     State {
@@ -78,6 +78,14 @@ pub enum DerivedObservation {
         epochs: Arc<EpochCache>,
         producers: Box<ProducerTable>,
     },
+}
+
+/// Shows whether a replica lacks the producers of its tiered records. As a leader, it then waits for the object store.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ProducersAwaited {
+    pub log: LogId,
+    pub is_awaited: bool,
 }
 
 /// What the task of a share-partition shows.

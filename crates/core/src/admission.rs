@@ -86,7 +86,7 @@ impl Admission<'_> {
                 Verdict::Rejected(self.without_space())
             }
             Ok(()) => match self.sender {
-                Sender::Client | Sender::Coordinator => producers.check(&batch.header, self.next_offset),
+                Sender::Client | Sender::Coordinator => producers.check_batch(batch, self.next_offset),
                 Sender::CoordinatorInTransaction(verified) => {
                     producers.check_offsets(&batch.header, verified)
                 }

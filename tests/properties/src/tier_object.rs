@@ -1,7 +1,7 @@
 //! Properties of what an object store returns: names, manifests and footers.
 
 use norn_core::{
-    producer::Aborted,
+    producer::{Aborted, StoredProducers},
     tier::{BuiltObject, Footer, Manifest, ObjectBuilder, ObjectId, ObjectName},
 };
 use norn_protocol::{
@@ -13,6 +13,10 @@ use norn_protocol::{
 pub fn tier_object(input: &[u8]) {
     if let Some(name) = ObjectName::parse(&String::from_utf8_lossy(input)) {
         assert!(input.starts_with(format!("{}/{}.", name.prefix.folder(), name.id).as_bytes()));
+    }
+
+    if let Ok(states) = StoredProducers::decode(input) {
+        assert_eq!(StoredProducers::decode(&states.encode()), Ok(states));
     }
 
     let mut sealed = [input, &(input.len() as u32 + 8).to_be_bytes()].concat();
@@ -58,6 +62,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn any_states_of_producers_are_rejected_or_read_back(nearly_right in nearly(Just(StoredProducers::default().encode().to_vec()))) {
+            tier_object(&nearly_right);
+        }
+
         #[test]
         fn any_bytes_are_rejected_or_read_back_as_written(nearly_right in nearly(prop::sample::select(valid()))) {
             tier_object(&nearly_right);

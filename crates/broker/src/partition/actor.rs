@@ -33,6 +33,7 @@ use super::{
         orders::update_log,
         producers::serve_leader_request,
         retention::{delete_records, enforce_retention},
+        tier::complete_producers,
     },
     state::{PartitionState, StateSetup},
 };
@@ -129,7 +130,7 @@ impl Actor {
     /// A partition that has its first assignment.
     pub(super) fn new(setup: ActorSetup) -> Self {
         let ActorSetup {
-            log,
+            mut log,
             dir,
             queue,
             retention,
@@ -149,6 +150,7 @@ impl Actor {
             state.appender.note_power_loss();
         }
         state.tiering.follow(tier);
+        complete_producers(&mut log, &mut state);
         state.assign(assignment);
         state.add_corrupt(corrupt);
         state.hide_producers(hidden);
@@ -269,7 +271,7 @@ impl Actor {
                 let producer_ttl = *self.retention.borrow();
                 append_received(log, state, *received, producer_ttl).await
             }
-            Message::Leader(request) => serve_leader_request(state, *request),
+            Message::Leader(request) => serve_leader_request(log, state, *request),
             Message::Cleaner(request) => serve_cleaner(log, state, *request).await,
             Message::Mirrored(request) => append_mirrored(log, state, *request).await,
             Message::SourceStart { start, reply } => follow_source_start(log, state, start, reply).await,

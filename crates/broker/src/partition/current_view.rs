@@ -40,6 +40,7 @@ pub(super) fn current_view(state: &PartitionState) -> View {
         in_doubt: transactions.in_doubt().filter(|unread| unread.at >= bounds.start).collect(),
         oldest_open: transactions.oldest_open(),
         has_suspects: state.appender.suspects().is_any(&state.producers),
+        lacks_producers: state.producers.unknown_below().is_some(),
         high_watermark: bounds.high_watermark,
         high_watermark_at: log.position_of(bounds.high_watermark),
         is_position_exact: log.knows_position_of(bounds.high_watermark),

@@ -52,6 +52,7 @@ pub(super) async fn serve_next(state: &mut PartitionState) {
         }
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
         () = state.expiry.answered(), if state.expiry.is_asking() => {}
+        () = state.producer_query.answered(), if state.producer_query.is_asking() => {}
         () = state.compaction.left(), if state.compaction.is_leaving() => {}
         committed = state.tiering.start_committed(), if state.tiering.commit_count() > 0 => {
             if let Some((start, reply)) = committed {

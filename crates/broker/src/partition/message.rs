@@ -64,6 +64,8 @@ pub(crate) enum LeaderQuestion {
     ActiveFrom { reply: oneshot::Sender<Offset> },
     /// The producers' states for a replica whose log begins at `start`.
     ProducersBefore { start: Offset, reply: oneshot::Sender<ProducerTable> },
+    /// The leader takes the producers that it lacks from these states of the object store. `is_complete`: none was left out.
+    Inherit { earlier: Box<ProducerTable>, is_complete: bool, reply: oneshot::Sender<()> },
 }
 
 /// Appends one validated batch.

@@ -32,6 +32,7 @@ mod message;
 mod operations;
 mod pending_acks;
 mod producer_expiry;
+mod producer_query;
 mod producer_replay;
 mod publisher;
 mod read_errors;

@@ -31,6 +31,7 @@ use super::{
     message::Produce,
     pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
     producer_expiry::ProducerExpiry,
+    producer_query::ProducerQuery,
     producer_replay::forget_aborted,
     publisher::Publisher,
     repair::{Consequence, Repairs},
@@ -60,6 +61,7 @@ pub(super) struct PartitionState {
     pub replica: Replica,
     pub producers: ProducerTable,
     pub expiry: ProducerExpiry,
+    pub producer_query: ProducerQuery,
     pub appender: Appender,
     pub verifications: Verifications,
     pub acks: PendingAcks,
@@ -96,6 +98,7 @@ impl PartitionState {
                 .with_high_watermark_delay(context.limits.high_watermark_delay()),
             producers,
             expiry: ProducerExpiry::default(),
+            producer_query: ProducerQuery::default(),
             appender: Appender::new(log.end()),
             verifications: Verifications::default(),
             acks: PendingAcks::default(),
@@ -155,7 +158,7 @@ impl PartitionState {
         if self.availability.is_offline() {
             return Err(ErrorCode::KafkaStorageError);
         }
-        if self.tiering.is_outdated() {
+        if self.tiering.may_be_outdated(&self.context) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower)
@@ -163,6 +166,12 @@ impl PartitionState {
 
     /// See [`Appender::assign_offsets`]. A batch that would open a transaction waits for its verification instead.
     pub fn assign_offsets(&mut self, request: Produce, write: &mut Write) {
+        // The batch may be the retry of one that only the object store has.
+        let header = &request.batch.header;
+        if self.producers.unknown_below().is_some() && header.producer_id.is_some() && !header.is_control() {
+            return self.appender.reject(&self.producers, request, ErrorCode::NotLeaderOrFollower);
+        }
+
         let next_offset = self.appender.next_offset();
         let request = match self.verifications.hold(&self.context, &self.producers, request, next_offset) {
             Some((request, None)) => request,
@@ -323,11 +332,11 @@ impl PartitionState {
         self.step(Event::LogStartMoved { start: log.start() });
     }
 
-    /// Shows the simulator what is derived from the log, unless a write or a repair is under way.
+    /// Shows the simulator what is derived from the log, unless a write, a repair or a load of producers is under way.
     pub fn show_derived(&self, log: &PartitionLog) {
         let is_busy = self.replica.is_writing() || self.availability.is_offline();
         let is_lacking = self.repairs.is_active() || self.repairs.hidden_from().is_some();
-        if !is_busy && !is_lacking {
+        if !is_busy && !is_lacking && self.producers.unknown_below().is_none() {
             self.context.observe_derived(|| DerivedObservation::State {
                 start: log.start(),
                 dense_from: log.cleaning().reach.max(self.replica.cleaned().sparse_end),

@@ -66,6 +66,8 @@ pub(crate) struct View {
     pub oldest_open: Option<Offset>,
     /// Whether this leader holds a producer back, since the marker of its open transaction may be lost.
     pub has_suspects: bool,
+    /// Whether the replica waits for the producers of batches that only the object store has.
+    pub lacks_producers: bool,
     pub high_watermark: Offset,
     /// The position of the high watermark in the segment files, or an earlier one. Readers use [`View::committed_limit`].
     pub(super) high_watermark_at: FilePosition,
@@ -125,6 +127,7 @@ impl View {
             in_doubt: vec![],
             oldest_open: None,
             has_suspects: false,
+            lacks_producers: false,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),
             is_position_exact: false,

@@ -119,7 +119,12 @@ impl Board {
 
     /// Why a partition that is led here is not copied to the store at present, or keeps its copied records.
     pub fn tier_error(&self, topic: TopicId, index: i32) -> Option<String> {
-        let works = [TierWork::Copy(topic, index), TierWork::Check, TierWork::Discard(topic, index)];
+        let works = [
+            TierWork::Copy(topic, index),
+            TierWork::Check,
+            TierWork::Producers(topic, index),
+            TierWork::Discard(topic, index),
+        ];
         works.into_iter().find_map(|work| self.tier.cause(work))
     }
 

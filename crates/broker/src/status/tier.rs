@@ -26,6 +26,8 @@ pub(crate) enum TierWork {
     Startup,
     /// The removal of deleted topics.
     Purge,
+    /// The load of the producers' states into a leader that lacks them.
+    Producers(TopicId, i32),
     Copy(TopicId, i32),
     /// The local retention of a partition.
     Discard(TopicId, i32),

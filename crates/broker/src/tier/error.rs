@@ -56,9 +56,16 @@ pub(super) enum TierError {
     ForeignManifest(String),
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
+    #[error("the partition does not answer as its leader: if this lasts, check its disk")]
+    PartitionUnavailable,
+    #[error(
+        "idempotent producers are rejected until the leader has read their states from the remote storage ({0}). If the tiered \
+         records are lost for good, give them up with `norn topic trim`"
+    )]
+    AwaitsProducers(Box<TierError>),
     #[error(
         "{location} lacks this cluster's marker {marker}: remote.log.storage.url must name the same store on all brokers, and a \
-         directory must be shared between them"
+         directory must be shared between them. If this is the right store, `norn tier reclaim` puts the marker back"
     )]
     OtherStore { location: String, marker: String },
     #[error(
@@ -70,9 +77,21 @@ pub(super) enum TierError {
     #[error(
         "this cluster was started from a backup or recovered, so it only reads {0} while its original may use that. It takes the \
          store over after ten times remote.log.manager.task.interval.ms without a sign of the original. If both have run side by \
-         side, that needs a restart of its brokers"
+         side, that needs `norn tier reclaim` or a restart of its brokers"
     )]
     Superseded(String),
+    #[error(
+        "another cluster has taken topics of this one over, so this cluster changes nothing in {0}. Stop it, or let it go on with its \
+         other topics by `norn tier reclaim`, which needs feature level 7"
+    )]
+    Closed(String),
+    #[error(
+        "{0} has no conditional puts, so it cannot keep two clones of a cluster apart, and nothing is deleted there: update the store, \
+         or set remote.log.delete.unfenced.enable=true"
+    )]
+    Unfenced(String),
+    #[error("the remote storage has not confirmed that this cluster owns it: {0}")]
+    NotOwner(String),
 }
 
 impl TierError {

@@ -14,6 +14,7 @@ mod finding;
 mod led;
 mod owner;
 mod probe;
+mod producers;
 mod reach;
 mod reporter;
 mod source;

@@ -9,10 +9,15 @@ mod aborted;
 mod earlier;
 mod entry;
 mod expiry;
+mod foreign;
 mod markers;
 mod rejections;
 mod reload;
+mod rewind;
 mod snapshot;
+mod stored;
+#[cfg(test)]
+mod stored_tests;
 #[cfg(test)]
 mod suspect_tests;
 mod suspects;
@@ -29,7 +34,9 @@ pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;
+pub use rewind::Rewind;
 pub use snapshot::SnapshotError;
+pub use stored::{StoredProducers, Trust};
 pub use suspects::{Fate, Suspect, Suspects, Suspicion};
 pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};
 pub use transactions::{OpenTransaction, Transactions, Unread};

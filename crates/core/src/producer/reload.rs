@@ -27,7 +27,14 @@ impl ProducerTable {
     }
 
     fn recent(&self, from: Offset) -> BTreeMap<ProducerId, Recent> {
-        let ProducerTable { producers, transactions: _, end: _, expired_marker: _ } = self;
+        let ProducerTable {
+            producers,
+            transactions: _,
+            end: _,
+            expired_marker: _,
+            unknown_below: _,
+            foreign: _,
+        } = self;
         let mut recent = BTreeMap::new();
         for (id, entry) in producers {
             if !entry.has_any_from(from) {

@@ -8,6 +8,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Seque
 use prost::Message;
 
 use super::entry::{BatchSpan, LastMarker, ProducerEntry};
+use super::foreign::{ForeignBatch, ForeignBatches};
 use super::table::{ProducerTable, BATCHES_KEPT};
 use super::transaction_fields::TransactionFields;
 use super::transactions::Transactions;
@@ -41,6 +42,25 @@ struct TableFields {
     transactions: Option<TransactionFields>,
     #[prost(int64, optional, tag = "4")]
     expired_marker: Option<i64>,
+    /// This field and the next occur only from feature level 7 on.
+    #[prost(int64, optional, tag = "5")]
+    unknown_below: Option<i64>,
+    #[prost(message, repeated, tag = "6")]
+    foreign: Vec<ForeignFields>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ForeignFields {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(int32, tag = "2")]
+    epoch: i32,
+    #[prost(message, optional, tag = "3")]
+    batch: Option<BatchFields>,
+    #[prost(int64, tag = "4")]
+    appended_at: i64,
+    #[prost(fixed32, tag = "5")]
+    digest: u32,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -150,6 +170,29 @@ impl ProducerFields {
     }
 }
 
+fn foreign_fields(foreign: &ForeignBatches) -> Vec<ForeignFields> {
+    let all = foreign.iter().map(|((id, epoch, _), batch)| ForeignFields {
+        id: id.0,
+        epoch: epoch.0.into(),
+        batch: Some(BatchFields::from(&batch.span)),
+        appended_at: batch.appended_at.0,
+        digest: batch.digest,
+    });
+    all.collect()
+}
+
+/// The foreign batches of a table that ends at `end`; `None` if one is invalid.
+fn foreign_batches(all: Vec<ForeignFields>, end: Offset) -> Option<ForeignBatches> {
+    let mut foreign = ForeignBatches::new();
+    for fields in all {
+        let span = fields.batch.map(BatchSpan::from).filter(|span| span.last_offset < end)?;
+        let epoch = ProducerEpoch(i16::try_from(fields.epoch).ok()?);
+        let batch = ForeignBatch { span, digest: fields.digest, appended_at: Millis(fields.appended_at) };
+        foreign.insert((ProducerId(fields.id), epoch, span.first_sequence), batch);
+    }
+    Some(foreign)
+}
+
 impl ProducerTable {
     /// Encodes the table. Equal tables have equal bytes.
     pub fn encode(&self) -> Bytes {
@@ -163,7 +206,10 @@ impl ProducerTable {
         let producers = self.producers.iter().map(|(id, entry)| ProducerFields::new(*id, entry)).collect();
         let transactions = TransactionFields::of(&self.transactions);
         let expired_marker = self.expired_marker.map(|offset| offset.0);
-        let fields = TableFields { end: self.end.0, producers, transactions, expired_marker };
+        let unknown_below = self.unknown_below.map(|offset| offset.0);
+        let foreign = foreign_fields(&self.foreign);
+        let fields =
+            TableFields { end: self.end.0, producers, transactions, expired_marker, unknown_below, foreign };
         seal(VERSION, &fields.encode_to_vec())
     }
 
@@ -171,7 +217,7 @@ impl ProducerTable {
         let Ok(stored) = ProducerTable::decode(snapshot) else { return false };
         // A log without transactions does not store where its corrupt batches were.
         let has_transactions = !self.transactions.is_used() || stored.transactions == self.transactions;
-        stored.producers == self.producers && has_transactions
+        stored.producers == self.producers && stored.foreign == self.foreign && has_transactions
     }
 
     /// Decodes what [`ProducerTable::encode`] wrote.
@@ -192,7 +238,11 @@ impl ProducerTable {
         let transactions = transactions
             .filter(|transactions| transactions.open.keys().all(|id| producers.contains_key(id)))
             .ok_or(SnapshotError::Inconsistent("its transactions contradict its end or its producers"))?;
-        Ok(ProducerTable { producers, end, transactions, expired_marker: fields.expired_marker.map(Offset) })
+        let foreign = foreign_batches(fields.foreign, end)
+            .ok_or(SnapshotError::Inconsistent("a foreign batch is invalid"))?;
+        let expired_marker = fields.expired_marker.map(Offset);
+        let unknown_below = fields.unknown_below.map(Offset);
+        Ok(ProducerTable { producers, end, transactions, expired_marker, unknown_below, foreign })
     }
 }
 

@@ -8,6 +8,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Seque
 use norn_protocol::ErrorCode;
 
 use super::entry::ProducerEntry;
+use super::foreign::ForeignBatches;
 use super::transactions::{OpenTransaction, Transactions};
 use crate::Millis;
 
@@ -65,6 +66,9 @@ pub struct ProducerTable {
     pub(crate) transactions: Transactions,
     /// The offset of the latest marker among those of expired producers.
     pub(crate) expired_marker: Option<Offset>,
+    /// The table lacks the producers of the batches below this offset, which the object store has.
+    pub(crate) unknown_below: Option<Offset>,
+    pub(crate) foreign: ForeignBatches,
 }
 
 impl ProducerTable {
@@ -254,6 +258,8 @@ impl ProducerTable {
     /// more.
     pub fn truncate_to(&mut self, offset: Offset) -> Rollback {
         self.end = self.end.min(offset);
+        self.unknown_below = self.unknown_below.map(|below| below.min(offset));
+        self.foreign.retain(|_, batch| batch.span.last_offset < offset);
         let before = self.producers.len();
         self.producers.retain(|_, entry| entry.last_offset() < offset);
         if self.transactions.truncate_to(offset) && self.producers.len() == before {

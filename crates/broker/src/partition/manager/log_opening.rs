@@ -206,6 +206,11 @@ async fn try_open(
         );
     }
 
+    // No snapshot has the producers of the deleted records. The partition's task decides whether the object store does.
+    if recovered.producer_snapshot.unwrap_or(Offset::ZERO) < log.first_stored() {
+        producers.set_unknown_below(Some(log.first_stored()));
+    }
+
     let corrupt = recovered.corrupt.iter().map(|range| range.first).collect();
     let is_incomplete = recovered.has_lost_records && replica.is_replicated;
     Ok(OpenedLog { log, producers, corrupt, hidden, is_incomplete })

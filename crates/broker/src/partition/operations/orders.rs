@@ -6,7 +6,7 @@ use norn_log::{LogError, PartitionLog};
 use super::{
     compact::{report_cleaned, roll, save_if_due},
     repair::{finish_replay, repair, rewrite},
-    tier::discard,
+    tier::{complete_producers, discard},
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -33,6 +33,7 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
     }
     if state.availability.is_offline() {
         log.discard_unsynced();
+        state.producer_query.cancel();
         return;
     }
     if let Some((epoch, start)) = epoch {
@@ -51,6 +52,7 @@ pub(in crate::partition) async fn update_log(log: &mut PartitionLog, state: &mut
         // The replica may have given orders meanwhile.
         execute_orders(log, state).await;
     }
+    complete_producers(log, state);
     if state.replica.needs_syncs() && state.log.submit_sync(log) {
         state.availability.sync_began();
         state.step(Event::FlushStarted);

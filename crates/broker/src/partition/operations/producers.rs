@@ -1,13 +1,26 @@
 //! Answers what other tasks ask a leader about its producers.
 
+use norn_log::PartitionLog;
+
+use super::tier::inherit_producers;
 use crate::partition::{
     message::{LeaderQuestion, LeaderRequest},
     state::PartitionState,
 };
+use crate::DerivedObservation;
 
 /// Answers a question for the leader. The reply channel closes unless this replica leads in the request's epoch.
-pub(in crate::partition) fn serve_leader_request(state: &mut PartitionState, request: LeaderRequest) {
-    if state.leader_epoch() != Ok(request.epoch) {
+pub(in crate::partition) fn serve_leader_request(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    request: LeaderRequest,
+) {
+    let epoch = match &request.question {
+        // The states are also needed while a tiered partition rejects records.
+        LeaderQuestion::ProducersBefore { .. } | LeaderQuestion::Inherit { .. } => state.replica.leads_in(),
+        _ => state.leader_epoch().ok(),
+    };
+    if epoch != Some(request.epoch) || state.availability.is_offline() {
         return;
     }
     // The sender may have timed out.
@@ -30,6 +43,16 @@ pub(in crate::partition) fn serve_leader_request(state: &mut PartitionState, req
                 producers.accept_gaps();
             }
             let _ = reply.send(producers);
+        }
+        LeaderQuestion::Inherit { earlier, is_complete, reply } => {
+            if let Some(below) = state.producers.unknown_below() {
+                if !is_complete {
+                    state.context.observe_derived(|| DerivedObservation::Incomplete(below));
+                }
+                inherit_producers(log, state, &earlier);
+                state.publish();
+            }
+            let _ = reply.send(());
         }
         LeaderQuestion::ActiveFrom { reply } => {
             let _ = reply.send(state.producers_active_from());

@@ -3,7 +3,7 @@
 
 use std::pin::pin;
 
-use norn_core::{producer::ProducerTable, replica::Body};
+use norn_core::{metadata::FeatureLevel, producer::ProducerTable, replica::Body};
 use norn_env::{
     clock::{self, Duration},
     select,
@@ -57,6 +57,67 @@ pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
 /// Whether the log has begun anew, and does not know the producers before its start.
 pub(super) fn lacks_producers(log: &PartitionLog, state: &PartitionState) -> bool {
     state.tiering.is_on() && log.start() == log.end() && state.producers.end() < log.end()
+}
+
+/// Must be called before the log takes a batch, and before its first snapshot. Notes in the producers' states whether they lack
+/// batches of the object store. A follower then asks its leader, and `crate::tier` serves a leader.
+pub(in crate::partition) fn complete_producers(log: &mut PartitionLog, state: &mut PartitionState) {
+    let is_reset = lacks_producers(log, state);
+    let noted = state.producers.unknown_below();
+    let lacking = if is_reset { Some(log.end()) } else { noted };
+    let awaited = lacking.filter(|below| may_store_have_producers(state, *below));
+    if awaited.or(noted).is_some() {
+        show_wait(state, awaited.is_some());
+    }
+    if awaited != noted {
+        state.producers.set_unknown_below(awaited);
+        state.publisher.invalidate();
+        // After a crash, that snapshot would pass for complete.
+        if awaited.is_some_and(|below| log.has_snapshot_from(below)) {
+            request_snapshot(log, state);
+        }
+    }
+
+    match awaited {
+        // A log that was reset is seeded with its first Append, which shows where its first batch begins.
+        Some(below) if !is_reset => {
+            if let Some(earlier) = state.producer_query.ask(&state.context, &state.replica, below) {
+                inherit_producers(log, state, &earlier);
+            }
+        }
+        _ => state.producer_query.cancel(),
+    }
+}
+
+fn show_wait(state: &PartitionState, is_awaited: bool) {
+    norn_env::observe!(crate::ProducersAwaited { log: state.context.id.clone(), is_awaited });
+}
+
+/// Whether the partition's manifest may have producers of records below this offset.
+fn may_store_have_producers(state: &PartitionState, below: Offset) -> bool {
+    state.tiering.log_start(below) < below
+        && state.context.controller.image().has_level(FeatureLevel::GUARDED_STORE)
+        && !state.context.is_mirrored()
+}
+
+/// Ends the wait for the producers of the object store. A crash before the next snapshot only repeats that wait.
+pub(super) fn inherit_producers(log: &mut PartitionLog, state: &mut PartitionState, earlier: &ProducerTable) {
+    state.producers.inherit(earlier);
+    show_wait(state, false);
+    if state.repairs.hidden_from().is_some() {
+        state.producers.accept_gaps();
+    }
+    debug!(log = %state.context.id, producers = earlier.len(), "producers of tiered records inherited");
+    request_snapshot(log, state);
+    state.publisher.invalidate();
+    state.show_derived(log);
+}
+
+/// Makes a snapshot due, unless it would fail on a full disk.
+fn request_snapshot(log: &mut PartitionLog, state: &PartitionState) {
+    if state.context.free_space.admits_clients() {
+        log.make_snapshot_due();
+    }
 }
 
 /// Gets the producers before the log start from the leader, before its Append is written or acknowledged. Returns false if the

@@ -7,7 +7,7 @@ use norn_log::{LogError, PartitionLog};
 use norn_protocol::types::Offset;
 use tracing::{error, info, warn};
 
-use super::tier::{earlier_producers, keep_producers, renew_snapshot};
+use super::tier::{complete_producers, earlier_producers, keep_producers, renew_snapshot};
 use crate::partition::{events::serve_during, producer_replay::replay, state::PartitionState};
 
 /// Removes the records from `end` on, of which `lost` were committed.
@@ -70,6 +70,7 @@ pub(super) async fn restart(
     restarted?;
     log.record_high_watermark(start);
     state.producers = earlier.unwrap_or_default();
+    complete_producers(log, state);
     truncated(log, state, from, start, lost).await?;
     if let Some(epoch) = state.replica.leads_in() {
         // The election has waited for this.

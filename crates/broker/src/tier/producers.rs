@@ -1,0 +1,206 @@
+//! Gives each manifest the producers' states at its end, and loads them into a leader whose log lacks them.
+//!
+//! That leader rejects the batches of idempotent producers meanwhile, since each may be the retry of one that only the store has.
+
+use bytes::Bytes;
+use norn_core::{
+    metadata::Image,
+    producer::{ProducerTable, Rewind, StoredProducers, Trust},
+    tier::{Ledger, ObjectId},
+    Millis,
+};
+use norn_env::{
+    clock::{self, Duration},
+    task,
+};
+use norn_log::{LogView, ReadError};
+use norn_protocol::types::Offset;
+use tokio::sync::oneshot;
+use tracing::{debug, info, warn};
+
+use super::{
+    error::TierError,
+    led::{LedPartition, Snapshot, WHOLE_LOG},
+    probe::{check_marker, while_mounted},
+    reporter::Reporter,
+    TierContext,
+};
+use crate::{backoff::Backoff, partition::LeaderQuestion, status::TierWork};
+
+/// The time for an answer of the partition's task.
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// A manifest waits this long for earlier batches, and as long for digests. It then goes with what was found.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bytes that a search reads at once.
+const READ_BYTES: u64 = 256 << 10;
+/// States with more producers, or more bytes, take longer than other tasks should wait.
+const LONG_PRODUCERS: usize = 1000;
+const LONG_BYTES: usize = 128 << 10;
+/// The pauses between the looks at a replica that does not lead yet.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The encoded states for the manifest that follows the committed `base`, and ends at `end`. Fails only while the partition itself
+/// does not work: unreadable records and unreadable states of `base` merely cost batches that no client sends again.
+pub(super) async fn states_at(led: &LedPartition, base: &Ledger, end: Offset) -> Result<Bytes, TierError> {
+    let Snapshot { image, topic, tier, view, .. } = led.snapshot().ok_or(TierError::PartitionUnavailable)?;
+    let former = decode(base);
+    let is_current = |former: &StoredProducers| former.end() == end && trust(former, &image) == Trust::All;
+    if end == tier.end && former.as_ref().is_some_and(is_current) {
+        return Ok(base.annex.producers.clone());
+    }
+
+    // Beyond the tier's end, the base may have the records of another clone.
+    let former = former.unwrap_or_default().ending_at(tier.end.min(end));
+    let live = if topic.mirrored().is_some() {
+        // A mirror removes the producers from its batches.
+        ProducerTable::new()
+    } else {
+        ask(led, |reply| LeaderQuestion::ProducersBefore { start: Offset(i64::MAX), reply }).await?
+    };
+    let is_long = live.len() > LONG_PRODUCERS || base.annex.producers.len() > LONG_BYTES;
+    let log = &view.log;
+
+    let mut rewind =
+        task::compute(is_long, || Rewind::new(live, former.table(trust(&former, &image)), log.start, end));
+    let searched = clock::timeout_at(clock::now() + SEARCH_TIMEOUT, search(log, &mut rewind)).await;
+    let mut states = task::compute(is_long, || former.followed_by(rewind.finish(), image.tier_owner().epoch));
+
+    let digests = add_digests(log, &mut states, former.end().max(log.start));
+    let digested = clock::timeout_at(clock::now() + SEARCH_TIMEOUT, digests).await;
+    if !matches!((searched, digested), (Ok(Ok(())), Ok(Ok(())))) {
+        debug!(log = %led.name, %end, "a manifest lacks older batches of its producers, which could not be read in time");
+    }
+    Ok(task::compute(is_long, || states.encode()))
+}
+
+async fn search(log: &LogView, rewind: &mut Rewind) -> Result<(), ReadError> {
+    while let Some(offset) = rewind.next_offset() {
+        let batches = read(log, offset, READ_BYTES).await?;
+        rewind.push(&batches);
+    }
+    Ok(())
+}
+
+async fn add_digests(log: &LogView, states: &mut StoredProducers, from: Offset) -> Result<(), ReadError> {
+    for offset in states.without_digest(from) {
+        match read(log, offset, 1).await {
+            Ok(batch) => states.add_digest(&batch),
+            Err(ReadError::Corrupt { .. }) => {}
+            Err(cause) => return Err(cause),
+        }
+    }
+    Ok(())
+}
+
+/// The verified batches from `offset` on; at least one.
+async fn read(log: &LogView, offset: Offset, bytes_max: u64) -> Result<Bytes, ReadError> {
+    // Reads from the page cache never wait, and would keep producers from this thread.
+    tokio::task::yield_now().await;
+    log.read_verified(offset, bytes_max, WHOLE_LOG).await?.ok_or(ReadError::Truncated)
+}
+
+/// Makes the states of a restored manifest harmless to the producers of this cluster, which may have the same ids.
+pub(super) async fn prepare_restore(context: &TierContext, ledger: &mut Ledger) -> Result<(), TierError> {
+    let ttl = context.effective_config.producer_id_expiration(&context.controller.image());
+    let ttl_ms = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
+    let states = decode(ledger).map(|states| states.ending_at(ledger.manifest.end));
+    let restored = states.map(|states| states.restored(Millis(clock::wall_ms()), ttl_ms).encode());
+    ledger.annex.producers = restored.unwrap_or_default();
+    Ok(())
+}
+
+/// Loads the states whenever the leader lacks them.
+pub(super) async fn run(led: &LedPartition) {
+    // The partition's task learns of its election a moment after this one, and producers should not wait for a whole tick.
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    while led.snapshot().is_none_or(|snapshot| snapshot.tier.is_outdated) {
+        task::idle(|| "a tiered partition to lead".into(), clock::sleep(backoff.next_pause())).await;
+    }
+
+    loop {
+        if awaiting(led).is_some() {
+            // Boxed, so that an idle partition does not keep the memory of a load.
+            Box::pin(load_until_known(led)).await;
+        }
+        led.context.tick().await;
+    }
+}
+
+/// The partition, if its leader waits for the states of the committed manifest.
+fn awaiting(led: &LedPartition) -> Option<Snapshot> {
+    led.snapshot().filter(|snapshot| snapshot.view.lacks_producers && !snapshot.tier.is_outdated)
+}
+
+async fn load_until_known(led: &LedPartition) {
+    let work = TierWork::Producers(led.prefix.topic_id, led.index.0);
+    let mut reporter = Reporter::new(&led.context, work, format!("the idempotent producers of {}", led.name));
+    while let Err(cause) = load(led).await {
+        reporter.failed(TierError::AwaitsProducers(Box::new(cause))).await;
+    }
+    reporter.succeeded();
+}
+
+async fn load(led: &LedPartition) -> Result<(), TierError> {
+    let _permit = led.context.permits.acquire(1).await;
+    let Some(tier) = awaiting(led).map(|snapshot| snapshot.tier) else { return Ok(()) };
+    let states = match tier.manifest {
+        Some(id) if tier.has_records() => read_states(led, id).await?,
+        _ => None,
+    };
+
+    let trust =
+        states.as_ref().map_or(Trust::Nobody, |states| trust(states, &led.context.controller.image()));
+    let earlier = states.unwrap_or_default().ending_at(tier.end).table(trust);
+    let producers = earlier.len();
+    let is_complete = trust == Trust::All;
+    ask(led, |reply| LeaderQuestion::Inherit { earlier: Box::new(earlier), is_complete, reply }).await?;
+    norn_env::sometimes!("producers of a tier loaded from the store");
+    info!(log = %led.name, producers, "idempotent producers no longer wait for the remote storage");
+    Ok(())
+}
+
+/// The states of the committed manifest; `None` if no wait would bring them.
+async fn read_states(led: &LedPartition, id: ObjectId) -> Result<Option<StoredProducers>, TierError> {
+    let context = &led.context;
+    let states = match while_mounted(context, context.store.ledger(&led.prefix, id)).await {
+        Ok(ledger) => decode(&ledger),
+        Err(cause) if cause.is_lost_object() => {
+            // Another store lacks the manifest too, and so does this one after a later commit.
+            check_marker(context).await?;
+            context.controller.current_image(context.store.deadline()).await?;
+            if led.tier().is_none_or(|tier| tier.manifest != Some(id)) {
+                return Err(cause);
+            }
+            context.metrics.tier.errors.inc();
+            None
+        }
+        Err(cause) => return Err(cause),
+    };
+    if states.is_none() {
+        warn!(
+            log = %led.name,
+            "the manifest is lost or has no producers' states: the retry of a batch that only the remote storage has is appended again"
+        );
+    }
+    Ok(states)
+}
+
+/// `None` if the manifest was written below feature level 7, or has states that this build cannot read.
+fn decode(ledger: &Ledger) -> Option<StoredProducers> {
+    let bytes = &ledger.annex.producers;
+    task::compute(bytes.len() > LONG_BYTES, || StoredProducers::decode(bytes).ok())
+}
+
+fn trust(states: &StoredProducers, image: &Image) -> Trust {
+    image.tier_store().map_or(Trust::Nobody, |store| states.trust(&store, &image.tier_owner()))
+}
+
+async fn ask<T>(
+    led: &LedPartition,
+    question: impl FnOnce(oneshot::Sender<T>) -> LeaderQuestion,
+) -> Result<T, TierError> {
+    let partition = led.snapshot().ok_or(TierError::PartitionUnavailable)?.partition;
+    let answer = partition.ask_leader(led.epoch, question, clock::now() + ASK_TIMEOUT).await;
+    answer.map_err(|_| TierError::PartitionUnavailable)
+}
