@@ -112,7 +112,7 @@ def test_a_cluster_of_the_release_rolls_forward_and_back_under_load_and_is_raise
         reader.assert_each_once_in_order()
         assert load.failed == 0 and not reader.missing(load.acked)
         tiers.values["orders"] = tiers.commands.values("orders")
-        wait_for(lambda: any(path.parent.name.startswith("groups-") for path in stored.store.objects()))
+        wait_for(lambda: any(path.suffix == ".offsets" for path in stored.store.objects()))
 
     with TieredCluster(1, tmp_path / "new", stored.store, **HASTY) as new:
         restore(stored, tiers, new, "--take-over")

@@ -196,8 +196,8 @@ def test_short_responses_do_not_load_a_chunk_of_each_partition(tmp_path):
             cluster.wait_until_only_tiered("wide", partition)
         asked = [{"partition": partition, "fetch_offset": 0, "partition_max_bytes": 1500} for partition in partitions]
         fields = {**request({}, max_bytes=1500), "topics": [{"topic": "wide", "partitions": asked}]}
-        # One partition fills the response, and sixteen wait. Each needs a manifest, a footer and a chunk.
-        loads = 17 * 3
+        # One partition fills the response, and sixteen wait. Each needs a manifest and a small object.
+        loads = 17 * 2
         with Connection(node.port) as connection:
             wait_for(lambda: connection.ask("Fetch", 11, **fields) and node.metric("norn_tier_read_requests_total") >= loads)
             for _ in range(10):

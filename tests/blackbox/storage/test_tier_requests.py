@@ -87,5 +87,5 @@ def test_the_history_of_a_slow_partition_is_read_in_few_requests(tmp_path, bucke
         wait_for(lambda: len(bucket.names(".records")) <= uploads // 5)
         before = bucket.count("GET", ".records")
         assert cluster.cli.values("t") == numbers(uploads)
-        # Without merging, each upload costs a request for its footer and one for its chunk.
+        # A small object takes one request, which a busy machine may see repeated.
         assert bucket.count("GET", ".records") - before <= 2 * uploads // 5
