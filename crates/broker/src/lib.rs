@@ -48,6 +48,6 @@ pub use levels::EXEMPT_TAG;
 pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
-    CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ReplicaObservation,
-    ShareObservation,
+    CoordinatorObservation, DerivedObservation, GroupObservation, Observation, ProducersAwaited,
+    ReplicaObservation, ShareObservation,
 };

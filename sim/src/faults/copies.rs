@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
-use norn_env::clock;
+use norn_core::metadata::FeatureLevel;
+use norn_core::tier::SILENT_CHECKS;
+use norn_env::clock::{self, Instant};
 use norn_env::sim::DiskCtl;
 
 use super::injector::FaultInjector;
 use super::Fault;
 use crate::tape::{set_listeners, BrokerNode};
-use crate::world::{addresses, on_host, tier, BrokerHost};
+use crate::world::tier::times::Times;
+use crate::world::{addresses, on_host, tier, BrokerHost, Newest};
 
 /// The index of the first copy's host.
 const FIRST_HOST: usize = 40;
@@ -21,6 +25,8 @@ const COPIES_MAX: usize = 60;
 const STOPPED_FOR_MS: u64 = 300;
 /// How long the drill's producer pauses.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The offset with which DeleteRecords deletes all records.
+const HIGH_WATERMARK: i64 = -1;
 
 impl FaultInjector {
     pub(super) async fn copies(&self, fault: &Fault) {
@@ -31,6 +37,7 @@ impl FaultInjector {
             return;
         }
 
+        let is_guarded = self.log(|log| log.newest.image()).has_level(FeatureLevel::GUARDED_STORE);
         let stop = |host: &BrokerHost| {
             Box::pin(self.inject(Fault::GracefulStop { broker: host.index, down_ms: STOPPED_FOR_MS }))
         };
@@ -81,28 +88,22 @@ impl FaultInjector {
             }
             self.log(|log| log.copies.push(host.key));
 
-            // The manual demands this of each drill. Claims protect the store anyway if the originals have restarted since the copy.
-            if !is_stopped {
+            // Below level 7, claims protect the store only if the originals have restarted since the copy.
+            let may_see_silence =
+                Duration::from_millis(for_ms) >= Times::of(&host).lease_interval * SILENT_CHECKS;
+            if is_guarded && !may_see_silence {
+                self.log(|log| log.tiers.admit_clone(host.key));
+            } else if is_guarded || !is_stopped {
                 tier::store().make_read_only(host.key);
             }
             hosts.push(host);
         }
 
-        let mut tools = Tools::new(first as u64, "drill", addresses(&hosts));
         let until = self.after_ms(for_ms);
-        let newest = self.log(|log| log.newest.clone());
-        let produce = async move {
-            loop {
-                for topic in
-                    newest.image().topics().filter(|topic| !topic.is_internal()).cloned().collect::<Vec<_>>()
-                {
-                    tools.produce_anywhere(&topic.name, topic.partition_count()).await;
-                }
-                clock::sleep(PAUSE).await;
-            }
-        };
+        let deletes_from = if is_guarded { self.after_ms(for_ms / 2) } else { until };
+        let work = use_copies(hosts.clone(), self.log(|log| log.newest.clone()), first as u64, deletes_from);
         let drill = on_host("drill", first as u8 + PRODUCER_OFFSET, async move {
-            let _ = clock::timeout_at(until, produce).await;
+            let _ = clock::timeout_at(until, work).await;
         });
 
         // The manual demands that the originals run until their copies have started. If another fault ends one, its copy ends too.
@@ -116,6 +117,33 @@ impl FaultInjector {
         futures::future::select(Box::pin(drill), join_all(guards.collect::<Vec<_>>())).await;
         for host in &hosts {
             host.kill();
+        }
+    }
+}
+
+/// Produces to all topics of the copies. From `deletes_from` on, also trims and deletes the tiered ones. Never returns.
+async fn use_copies(copies: Vec<BrokerHost>, newest: Newest, seed: u64, deletes_from: Instant) {
+    let mut tools = Tools::new(seed, "drill", addresses(&copies));
+    loop {
+        let topics: Vec<_> = newest.image().topics().filter(|topic| !topic.is_internal()).cloned().collect();
+        for topic in &topics {
+            tools.produce_anywhere(&topic.name, topic.partition_count()).await;
+        }
+        clock::sleep(PAUSE).await;
+
+        // Only a copy that is a controller is certain to forward nothing to the originals.
+        let Some(controller) = copies.iter().find(|copy| copy.is_controller()) else { continue };
+        if copies.len() < 2 || clock::now() < deletes_from {
+            continue;
+        }
+        for (position, topic) in topics.iter().filter(|topic| topic.is_tiered()).enumerate() {
+            tools.brokers = vec![controller.address()];
+            if position.is_multiple_of(2) {
+                let tp = TopicPartition::new(&topic.name.to_string().into(), 0);
+                tools.delete_records(controller.address(), &tp, HIGH_WATERMARK).await;
+            } else {
+                tools.delete(topic.id.0).await;
+            }
         }
     }
 }

@@ -57,6 +57,8 @@ pub struct FaultLog {
     pub troubles: crate::world::TroubleLog,
     /// The records that the replicas have left to the store.
     pub tiers: crate::world::tier::TierLog,
+    /// When partitions had a reason to wait for the store.
+    pub store_waits: crate::world::tier::waits::WaitLog,
     /// The cluster as it is now, also in a copy of this record.
     pub newest: Newest,
     /// Whether the operator has changed the voters from or to fewer than three. None may lose its metadata log any more.

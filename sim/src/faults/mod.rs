@@ -42,6 +42,7 @@ use self::log_damage::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
 use self::operator::{Blunder, TierMode};
 pub use self::role::Role;
+use self::store::ObjectHarm;
 use self::tls::{KeyHarm, Stranger};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
@@ -234,6 +235,12 @@ pub enum Fault {
     StoreLatePut { broker: usize, percent: u32, delay_ms: u64, for_ms: u64 },
     /// The topic's tiering has this mode for some time, and is on afterwards.
     SwitchTier { topic: String, mode: TierMode, for_ms: u64 },
+    /// The store takes no put of any broker.
+    StoreFull { for_ms: u64 },
+    /// Some reads of all brokers miss an object that exists. A second look finds it.
+    StoreFalseMiss { percent: u32, for_ms: u64 },
+    /// The next upload within `for_ms` is harmed in the store, if the disks are certain to keep its records. `choice` selects the byte.
+    StoreDamage { harm: ObjectHarm, choice: u64, for_ms: u64 },
 }
 
 /// How a replica that lacks committed records may be elected.

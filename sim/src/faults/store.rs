@@ -1,9 +1,12 @@
-//! Faults of the object store, as one broker meets them. They excuse only that broker's reads of records which its disks lack.
+//! Faults of the object store. A fault that one broker meets excuses only that broker's reads of records which its disks lack, and
+//! prolongs its waits for the store. The faults of the whole store excuse nothing.
 
 use std::time::Duration;
 
 use norn_env::sim::objects::ObjectFaults;
 use norn_env::sim::{world, Stream};
+use serde::{Deserialize, Serialize};
+use strum::VariantArray;
 
 use super::injector::FaultInjector;
 use super::Fault;
@@ -11,6 +14,15 @@ use crate::world::tier::store;
 
 /// The prefix of the names of all faults of the store.
 pub const PREFIX: &str = "store-";
+
+/// What happens to an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
+#[serde(rename_all = "kebab-case")]
+pub enum ObjectHarm {
+    Lost,
+    Shortened,
+    Flipped,
+}
 
 /// A random fault of this kind.
 pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
@@ -21,17 +33,55 @@ pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
         "store-error" => Fault::StoreError { broker, percent, takes_effect: rng.chance(0.5), for_ms },
         "store-corruption" => Fault::StoreCorruption { broker, percent, for_ms },
         "store-late-put" => Fault::StoreLatePut { broker, percent, delay_ms: rng.range(1..3_000), for_ms },
+        "store-full" => Fault::StoreFull { for_ms },
+        "store-false-miss" => Fault::StoreFalseMiss { percent, for_ms },
+        "store-damage" => {
+            Fault::StoreDamage { harm: *rng.pick(ObjectHarm::VARIANTS), choice: rng.u64(), for_ms }
+        }
         other => unreachable!("{other} is no fault of the store"),
     }
 }
 
 impl FaultInjector {
     pub(super) async fn store_fault(&self, fault: &Fault) {
-        let Some(broker) = fault.broker() else { return };
+        if let Fault::StoreDamage { harm, choice, for_ms } = *fault {
+            let tiers = self.log(|log| log.tiers.clone());
+            let before = tiers.damaged_count();
+            tiers.set_pending_harm(Some((harm, choice)));
+            self.comes_true(self.after_ms(for_ms), || tiers.damaged_count() > before).await;
+            tiers.set_pending_harm(None);
+            if tiers.damaged_count() > before {
+                self.note(fault);
+            }
+            return;
+        }
+
+        let update = || match fault.broker() {
+            Some(broker) => self.update_store(broker),
+            None => self.update_whole_store(),
+        };
         self.note(fault);
-        self.update_store(broker);
+        update();
         self.wait_ms(fault.lasts_ms()).await;
-        self.update_store(broker);
+        update();
+    }
+
+    /// Gives the store all its own faults that have not ended yet.
+    fn update_whole_store(&self) {
+        let now = world().elapsed();
+        let mut is_full = false;
+        let mut missed_percent = 0_u32;
+        self.log(|log| {
+            for period in log.periods.iter().filter(|period| now < *period.span.end()) {
+                match period.fault {
+                    Fault::StoreFull { .. } => is_full = true,
+                    Fault::StoreFalseMiss { percent, .. } => missed_percent = missed_percent.max(percent),
+                    _ => {}
+                }
+            }
+        });
+        store().set_full(is_full);
+        store().set_false_misses(f64::from(missed_percent) / 100.0);
     }
 
     /// Gives the broker all faults that have not ended yet.

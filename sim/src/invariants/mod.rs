@@ -114,7 +114,7 @@ impl Invariants {
     pub fn watch(brokers: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) -> Self {
         let voters = (1..).zip(brokers.iter()).filter(|(_, host)| host.spec.is_voter()).map(|(id, _)| id);
         let quorum = QuorumCheck::new(voters.collect());
-        let tiers = brokers[0].setting(STORE_URL.0).map(|_| TierCheck::default());
+        let tiers = brokers[0].setting(STORE_URL.0).map(|_| TierCheck::new(&brokers[0]));
         let cluster = Arc::new(Mutex::new(Cluster {
             quorum,
             tiers,

@@ -64,6 +64,7 @@ impl Simplification {
                 if let Some(store) = &mut tape.world.store {
                     store.has_drill = false;
                     store.ends_dead = false;
+                    store.act = None;
                 }
             }),
             step("no TLS", |tape| tape.world.security.tls = None),

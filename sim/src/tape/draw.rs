@@ -108,6 +108,9 @@ impl Tape {
         limits::draw_open_files(&stream("tape/open-files"), &mut tape);
         class.draw_experiments(&stream("tape/experiments"), &mut tape);
         tape.draw_bursts(&stream("tape/bursts"));
+        if has_faults {
+            super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
+        }
         tape
     }
 

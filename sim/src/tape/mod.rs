@@ -46,7 +46,7 @@ use norn_env::sim::net::NetConfig;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-pub use tiering::{Store, STORE_URL};
+pub use tiering::{Act, Store, DELETE_DELAY, DELETE_DELAY_MS_MAX, STORE_URL};
 pub use tls::{ClientAuth, Tls};
 
 use crate::faults::{Fault, Role};

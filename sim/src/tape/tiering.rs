@@ -6,13 +6,18 @@ use norn_clients::workload::{share_plan, Role, TopicPlan, TrimPlan};
 use norn_core::metadata::TIERED_SETTING;
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
+use strum::VariantArray;
 
+use super::schedule::CALM_MS;
 use super::{Tape, Timed};
 use crate::faults::operator::TierMode;
-use crate::faults::Fault;
+use crate::faults::{store, Fault};
 
 /// The setting that names the store, and its value in all worlds.
 pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");
+/// The setting that delays deletions, and the most that a world draws. A tape without it has the default of a day.
+pub const DELETE_DELAY: &str = "remote.log.delete.delay.ms";
+pub const DELETE_DELAY_MS_MAX: u64 = 5_000;
 
 /// The topic of these worlds whose oldest records are always deleted in some way.
 const TRIMMED_TOPIC: &str = "r0";
@@ -25,6 +30,12 @@ const LATER: f64 = 0.15;
 const PARTITIONS_MAX: i32 = 4;
 /// How long after a fault a put may still arrive.
 const LATE_PUTS_MS: u64 = 6_000;
+/// The probability that a world ends with an act.
+const ACT: f64 = 0.5;
+/// The faults of the whole store, each with the probability that a world has it.
+const MISHAPS: [(&str, f64); 3] = [("store-full", 0.15), ("store-false-miss", 0.15), ("store-damage", 0.4)];
+/// The probability that a cluster is cloned, beside the copies that its sequences draw.
+const CLONED: f64 = 0.15;
 
 /// The object store of a world.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +46,31 @@ pub struct Store {
     pub has_drill: bool,
     /// Whether the store hangs during the final failovers and the shutdown.
     pub ends_dead: bool,
+    /// What further clusters go through after the shutdown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub act: Option<Act>,
+}
+
+/// A mistake of an operator or of the store, with the way out of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
+#[serde(rename_all = "kebab-case")]
+pub enum Act {
+    /// A snapshot of a running cluster starts beside it.
+    LiveClone,
+    /// An earlier backup starts beside its cluster.
+    BackupBeside,
+    /// An earlier backup replaces its cluster, which later starts again.
+    BackupInstead,
+    /// A new cluster takes the topic over, and the old one starts again.
+    TakeOver,
+    /// The topic is deleted and restored, and then deleted and purged.
+    Undelete,
+    /// The store returns to an earlier state, while the disk has the later records.
+    Rollback,
+    /// The store's directory is unmounted for some time.
+    Unmount,
+    /// A lifecycle rule removes the marker and the owner epoch.
+    Expiry,
 }
 
 impl Tape {
@@ -71,9 +107,16 @@ impl Tape {
 
 /// Gives the world a store and tiered topics. Its other clients pause longer, so that the seed costs little more.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
-    let store =
-        Store { latency_ms: *rng.pick(&[3, 15, 50]), has_drill: rng.chance(0.3), ends_dead: rng.chance(0.3) };
-    tape.world.store = Some(store);
+    // Choices with a stream of their own leave the rest of the seed's tape as it is.
+    let own_rng = Stream::detached(tape.seed, "tape/store");
+    tape.world.store = Some(Store {
+        latency_ms: *rng.pick(&[3, 15, 50]),
+        has_drill: rng.chance(0.3),
+        ends_dead: rng.chance(0.3),
+        act: own_rng.chance(ACT).then(|| *own_rng.pick(Act::VARIANTS)),
+    });
+    let delay_ms = if own_rng.chance(0.5) { 0 } else { own_rng.range(2_000..DELETE_DELAY_MS_MAX) };
+    tape.world.configure(&[(DELETE_DELAY.to_owned(), delay_ms.to_string())].into());
     tape.world.configure(&broker_settings(rng, tape.world.phases.chaos_ms));
     for client in &mut tape.clients.clients {
         client.think_ms += client.think_ms / 3;
@@ -113,6 +156,32 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     }
     add_clients(rng, tape, tiered);
     switch_on(rng, tape, later);
+}
+
+/// Adds faults of the whole store, and a clone of the running cluster, if the world has a store.
+pub(super) fn draw_mishaps(rng: &Stream, tape: &mut Tape, only_delays: bool) {
+    if tape.world.store.is_none() {
+        return;
+    }
+    let mut faults = vec![];
+    for (kind, probability) in MISHAPS {
+        if rng.chance(probability) {
+            faults.push(store::draw(kind, rng, 0, rng.range(1_000..5_000)));
+        }
+    }
+    if !only_delays && tape.world.permits("copies") && rng.chance(CLONED) {
+        faults.push(Fault::Copies {
+            broker: 0,
+            count: 2,
+            is_stopped: false,
+            for_ms: rng.range(3_000..5_000),
+        });
+    }
+
+    for fault in faults {
+        tape.faults.push(Timed::new(rng.below(tape.world.phases.chaos_ms - CALM_MS), fault));
+    }
+    tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
 /// Lets the operator tier these topics, after the upgrade if there is one. An old build with tiers gets them before it.

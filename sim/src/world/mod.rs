@@ -153,6 +153,7 @@ pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync +
         if (first..=last).contains(&sim::node::current())
             || (first == 0 && value.is::<operator::Refounded>())
             || value.is::<sim::objects::Change>()
+            || value.is::<sim::objects::RequestedChange>()
         {
             observer(value);
         }
@@ -283,6 +284,9 @@ async fn conclude(
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
     if !ending.at_first_finding || findings.is_empty() {
         findings.extend(stop_brokers(brokers, &fault_log).await);
+    }
+    if findings.is_empty() {
+        findings.extend(tier::acts::check(tape).await);
     }
 
     let exits = brokers.iter().flat_map(BrokerHost::exits);
@@ -445,6 +449,10 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         }
         isolations.extend(fault.isolated().into_iter().map(|broker| (broker, during(span))));
     }
+    // The markers of a transaction wait with their partition.
+    for span in &fault_log.store_waits.spans {
+        fault_spans.push(FaultSpan { client: None, span: during(span) });
+    }
 
     // At the end of all faults, brokers that had disk faults are restarted.
     fault_spans.push(FaultSpan { client: None, span: since(fault_log.healed)..=since(fault_log.healed) });
@@ -452,7 +460,7 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         losses: losses.collect(),
         declared_losses: fault_log.declared_losses.clone(),
         troubles: fault_log.troubles.for_checks(&fault_log.newest.image()),
-        store: tier::facts(tape, brokers, fault_log, began),
+        store: tier::facts(tape, fault_log, began),
         flips: fault_log.corrupted.iter().map(|flip| flip.in_history(began)).collect(),
         restarts,
         fault_spans,

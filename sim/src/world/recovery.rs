@@ -21,6 +21,7 @@ use norn_env::sync::Mutex;
 use norn_protocol::types::NodeId;
 
 use super::idle::Busy;
+use super::tier::waits::Waits;
 use super::{stability, tier, BrokerHost};
 use crate::faults::injector::FaultLog;
 use crate::faults::operator;
@@ -119,6 +120,8 @@ pub struct Watcher {
     /// Whether disks and network alone may make a broker seem slow or dead.
     is_slow: bool,
     images: Mutex<Images>,
+    /// `None` in a world without a store.
+    store_waits: Option<Mutex<Waits>>,
 }
 
 #[derive(Default)]
@@ -145,7 +148,9 @@ impl Watcher {
         let topics = topics.chain(others.map(str::to_owned)).collect();
         let is_slow =
             !stability::has_time(&brokers, super::latencies_max(tape)[1]) || tape.clients.idle_partitions > 0;
-        let watcher = Arc::new(Self { brokers, fault_log, topics, is_slow, images: Mutex::default() });
+        let store_waits = Waits::new(tape, &brokers).map(Mutex::new);
+        let watcher =
+            Arc::new(Self { brokers, fault_log, topics, is_slow, images: Mutex::default(), store_waits });
         let observer = watcher.clone();
         super::observe(&watcher.brokers, move |value| observer.observe(value));
         watcher
@@ -180,6 +185,13 @@ impl Watcher {
         let begins_to_stop = |node: &NodeId| stops(node) && before.departure(*node) != image.departure(*node);
         if image.node_changes().departures.keys().any(begins_to_stop) {
             self.note_upset(true);
+        }
+
+        if tier::is_taken_over(before, image) {
+            self.note_upset(false);
+            // The leaders may have read the store before the next look.
+            let now = world().elapsed();
+            self.log(|log| log.store_waits.spans.push(now..=now));
         }
 
         for changed in ImageDelta::between(before, image).changed {
@@ -228,6 +240,9 @@ impl Watcher {
                     log.aftermath.upsets.push(before..=world().elapsed());
                 }
                 counted = count;
+                if let Some(waits) = &self.store_waits {
+                    waits.lock().look(&self.brokers, log, before, world().elapsed());
+                }
 
                 let last = disturbances(log).chain(beginnings(log)).map(|(_, span)| *span.end()).max();
                 log.aftermath.is_recovering =
@@ -290,6 +305,7 @@ impl Watcher {
         let controllers = monitors.iter().filter(|monitor| monitor.is_controller()).count();
 
         are_healthy
+            && self.log(|log| log.store_waits.partitions.is_empty())
             && controllers == 1
             && members().all(|host| stays(host.node()))
             && image.topics().all(|topic| {

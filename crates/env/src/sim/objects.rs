@@ -59,6 +59,15 @@ pub enum ChangeKind {
     Deleted,
 }
 
+/// Observers get this on the node that sends a put or a delete, before that takes effect. A conditional put may have none.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RequestedChange {
+    pub name: String,
+    /// The new content, or `None` for a delete.
+    pub content: Option<Bytes>,
+}
+
 /// The stores of a world by their URLs.
 #[derive(Default)]
 pub(crate) struct Stores(Mutex<BTreeMap<String, ObjectsCtl>>);
@@ -254,6 +263,7 @@ impl ObjectsCtl {
     }
 
     fn queue(&self, change: QueuedChange) {
+        crate::observe!(RequestedChange { name: change.name.clone(), content: change.content.clone() });
         let mut state = self.state();
         let index = state.queued.partition_point(|other| other.due <= change.due);
         state.queued.insert(index, change);

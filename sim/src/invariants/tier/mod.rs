@@ -4,9 +4,13 @@
 //!   they lack, or forgets their producers, and each later leader continues them. No name gets other bytes.
 //! - `tier-restore`: the newest manifest in the store, committed or not, yields all these records without the metadata.
 //! - `retention`: retention leaves at least `retention.bytes`, with each offset counted once.
-//! - `feature-level`: the metadata has no store below the level of tiered storage.
+//! - `feature-level`: the metadata has no store below the level of tiered storage. Below level 7, neither has anything of that level.
+//! - `tier-owner` and `tier-delay` have their own modules.
 
+mod delay;
 mod objects;
+mod owner;
+mod requests;
 mod written;
 
 use std::any::Any;
@@ -14,22 +18,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
-use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, Topic};
-use norn_core::producer::ProducerTable;
+use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, TierOwner, Topic};
+use norn_core::producer::{ProducerTable, StoredProducers, Trust};
 use norn_core::replica::EpochEnd;
-use norn_core::tier::{Manifest, ObjectKind, ObjectName, Prefix};
-use norn_env::sim::node;
+use norn_core::tier::{Ledger, Manifest, ObjectKind, ObjectName, Prefix};
 use norn_env::sim::objects::{Change, ChangeKind};
+use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 
 use self::objects::{end_of, Expected, Verified};
+use self::requests::RequestCheck;
 use self::written::Written;
 use super::{ensure, in_partition, Checked};
 use crate::faults::injector::FaultLog;
+use crate::faults::Unclean;
 use crate::report::Finding;
-use crate::world::tier::{newest_manifest, prefix};
+use crate::world::tier::times::slowest_clock_ms;
+use crate::world::tier::{ledger, newest_manifest, prefix, store};
+use crate::world::BrokerHost;
 
 const COMPLETE: &str = "tier-complete";
 const RESTORE: &str = "tier-restore";
@@ -39,6 +47,7 @@ pub(super) struct TierCheck {
     /// The newest image that any node has applied.
     image: Arc<Image>,
     partitions: BTreeMap<PartitionId, PartitionTier>,
+    requests: RequestCheck,
 }
 
 #[derive(Default)]
@@ -57,20 +66,34 @@ struct PartitionTier {
     was_untiered: bool,
     /// The producers of the batches below this offset may be unknown for a good reason.
     forgotten_below: Offset,
+    /// Whether a manifest may lack its annex and its producers, since the partition was tiered below feature level 7.
+    was_unguarded: bool,
 }
 
 impl TierCheck {
+    pub fn new(broker: &BrokerHost) -> Self {
+        Self { requests: RequestCheck::new(broker), ..Self::default() }
+    }
+
     pub fn observe(&mut self, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
         let faults = || fault_log.lock();
         if let Some(change) = value.downcast_ref() {
             return self.store_changed(change, &faults());
+        }
+        if let Some(request) = value.downcast_ref() {
+            return self.requests.observe(request, &self.image, &faults());
         }
         match value.downcast_ref() {
             Some(Observation::Image(image)) if image.applied() > self.image.applied() => {
                 self.follow(image, &faults())
             }
             Some(Observation::Replica(log, observation)) => {
-                self.tier_mut(log).observe_replica(observation).map_err(|finding| in_partition(log, finding))
+                let partition = self.tier_mut(log);
+                let mut checked = partition.observe_replica(observation);
+                if let ReplicaObservation::LogStart(start) = observation {
+                    checked = checked.and(partition.check_proven(*start, &faults()));
+                }
+                checked.map_err(|finding| in_partition(log, finding))
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
                 let may_forget = || may_forget_producers(log, &faults());
@@ -91,6 +114,15 @@ impl TierCheck {
         let is_allowed = image.tier_store().is_none() || image.has_level(FeatureLevel::TIERS_AND_MIRRORS);
         let mut checked =
             ensure(is_allowed, "feature-level", || format!("level {} has a store", image.feature_level()));
+        let is_guarded = image.has_level(FeatureLevel::GUARDED_STORE);
+        checked = checked.and(ensure(
+            is_guarded || image.tier_owner() == TierOwner::default(),
+            "feature-level",
+            || format!("level {} has an owner epoch", image.feature_level()),
+        ));
+        checked = checked.and(ensure(!image.tier_owner().has_yielded, "tier-owner", || {
+            "the cluster has given up its store, although no other has owned it".to_owned()
+        }));
         for topic in &delta.deleted {
             self.partitions.retain(|(id, _), _| *id != topic.id);
         }
@@ -98,6 +130,7 @@ impl TierCheck {
             for (index, assignment) in topic.partitions() {
                 let partition = self.partitions.entry((topic.id, index)).or_default();
                 partition.was_untiered |= !topic.is_tiered();
+                partition.was_unguarded |= topic.is_tiered() && !is_guarded;
                 if topic.mirrored().is_some() {
                     partition.exact_from = Offset(i64::MAX);
                 }
@@ -111,7 +144,13 @@ impl TierCheck {
                         (Some(former), Some(next)) => partition.check_commit(topic, &former, &next),
                         _ => Ok(()),
                     };
-                    let stored = partition.check_store(topic, &prefix(image, topic, index), faults);
+                    let mut stored = partition.check_store(topic, &prefix(image, topic, index), faults);
+                    let name =
+                        partition.committed.as_ref().map(|manifest| manifest.prefix.manifest(manifest.id));
+                    if let Some(Ok(ledger)) = name.as_deref().map(ledger) {
+                        self.requests.delays.committed(&ledger, slowest_clock_ms(&faults.host_keys));
+                        stored = stored.and(partition.check_annex(&ledger, faults));
+                    }
                     let with_name = |finding| in_partition(format_args!("{}-{index}", topic.name), finding);
                     let committed = moved.and(stored).map_err(with_name);
                     checked = checked.and(committed);
@@ -123,7 +162,14 @@ impl TierCheck {
 
     fn store_changed(&mut self, change: &Change, faults: &FaultLog) -> Checked {
         let Change { name, kind } = change;
-        ensure(*kind != ChangeKind::Overwritten, COMPLETE, || format!("{name} has got other bytes"))?;
+        if let Some(content) = store().get(name) {
+            self.requests.owners.stored(name, content, world().elapsed());
+        }
+        // A repeated put mends a damaged object.
+        let may_differ = faults.tiers.before_damage(name).is_some();
+        ensure(*kind != ChangeKind::Overwritten || may_differ, COMPLETE, || {
+            format!("{name} has got other bytes")
+        })?;
         let object = ObjectName::parse(name)
             .filter(|object| object.kind == ObjectKind::Manifest || *kind == ChangeKind::Deleted);
         let Some((topic, index)) = object
@@ -166,8 +212,13 @@ impl PartitionTier {
                 && (is_damaged
                     || faults.corrupted_at(&topic.name, prefix.partition, offset.0).next().is_some())
         };
-        let expected =
-            Expected { written: &self.written, exact_from: self.exact_from, may_be_lost: &may_be_lost };
+        let expected = Expected {
+            written: &self.written,
+            exact_from: self.exact_from,
+            may_be_lost: &may_be_lost,
+            may_disagree: may_have_lost_records(faults),
+            tiers: &faults.tiers,
+        };
         let mut covering = |checker: &str, name: &str, start: Offset| {
             let manifest =
                 self.verified.manifest(name, &expected).map_err(|detail| Finding::new(checker, detail))?;
@@ -185,6 +236,48 @@ impl PartitionTier {
             // The manifest's writer may have applied retention.
             let expires = topic.configs.keys().any(|name| name.starts_with("retention."));
             covering(RESTORE, &newest, if expires { Offset(i64::MAX) } else { tier.start })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a committed manifest names its store, and has the producers of its batches.
+    fn check_annex(&self, ledger: &Ledger, faults: &FaultLog) -> Checked {
+        let Ledger { manifest, annex, .. } = ledger;
+        let id = manifest.id;
+        if self.was_unguarded && annex.producers.is_empty() {
+            return Ok(());
+        }
+        ensure(annex.store.is_some(), COMPLETE, || format!("the manifest {id} names no store"))?;
+        let producers = StoredProducers::decode(&annex.producers).map_err(|error| {
+            Finding::new(COMPLETE, format!("the producers of the manifest {id}: {error}"))
+        })?;
+        ensure(producers.end() == manifest.end, COMPLETE, || {
+            format!("the manifest {id} ends at {}, and its producers at {}", manifest.end, producers.end())
+        })?;
+
+        let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == "disk-full");
+        if self.was_unguarded || had_full_disk || may_have_lost_records(faults) {
+            return Ok(());
+        }
+        self.check_producers(manifest.end, &producers.table(Trust::All)).map_err(|finding| Finding {
+            detail: format!("by the manifest {id}, {}", finding.detail),
+            ..finding
+        })
+    }
+
+    /// Checks that a replica whose log begins at `start` has deleted no record whose copy is damaged.
+    fn check_proven(&self, start: Offset, faults: &FaultLog) -> Checked {
+        let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
+        if faults.tiers.damaged_count() == 0 || start <= tier.start {
+            return Ok(());
+        }
+        for entry in manifest.objects_from(tier.start).iter().take_while(|entry| entry.first < start) {
+            let name = manifest.name_of(entry);
+            let is_intact =
+                faults.tiers.before_damage(&name).is_none_or(|put| store().get(&name) == Some(put));
+            ensure(is_intact, COMPLETE, || {
+                format!("the log of {} begins at {start}, and {name} is damaged", node::name(node::current()))
+            })?;
         }
         Ok(())
     }
@@ -274,8 +367,17 @@ impl PartitionTier {
     }
 }
 
+/// Whether faults may have taken committed records from any log.
+fn may_have_lost_records(faults: &FaultLog) -> bool {
+    faults.unclean > Unclean::Never
+        || !faults.losses.is_empty()
+        || faults.blackout.get().is_some()
+        || !faults.corrupted.is_empty()
+        || !faults.damaged_logs.is_empty()
+}
+
 /// Whether faults may have cost the log its producers.
-/// The store has no states of producers. So they go with a snapshot that is damaged or finds no space, and with a leader's log.
+/// They go with a snapshot that is damaged or finds no space, and with a leader's log. Only from level 7 on does the store have them.
 fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
     let image = faults.newest.image();
     let mode = image.topic(log.topic_id).and_then(|topic| topic.configs.get("flush.mode"));

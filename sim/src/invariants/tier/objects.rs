@@ -4,12 +4,12 @@ use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
 
 use norn_core::replica::EpochEnd;
-use norn_core::tier::{verify_object, Manifest, ObjectEntry, ObjectId};
+use norn_core::tier::{verify_object, Footer, Manifest, ObjectEntry, ObjectId};
 use norn_protocol::batch::{BatchHeader, BatchIter};
-use norn_protocol::types::Offset;
+use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::written::Written;
-use crate::world::tier::{manifest, store};
+use crate::world::tier::{manifest, store, TierLog};
 
 /// What the objects of a partition are compared with.
 pub(super) struct Expected<'a> {
@@ -18,11 +18,21 @@ pub(super) struct Expected<'a> {
     pub exact_from: Offset,
     /// Whether faults may have destroyed all copies of this offset.
     pub may_be_lost: &'a dyn Fn(Offset) -> bool,
+    /// Whether a marker may be lost, so that objects may disagree about a transaction.
+    pub may_disagree: bool,
+    /// An object that a fault has damaged counts with the bytes that were put.
+    pub tiers: &'a TierLog,
 }
+
+/// Whether each transactional batch is aborted, according to the first object that had it.
+type Outcomes = BTreeMap<(Offset, LeaderEpoch), bool>;
 
 /// The objects that were found to be right, each with its name and its batches.
 #[derive(Default)]
-pub(super) struct Verified(BTreeMap<ObjectId, (String, Vec<BatchHeader>)>);
+pub(super) struct Verified {
+    objects: BTreeMap<ObjectId, (String, Vec<BatchHeader>)>,
+    outcomes: Outcomes,
+}
 
 impl Verified {
     /// The manifest with this name, if the store has each of its offsets once, and all are of one log.
@@ -36,11 +46,11 @@ impl Verified {
                 return Err(format!("{name} lacks the offsets {next}..{}", entry.first));
             }
 
-            let (object, batches) = match self.0.entry(entry.id) {
+            let (object, batches) = match self.objects.entry(entry.id) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(read(&manifest, entry, expected)?),
+                Entry::Vacant(new) => new.insert(read(&manifest, entry, expected, &mut self.outcomes)?),
             };
-            if !store.contains(object) {
+            if !store.contains(object) && expected.tiers.before_damage(object).is_none() {
                 return Err(format!(
                     "{object} is deleted, and {name} needs it for the offsets {}..{}",
                     entry.first, entry.next
@@ -74,7 +84,7 @@ impl Verified {
 
     /// The batches of a manifest that [`Self::manifest`] has returned.
     pub fn batches<'a>(&'a self, manifest: &'a Manifest) -> impl DoubleEndedIterator<Item = &'a BatchHeader> {
-        manifest.objects.iter().flat_map(|entry| &self.0[&entry.id].1)
+        manifest.objects.iter().flat_map(|entry| &self.objects[&entry.id].1)
     }
 }
 
@@ -86,10 +96,11 @@ fn read(
     manifest: &Manifest,
     entry: &ObjectEntry,
     expected: &Expected<'_>,
+    outcomes: &mut Outcomes,
 ) -> Result<(String, Vec<BatchHeader>), String> {
     let name = manifest.name_of(entry);
-    let bytes =
-        store().get(&name).ok_or_else(|| format!("a manifest names {name}, which the store lacks"))?;
+    let bytes = expected.tiers.before_damage(&name).or_else(|| store().get(&name));
+    let bytes = bytes.ok_or_else(|| format!("a manifest names {name}, which the store lacks"))?;
     let footer = verify_object(&bytes, entry).map_err(|error| format!("{name}: {error}"))?;
     let mut lost = footer.lost(entry).into_iter().flat_map(|lost| lost.start.0..lost.end.0).map(Offset);
     if let Some(offset) = lost.find(|offset| *offset >= manifest.start && !(expected.may_be_lost)(*offset)) {
@@ -106,6 +117,21 @@ fn read(
             ));
         }
         batches.push(header);
+    }
+
+    let aborted = Footer::aborted_by_chunk(&bytes[entry.bytes as usize..], entry)
+        .map_err(|error| format!("{name}: {error}"))?;
+    let compared_from = expected.exact_from.max(manifest.start);
+    for batch in batches.iter().filter(|batch| batch.is_transactional() && !batch.is_control()) {
+        let offset = batch.base_offset;
+        let Some(chunk) = footer.chunk_at(offset) else { continue };
+        let is_aborted = aborted[chunk].by_producer().contains(batch.producer_id, offset);
+        let was_aborted = *outcomes.entry((offset, batch.leader_epoch)).or_insert(is_aborted);
+        if is_aborted != was_aborted && offset >= compared_from && !expected.may_disagree {
+            return Err(format!(
+                "{name} and an earlier object disagree on whether offset {offset} is aborted"
+            ));
+        }
     }
     Ok((name, batches))
 }

@@ -20,7 +20,7 @@ use super::{manifest, newest_manifest, prefix, store};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::mirror::source_ip;
-use crate::tape::Tape;
+use crate::tape::{BrokerNode, Tape, DELETE_DELAY};
 use crate::world::{on_host, BrokerHost};
 
 /// The index of the new broker. It is in the network of a mirror's source, which has none of the world's security.
@@ -29,25 +29,35 @@ const CLIENT_HOST: u8 = 33;
 const LASTS_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
-    // The original would delete objects under the reader, or the store lacks offsets.
-    let is_whole = |topic: &Topic| {
-        !topic.configs.contains_key("retention.ms")
-            && log.corrupted.iter().all(|flip| *flip.topic != *topic.name)
-    };
-    let image = log.newest.image();
-    let topics: Vec<_> =
-        image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned().collect();
-
+/// A cluster of one broker, with the world's settings for the store.
+pub(super) fn lone_broker(tape: &Tape, index: usize) -> BrokerNode {
     let mut spec = Tape::idle(tape.seed).world.brokers.remove(0);
     let of_store = tape.world.brokers[0].config.clone().into_iter().filter(|(name, _)| {
         name.contains("remote.log.")
             || name.starts_with("internal.journal")
             || name.starts_with("internal.reserve")
     });
-    spec.config
-        .extend(of_store.chain([("listeners".to_owned(), format!("PLAINTEXT://{}:9092", source_ip(HOST)))]));
-    let host = BrokerHost::build(HOST, spec).expect("other brokers have these settings");
+    spec.config.extend(of_store);
+    spec.config.insert("listeners".to_owned(), format!("PLAINTEXT://{}:9092", source_ip(index)));
+    spec.config.insert("offsets.topic.num.partitions".to_owned(), "1".to_owned());
+    // A delay would hide a wrong deletion.
+    spec.config.insert(DELETE_DELAY.to_owned(), "0".to_owned());
+    spec
+}
+
+pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
+    // The original would delete objects under the reader, or the store lacks offsets.
+    let damaged: Vec<_> = log.tiers.with(|observed| observed.damage.originals.keys().cloned().collect());
+    let is_whole = |topic: &Topic| {
+        !topic.configs.contains_key("retention.ms")
+            && log.corrupted.iter().all(|flip| *flip.topic != *topic.name)
+            && damaged.iter().all(|name| !name.contains(&topic.id.to_string()))
+    };
+    let image = log.newest.image();
+    let topics: Vec<_> =
+        image.topics().filter(|topic| topic.is_tiered() && is_whole(topic)).cloned().collect();
+
+    let host = BrokerHost::build(HOST, lone_broker(tape, HOST)).expect("other brokers have these settings");
     let seed = tape.seed;
     let broker = host.clone();
     let drill = async move {
@@ -162,7 +172,7 @@ impl Drill {
 }
 
 /// Adds the batches that have records, by their offsets. Returns the offset after the last batch.
-fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> Option<i64> {
+pub(super) fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> Option<i64> {
     let mut next = None;
     for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
         if !header.is_empty() {

@@ -1,28 +1,42 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
+//!
+//! `damage` and `clones` serve faults, and `waits` finds what the store excuses beside reads. `tidy`, `drill` and `acts` end a run.
 
+pub mod acts;
+mod clones;
+mod damage;
 mod drill;
+mod leftovers;
+mod site;
 mod tidy;
+pub mod times;
+pub mod waits;
 
-use std::collections::BTreeMap;
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use norn_broker::{Observation, ReplicaObservation};
+use norn_broker::{DerivedObservation, Observation, ProducersAwaited, ReplicaObservation};
 use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
 use norn_core::metadata::{Image, Topic};
-use norn_core::tier::{Manifest, ObjectId, Prefix};
+use norn_core::tier::{Ledger, Manifest, ObjectId, Prefix};
 use norn_env::clock;
-use norn_env::sim::objects::ObjectFaults;
+use norn_env::sim::objects::{Change, ObjectFaults, RequestedChange};
 use norn_env::sim::{node, ObjectsCtl};
 use norn_env::sync::Mutex;
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use self::clones::Clones;
+use self::damage::Damage;
 use super::replicas::{lasting, AGREED_WITHIN};
 use super::BrokerHost;
 use crate::faults::injector::FaultLog;
+use crate::faults::store::ObjectHarm;
 use crate::faults::{store as store_faults, Fault};
 use crate::report::Finding;
 use crate::tape::{Tape, STORE_URL};
@@ -43,6 +57,12 @@ struct Observed {
     history: Vec<LocalStart>,
     /// Objects of others among those of the cluster, which it must leave alone.
     foreign: Vec<String>,
+    /// The topics whose objects awaited their deletion while the cluster only read the store. Its take-over forgets that.
+    forgotten: BTreeSet<TopicId>,
+    /// The replicas that lack the producers of their tiered records, by the keys of their nodes.
+    without_producers: BTreeSet<(u64, PartitionId)>,
+    damage: Damage,
+    clones: Clones,
 }
 
 impl TierLog {
@@ -53,6 +73,49 @@ impl TierLog {
     /// Whether a replica of the topic may have deleted records because the store had them.
     pub fn has_offloaded(&self, topic: &str) -> bool {
         self.with(|observed| observed.history.iter().any(|start| start.topic == topic))
+    }
+
+    /// Sets the harm for the next suitable upload, with the number that selects its byte.
+    pub fn set_pending_harm(&self, harm: Option<(ObjectHarm, u64)>) {
+        self.with(|observed| observed.damage.pending = harm);
+    }
+
+    pub fn damaged_count(&self) -> usize {
+        self.with(|observed| observed.damage.originals.len())
+    }
+
+    /// The bytes that were put under this name, if a fault has damaged them.
+    pub fn before_damage(&self, name: &str) -> Option<Bytes> {
+        self.with(|observed| observed.damage.originals.get(name).cloned())
+    }
+
+    /// Lets the clone on this node write to the store, until it could rightly become the owner.
+    pub fn admit_clone(&self, node: u64) {
+        self.with(|observed| observed.clones.admit(node, &observed.image));
+    }
+
+    fn lacks_producers(&self, node: u64, partition: PartitionId) -> bool {
+        self.with(|observed| observed.without_producers.contains(&(node, partition)))
+    }
+
+    fn set_lacks_producers(&self, partition: PartitionId, lacks: bool) {
+        let replica = (node::current(), partition);
+        let mut observed = self.0.lock();
+        if lacks {
+            observed.without_producers.insert(replica);
+        } else {
+            observed.without_producers.remove(&replica);
+        }
+    }
+
+    fn observe_other(&self, value: &dyn Any) {
+        if let Some(Change { name, .. }) = value.downcast_ref() {
+            self.with(|observed| observed.damage.strike(name, &observed.image));
+        } else if let Some(RequestedChange { name, content: Some(_), .. }) = value.downcast_ref() {
+            self.with(|observed| observed.clones.note_put(name));
+        } else if let Some(ProducersAwaited { log, is_awaited, .. }) = value.downcast_ref() {
+            self.set_lacks_producers(log.partition_id(), *is_awaited);
+        }
     }
 }
 
@@ -65,8 +128,12 @@ pub fn prefix(image: &Image, topic: &Topic, index: PartitionIndex) -> Prefix {
 }
 
 pub fn manifest(name: &str) -> Result<Manifest, String> {
+    ledger(name).map(|ledger| ledger.manifest)
+}
+
+pub fn ledger(name: &str) -> Result<Ledger, String> {
     let bytes = store().get(name).ok_or_else(|| format!("the store lacks {name}"))?;
-    Manifest::decode(&bytes).map_err(|error| format!("{name}: {error}"))
+    Ledger::decode(&bytes).map_err(|error| format!("{name}: {error}"))
 }
 
 /// The name of the manifest that a restore would take.
@@ -81,11 +148,18 @@ pub(super) fn is_of_store(failure: &str) -> bool {
     failure.starts_with("tiered storage fails")
 }
 
+/// Whether a recovered cluster has become the store's owner between two images, which outdates all tiers once more.
+pub(super) fn is_taken_over(before: &Image, image: &Image) -> bool {
+    before.tier_store().is_some_and(|store| store.is_superseded)
+        && before.tier_owner().epoch != image.tier_owner().epoch
+}
+
 /// Sets the store up and watches these brokers, if the world has one.
 pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, log: TierLog) {
     let Some(spec) = &tape.world.store else { return };
     let latency = Duration::from_millis(spec.latency_ms);
     store().set_latency(latency / 10..latency);
+    log.with(|observed| observed.damage = Damage::new(tape));
     super::observe(&hosts.clone(), move |value| match value.downcast_ref() {
         Some(Observation::Image(image)) => log.with(|observed| observed.follow(image, &history)),
         Some(Observation::Replica(id, ReplicaObservation::LogStart(start))) => log.with(|observed| {
@@ -106,7 +180,10 @@ pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, 
                 });
             }
         }),
-        _ => {}
+        Some(Observation::Derived(id, DerivedObservation::State { .. })) => {
+            log.set_lacks_producers(id.partition_id(), false)
+        }
+        _ => log.observe_other(value),
     });
 }
 
@@ -116,6 +193,11 @@ impl Observed {
             return;
         }
         let before = std::mem::replace(&mut self.image, image.clone());
+        if image.tier_store().is_some_and(|store| store.is_superseded) || is_taken_over(&before, image) {
+            let is_kept = |id: &TopicId| image.topic(*id).is_some_and(|topic| topic.is_tiered());
+            let used = before.topics().filter(|topic| topic.uses_store()).map(|topic| topic.id);
+            self.forgotten.extend(used.chain(before.deleted_tiers()).filter(|id| !is_kept(id)));
+        }
         for topic in before.topics().filter(|topic| topic.is_tiered()) {
             // For the checkers, switching off is a request to delete what was tiered.
             let is_off = image.topic(topic.id).is_some_and(|next| !next.is_tiered());
@@ -141,22 +223,24 @@ impl Observed {
     }
 }
 
-/// What the checkers know of the store, for a history that `began` at this virtual time.
-pub(super) fn facts(
-    tape: &Tape,
-    hosts: &[BrokerHost],
-    log: &FaultLog,
-    began: Duration,
-) -> Option<StoreFacts> {
-    let latency_max = Duration::from_millis(tape.world.store.as_ref()?.latency_ms);
-    let timeout = hosts[0].duration("remote.log.storage.timeout.ms", 60_000);
+/// When faults could delay or fail a read of each broker, by its index.
+fn read_faults(log: &FaultLog) -> Vec<(usize, RangeInclusive<Duration>)> {
     let of_reads = |fault: &Fault| {
         fault.kind().starts_with(store_faults::PREFIX) && !matches!(fault, Fault::StoreLatePut { .. })
     };
     let faults = log.periods.iter().filter(|period| of_reads(&period.fault)).filter_map(|period| {
-        let delay = Duration::from_millis(period.fault.number("delay_ms").unwrap_or_default()).min(timeout);
-        let end = *period.span.end() + delay + latency_max + RETRIES_WITHIN;
-        Some((period.fault.broker()?, period.span.start().saturating_sub(began)..=end.saturating_sub(began)))
+        let delay = Duration::from_millis(period.fault.number("delay_ms").unwrap_or_default());
+        Some((period.fault.broker()?, *period.span.start()..=*period.span.end() + delay))
+    });
+    faults.collect()
+}
+
+/// What the checkers know of the store, for a history that `began` at this virtual time.
+pub(super) fn facts(tape: &Tape, log: &FaultLog, began: Duration) -> Option<StoreFacts> {
+    let latency_max = Duration::from_millis(tape.world.store.as_ref()?.latency_ms);
+    let faults = read_faults(log).into_iter().map(|(broker, span)| {
+        let end = *span.end() + latency_max + RETRIES_WITHIN;
+        (broker, span.start().saturating_sub(began)..=end.saturating_sub(began))
     });
     Some(StoreFacts {
         latency_max,

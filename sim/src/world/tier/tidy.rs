@@ -5,24 +5,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::time::Duration;
 
 use norn_core::metadata::{Image, Tier, Topic};
-use norn_core::tier::{Claim, Manifest};
+use norn_core::tier::{Ledger, Manifest};
 use norn_env::clock;
 use norn_env::sim::ClockCtl;
 use norn_protocol::batch::verify_crc;
 use norn_protocol::types::PartitionIndex;
 
-use super::{is_of_store, manifest, newest_manifest, prefix, store};
+use super::leftovers::Leftovers;
+use super::times::{slowest_clock_ms, Times};
+use super::{is_of_store, ledger, newest_manifest, prefix, store};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::tape::DELETE_DELAY_MS_MAX;
 use crate::world::replicas::{lasting, AGREED_WITHIN};
 use crate::world::stored::{self, Partitions, StoredLog};
 use crate::world::BrokerHost;
 
 const TIDY: &str = "tier-tidy";
-/// The present claim of the cluster, and those that brokers are replacing.
-const CLAIMS_MAX: usize = 3;
+/// The check waits for the deletions that are due within this time. A long delay or a wrong clock may postpone others.
+const DUE_WITHIN: Duration = Duration::from_millis(4 * DELETE_DELAY_MS_MAX);
 
 /// The cluster at one moment.
 struct Survey<'a> {
@@ -32,17 +36,24 @@ struct Survey<'a> {
     disks: Partitions,
     /// What had expired at this true time (Unix ms) must go.
     began_ms: i64,
+    leftovers: Leftovers<'a>,
 }
 
 /// Waits until all is tidy, and reports the first thing that is not.
 pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Finding> {
+    let times = Times::of(&brokers[0]);
     // A late put starts the wait for a deleted topic's folder again.
-    let limit = AGREED_WITHIN + 2 * brokers[0].duration("internal.remote.log.deletion.grace.ms", 0);
+    let grace = brokers[0].duration("internal.remote.log.deletion.grace.ms", 0);
+    let limit = AGREED_WITHIN + times.silence_max() + DUE_WITHIN + 2 * grace;
     let began_ms = clock::wall_ms();
+    let waits_after_ms = slowest_clock_ms(&log.host_keys) + DUE_WITHIN.as_millis() as i64
+        - times.delete_delay.as_millis() as i64;
     let look = || {
         let image = &*log.newest.image();
         let disks = stored::partitions(brokers);
-        ready(Survey { brokers, log, image, disks, began_ms }.check().err())
+        let forgotten = log.tiers.with(|observed| observed.forgotten.clone());
+        let leftovers = Leftovers { image, brokers: brokers.len(), waits_after_ms, forgotten };
+        ready(Survey { brokers, log, image, disks, began_ms, leftovers }.check().err())
     };
     lasting(clock::now() + limit, look).await
 }
@@ -55,6 +66,9 @@ impl Survey<'_> {
         if let Some(failure) = failures.find(|failure| is_of_store(failure)) {
             return Err(Finding::new(TIDY, failure));
         }
+        if self.image.uses_store() && self.image.tier_store().is_some_and(|store| store.is_superseded) {
+            return Err(Finding::new(TIDY, "the cluster only reads its store"));
+        }
 
         let mut needed: BTreeSet<_> =
             self.log.tiers.with(|observed| observed.foreign.clone()).into_iter().collect();
@@ -65,10 +79,12 @@ impl Survey<'_> {
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
             for (index, tier) in topic.tiers() {
                 let checked = self.partition(topic, index, &tier);
-                let manifest = checked.map_err(|finding| Finding {
+                let newest = checked.map_err(|finding| Finding {
                     detail: format!("{}-{index}: {}", topic.name, finding.detail),
                     ..finding
                 })?;
+                let manifest = &newest.manifest;
+                needed.extend(self.leftovers.waiting(&newest));
                 needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
                 if let Some(id) = tier.manifest {
                     needed.insert(manifest.prefix.manifest(id));
@@ -76,20 +92,8 @@ impl Survey<'_> {
             }
         }
 
-        // A probe that was interrupted may leave its marker.
-        let others = store()
-            .snapshot()
-            .into_keys()
-            .filter(|name| !needed.contains(name) && !name.ends_with("/marker"));
-        let (claims, garbage): (Vec<_>, Vec<_>) = others.partition(|name| Claim::of_name(name).is_some());
-        let is_used = self.image.topics().any(|topic| topic.is_tiered());
-        let surplus = if is_used { claims.get(CLAIMS_MAX) } else { None };
-        if let Some(name) = garbage.first().or(surplus) {
-            return Err(Finding::new(TIDY, format!("{name} stays, and nothing needs it")));
-        }
-        if let Some(id) = self.image.deleted_tiers().next() {
-            return Err(Finding::new(TIDY, format!("the metadata keeps the deleted topic {id}")));
-        }
+        let others = store().snapshot().into_keys().filter(|name| !needed.contains(name));
+        self.leftovers.check(others.collect()).map_err(|detail| Finding::new(TIDY, detail))?;
         if changes_under_way > 0 {
             return Err(Finding::new(TIDY, "the brokers keep changing the store"));
         }
@@ -97,7 +101,10 @@ impl Survey<'_> {
     }
 
     /// Checks one partition, and returns its newest manifest.
-    fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Manifest, Finding> {
+    fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Ledger, Finding> {
+        if tier.is_outdated {
+            return Err(Finding::new(TIDY, "its tier stays outdated"));
+        }
         let assignment = topic.partition(index).expect("a tier has its partition");
         let in_sync: Vec<_> = self
             .brokers
@@ -137,8 +144,12 @@ impl Survey<'_> {
 
         let newest =
             newest_manifest(&prefix(self.image, topic, index)).ok_or("the store has no manifest".to_owned());
-        let newest =
-            newest.and_then(|name| manifest(&name)).map_err(|detail| Finding::new("tier-restore", detail))?;
+        let whole =
+            newest.and_then(|name| ledger(&name)).map_err(|detail| Finding::new("tier-restore", detail))?;
+        if whole.annex.deleted_ms.is_some() {
+            return Err(Finding::new("tier-restore", "the newest manifest is a tombstone"));
+        }
+        let newest = &whole.manifest;
         let stored = (&*newest.topic, newest.partitions, newest.start..newest.end, &newest.configs);
         let known = (&*topic.name, topic.partition_count(), tier.start..tier.end, &topic.configs);
         if stored != known {
@@ -149,10 +160,10 @@ impl Survey<'_> {
         }
 
         let leader_ms = self.began_ms + ClockCtl::current().error_ms(leader.key);
-        if let Some(detail) = expired(topic, &newest, leader_ms) {
+        if let Some(detail) = expired(topic, newest, leader_ms) {
             return Err(Finding::new(TIDY, detail));
         }
-        Ok(newest)
+        Ok(whole)
     }
 }
 

@@ -1,0 +1,62 @@
+//! `tier-delay`: an object that was committed at feature level 7 goes only `remote.log.delete.delay.ms` after a manifest has listed
+//! it as deleted. Nobody purges the topics of the world's own cluster, so nothing shortens that time.
+
+use std::collections::BTreeMap;
+
+use norn_core::tier::Ledger;
+
+/// What is known of a committed object. Times are Unix ms.
+struct Committed {
+    /// The slowest clock of a broker at the commit.
+    since_ms: i64,
+    /// The earliest time that a manifest gives for its deletion.
+    dropped_ms: Option<i64>,
+}
+
+#[derive(Default)]
+pub(super) struct Delays {
+    delay_ms: i64,
+    objects: BTreeMap<String, Committed>,
+}
+
+impl Delays {
+    pub fn new(delay_ms: i64) -> Self {
+        Self { delay_ms, objects: BTreeMap::new() }
+    }
+
+    pub fn committed(&mut self, ledger: &Ledger, slowest_clock_ms: i64) {
+        if self.delay_ms == 0 || ledger.annex.store.is_none() {
+            return;
+        }
+        for entry in &ledger.manifest.objects {
+            let committed = Committed { since_ms: slowest_clock_ms, dropped_ms: None };
+            self.objects.entry(ledger.manifest.name_of(entry)).or_insert(committed);
+        }
+    }
+
+    /// Notes a manifest that a broker is putting. Unless a clock has jumped, it cannot date a deletion before the commit.
+    pub fn written(&mut self, ledger: &Ledger, has_clock_jumped: bool) {
+        let Ledger { manifest, annex, .. } = ledger;
+        let mut listed: Vec<_> =
+            annex.dropped.iter().map(|dropped| (dropped.object, dropped.at_ms)).collect();
+        if let Some(deleted_ms) = annex.deleted_ms {
+            listed.extend(manifest.objects.iter().map(|entry| (*entry, deleted_ms)));
+        }
+
+        for (entry, stated_ms) in listed {
+            let Some(object) = self.objects.get_mut(&manifest.name_of(&entry)) else { continue };
+            let at_ms = if has_clock_jumped { stated_ms } else { stated_ms.max(object.since_ms) };
+            object.dropped_ms = Some(object.dropped_ms.map_or(at_ms, |known| known.min(at_ms)));
+        }
+    }
+
+    /// Why the object must not be deleted yet, if that is so.
+    pub fn objection(&self, name: &str, fastest_clock_ms: i64) -> Option<String> {
+        let Some(dropped_ms) = self.objects.get(name)?.dropped_ms else {
+            return Some(format!("{name} is deleted, and no manifest has listed it as waiting"));
+        };
+        let waited_ms = fastest_clock_ms - dropped_ms;
+        let delay_ms = self.delay_ms;
+        (waited_ms < delay_ms).then(|| format!("{name} is deleted after {waited_ms} ms of its {delay_ms} ms"))
+    }
+}

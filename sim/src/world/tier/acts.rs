@@ -1,0 +1,211 @@
+//! `tier-act`: a mistake of an operator or of the store changes no acknowledged record, and the owner goes on afterwards.
+//!
+//! Clusters of one broker play the act, with the world's settings. They start when the world's own cluster has stopped, so their
+//! long waits cost few events. `tier-owner` watches them too.
+
+use std::time::Duration;
+
+use norn_core::tier::{cluster_folder, OwnerEpoch};
+use norn_env::clock;
+use norn_env::sim::disk::DiskCopy;
+use norn_env::sim::{DiskCtl, ObjectsCtl, Stream};
+
+use super::drill::lone_broker;
+use super::site::{until, Site};
+use super::times::Times;
+use crate::report::Finding;
+use crate::tape::{Act, Tape, DELETE_DELAY, STORE_URL};
+use crate::world::{on_host, BrokerHost};
+
+/// The index of the first broker, above that of the drill.
+const FIRST_HOST: usize = 10;
+const CLIENT_HOST: u8 = 34;
+const DATA_DIR: &str = "/data/0";
+/// Only a directory can be unmounted, and brokers know one by its URL.
+const DIRECTORY_URL: &str = "file:///mnt/store";
+
+/// The hosts and random choices of one act.
+struct Stage {
+    tape: Tape,
+    act: Act,
+    url: &'static str,
+    hosts: Vec<BrokerHost>,
+    /// Whether brokers are killed, and not stopped.
+    is_killed: bool,
+    /// The time between two steps that could meet in any phase of the brokers' tasks.
+    pause: Duration,
+}
+
+/// Plays the act of the tape, if it has one.
+pub async fn check(tape: &Tape) -> Option<Finding> {
+    let spec = tape.world.store.as_ref()?;
+    let act = spec.act?;
+    tracing::info!(target: "norn_sim::fault", "the act {act:?} begins");
+    let url = if act == Act::Unmount { DIRECTORY_URL } else { STORE_URL.1 };
+    let latency = Duration::from_millis(spec.latency_ms);
+    ObjectsCtl::of(url).heal();
+    ObjectsCtl::of(url).set_latency(latency / 10..latency);
+
+    let rng = Stream::detached(tape.seed, "tier-act");
+    let is_killed = rng.chance(0.5);
+    let pause = Duration::from_millis(rng.below(3_000));
+    let mut stage = Stage { tape: tape.clone(), act, url, hosts: vec![], is_killed, pause };
+    let play = async move {
+        let played = stage.play().await;
+        for host in &stage.hosts {
+            host.kill();
+        }
+        played
+    };
+    let detail = on_host("act", CLIENT_HOST, play).await?.err()?;
+    Some(Finding::new("tier-act", format!("in the act {act:?}, {detail}")))
+}
+
+fn snapshot(site: &Site) -> DiskCopy {
+    DiskCtl::current().copy(site.host.key, DATA_DIR)
+}
+
+impl Stage {
+    async fn play(&mut self) -> Result<(), String> {
+        let mut first = self.start(None).await?;
+        first.create().await?;
+        first.write_and_verify().await?;
+        match self.act {
+            Act::LiveClone => self.live_clone(first).await,
+            Act::BackupBeside | Act::BackupInstead => self.backup(first).await,
+            Act::TakeOver => self.take_over(first).await,
+            Act::Undelete => self.undelete(first).await,
+            Act::Rollback => self.rollback(first).await,
+            Act::Unmount => self.unmount(first).await,
+            Act::Expiry => self.expiry(first).await,
+        }
+    }
+
+    fn store(&self) -> ObjectsCtl {
+        ObjectsCtl::of(self.url)
+    }
+
+    /// Starts a new cluster, or a clone with this disk.
+    async fn start(&mut self, disk: Option<DiskCopy>) -> Result<Site, String> {
+        let index = FIRST_HOST + self.hosts.len();
+        let mut spec = lone_broker(&self.tape, index);
+        spec.config.insert(STORE_URL.0.to_owned(), self.url.to_owned());
+        if self.act == Act::Undelete {
+            spec.config.remove(DELETE_DELAY);
+        }
+
+        let host = BrokerHost::build(index, spec).map_err(|rejected| rejected.to_string())?;
+        if let Some(disk) = disk {
+            DiskCtl::current().restore(host.key, DATA_DIR, disk);
+        }
+        self.hosts.push(host.clone());
+        let mut site = Site::new(self.tape.seed, host, self.store());
+        site.start().await?;
+        Ok(site)
+    }
+
+    async fn live_clone(&mut self, mut original: Site) -> Result<(), String> {
+        clock::sleep(self.pause).await;
+        let disk = snapshot(&original);
+        let clone = self.start(Some(disk)).await?;
+        withstand(&mut original, clone).await
+    }
+
+    async fn backup(&mut self, mut original: Site) -> Result<(), String> {
+        original.stop(self.is_killed).await?;
+        let disk = snapshot(&original);
+        original.start().await?;
+        original.write_and_verify().await?;
+        clock::sleep(self.pause).await;
+        if self.act == Act::BackupBeside {
+            let clone = self.start(Some(disk)).await?;
+            return withstand(&mut original, clone).await;
+        }
+
+        original.stop(self.is_killed).await?;
+        let mut successor = self.start(Some(disk)).await?;
+        successor.batches = original.batches.clone();
+        successor.write_and_verify().await?;
+        original.start().await?;
+        withstand(&mut successor, original).await
+    }
+
+    async fn take_over(&mut self, mut old: Site) -> Result<(), String> {
+        let origin = old.prefix()?;
+        clock::sleep(self.pause).await;
+        old.stop(self.is_killed).await?;
+
+        let mut new = self.start(None).await?;
+        let takes_over = true;
+        new.restore(&origin, takes_over).await?;
+        new.batches = old.batches.clone();
+        old.start().await?;
+        withstand(&mut new, old).await?;
+        new.erase(&origin).await
+    }
+
+    async fn undelete(&mut self, mut site: Site) -> Result<(), String> {
+        let origin = site.prefix()?;
+        site.delete().await?;
+        clock::sleep(self.pause).await;
+        let takes_over = false;
+        site.restore(&origin, takes_over).await?;
+        site.write_and_verify().await?;
+        site.erase(&origin).await
+    }
+
+    async fn rollback(&mut self, mut site: Site) -> Result<(), String> {
+        let store = self.store();
+        site.keep_local(true).await;
+        let former = store.snapshot();
+        site.write().await?;
+        site.await_upload().await?;
+        clock::sleep(self.pause).await;
+
+        store.roll_back(former);
+        site.keep_local(false).await;
+        site.write_and_verify().await
+    }
+
+    async fn unmount(&mut self, mut site: Site) -> Result<(), String> {
+        let store = self.store();
+        site.write().await?;
+        clock::sleep(self.pause).await;
+        store.set_unmounted(None, true);
+        site.write().await?;
+        clock::sleep(3 * Times::of(&site.host).task_interval).await;
+        if self.is_killed {
+            site.stop(self.is_killed).await?;
+            site.start().await?;
+            clock::sleep(self.pause).await;
+        }
+        store.set_unmounted(None, false);
+        site.write_and_verify().await
+    }
+
+    async fn expiry(&mut self, mut site: Site) -> Result<(), String> {
+        let store = self.store();
+        clock::sleep(self.pause).await;
+        let mut names = store.names(&cluster_folder(&site.prefix()?.cluster));
+        names.retain(|name| name.ends_with("/marker") || OwnerEpoch::number_of(name).is_some());
+        for name in &names {
+            store.remove(name);
+        }
+        until("the return of the marker and the epoch", || names.iter().all(|name| store.contains(name)))
+            .await?;
+        site.write_and_verify().await
+    }
+}
+
+/// Lets a rival with write access misuse the topic for longer than any wait for silence. The owner must not notice.
+async fn withstand(owner: &mut Site, mut rival: Site) -> Result<(), String> {
+    let pause = Times::of(&rival.host).silence_max() / 4;
+    let work = async {
+        // A clone of an idle cluster has only its leases to go by.
+        clock::sleep(pause).await;
+        owner.write_and_verify().await
+    };
+    let (misused, worked) = futures::future::join(rival.misuse(pause), work).await;
+    misused.and(worked)?;
+    owner.write_and_verify().await
+}
