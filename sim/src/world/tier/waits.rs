@@ -82,7 +82,7 @@ fn present(hosts: &[BrokerHost], log: &FaultLog, image: &Image) -> Vec<Wait> {
     let awaits_store = |host: &BrokerHost| host.monitor().map(|monitor| monitor.awaits_store());
     let can_vouch = hosts.iter().any(|host| host.is_broker() && awaits_store(host) == Some(false));
     let mut waits = vec![];
-    for topic in image.topics().filter(|topic| topic.uses_store()) {
+    for topic in image.topics().filter(|topic| topic.is_tiered()) {
         for (index, tier) in topic.tiers() {
             let Some(state) = topic.partition(index) else { continue };
             let Some(leader) = hosts.iter().find(|host| Some(host.node()) == state.leader) else { continue };

@@ -330,8 +330,8 @@ impl Sampler {
                 let is_stuck = next.leader.is_none() || next.isr.len() < min_isr.min(next.replicas.len());
 
                 // After a recovery, only the store knows which offsets are taken.
-                let is_stuck =
-                    is_stuck || topic.tier(index).is_some_and(|tier| tier.is_outdated || is_taken_over);
+                let is_outdated = is_taken_over || topic.tier(index).is_some_and(|tier| tier.is_outdated);
+                let is_stuck = is_stuck || (is_outdated && topic.is_tiered());
                 let is_steady = has_epoch && former.is_some_and(|former| has_only_grown(former, next));
                 let is_disturbed = troubles.is_rough && (is_stuck || !is_steady);
                 if is_planned || is_disturbed || log.store_waits.partitions.contains(&(topic.id, index)) {
