@@ -1,17 +1,23 @@
 //! The tiered part of one partition: finds the chunk with an offset, and reads ahead. Nothing here waits.
 //!
-//! A missing chunk needs its object's footer, and a missing footer needs the manifest. A reader asks again after each of these loads.
+//! A missing chunk needs its object's footer, and a missing footer needs the catalog. A reader asks again after each of these loads.
+//! A small object needs only the catalog.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use norn_core::tier::{Chunk, Prefix};
 use norn_env::clock;
 use norn_protocol::{types::Offset, ErrorCode};
 
 use super::{
-    cache::{RemoteCache, State},
-    load::{Load, Object, Piece, Records, Value},
+    cache::RemoteCache,
+    catalog::{Catalog, Place},
+    load::{Job, Load},
+    manifests::Committed,
+    piece::{Object, Piece, Records, Value},
+    state::State,
     table::{Key, Kind, Lookup, Source},
+    waiters::{OpenRequest, Waiter},
 };
 use crate::partition::{Partition, ReadySet, View};
 
@@ -19,10 +25,8 @@ use crate::partition::{Partition, ReadySet, View};
 pub(crate) const WAITING_MAX: usize = 16;
 /// The chunks of one request that reads ahead. A request for each would cost a store far more.
 const RUN_CHUNKS: usize = 8;
-/// Another run begins while a reader has fewer chunks ahead of it, so that it never waits for the store's latency.
+/// Further loads begin while a reader has fewer chunks or small objects ahead of it, so that it never waits for the store's latency.
 const AHEAD_CHUNKS: usize = 16;
-/// The tiered bytes for each byte of a manifest whose objects are half full.
-const BYTES_PER_MANIFEST_BYTE: u64 = 256 << 10;
 
 /// Whether only the object store has this offset.
 pub(crate) fn is_remote(view: &View, offset: Offset) -> bool {
@@ -36,6 +40,42 @@ pub(crate) enum OnMiss<'a> {
     Load,
     /// The entry is loaded, and then this slot is added to the set.
     Wake(&'a Arc<ReadySet>, u32),
+    /// As `Wake`, for a reader that waits only until this request is answered.
+    WakeDuring(&'a Arc<ReadySet>, u32, &'a OpenRequest),
+}
+
+impl OnMiss<'_> {
+    fn watch(self, state: &mut State, key: Key) {
+        let waiter = match self {
+            OnMiss::Nothing | OnMiss::Load => return,
+            OnMiss::Wake(set, slot) => Waiter::new(set, slot),
+            OnMiss::WakeDuring(set, slot, request) => Waiter::new(set, slot).during(request),
+        };
+        state.table.watch(key, waiter, clock::now());
+    }
+}
+
+/// What a reader finds in the cache.
+enum Found {
+    Loaded(Value),
+    /// The entry is on its way, or this reader may not load it.
+    Pending,
+    NeedsLoad,
+}
+
+/// Where the store has an offset.
+pub(super) enum Located {
+    /// In a small object.
+    Whole(Place),
+    /// In the chunk with this index.
+    Chunk(Arc<Object>, usize),
+    LostUpTo(Offset),
+}
+
+/// What the store has at an offset.
+pub(super) enum Stored {
+    Records(Arc<Records>),
+    LostUpTo(Offset),
 }
 
 /// A reader of the tiered records of one partition.
@@ -50,144 +90,236 @@ impl RemoteLog<'_> {
     /// The chunk with `offset`; `None` if it is not loaded yet. Fails with CORRUPT_MESSAGE if it is lost or corrupt, and else with
     /// KAFKA_STORAGE_ERROR.
     pub fn records(&self, offset: Offset, on_miss: OnMiss<'_>) -> Result<Option<Arc<Records>>, ErrorCode> {
-        let Some(Value::Chunk(records)) = self.get(Kind::Chunk, offset, on_miss)? else { return Ok(None) };
-        norn_env::sometimes!("records are read from the tier");
-        Ok(Some(records))
+        self.cache.with_state(|state| match self.stored(state, offset, on_miss)? {
+            Some(Stored::Records(records)) => {
+                norn_env::sometimes!("records are read from the tier");
+                Ok(Some(records))
+            }
+            Some(Stored::LostUpTo(next)) => {
+                self.report(state, offset..next, "they were lost before their copy");
+                Err(ErrorCode::CorruptMessage)
+            }
+            None => Ok(None),
+        })
     }
 
     /// A reader has got the last batch of this chunk, and will probably go on.
     pub fn passed(&self, chunk: &Chunk) {
         self.cache.with_state(|state| {
-            state.table.spend(self.key(Kind::Chunk, chunk.first, chunk.next), clock::now());
-            let mut offset = chunk.next;
-            for _ in 0..AHEAD_CHUNKS {
-                match state.table.key_at(self.source(), Kind::Chunk, offset) {
-                    Some(ahead) => offset = ahead.next,
-                    None => return self.read_ahead(state, offset),
-                }
+            // The entry of a small object may have further chunks.
+            let key = state.table.key_at(self.source(), Kind::Chunk, chunk.next.plus(-1));
+            if let Some(key) = key.filter(|key| key.next == chunk.next) {
+                state.table.spend(key, clock::now());
             }
+            let _nobody_waits = self.read_ahead(state, chunk.next);
         });
     }
 
-    fn read_ahead(&self, state: &mut State, offset: Offset) {
+    fn read_ahead(&self, state: &mut State, mut offset: Offset) -> Result<(), ErrorCode> {
         let mut spare = self.cache.spare_bytes(state);
-        if spare == 0 || !is_remote(self.view, offset) {
-            return;
+        let mut ahead = 0;
+        while ahead < AHEAD_CHUNKS && spare > 0 && is_remote(self.view, offset) {
+            if let Some(key) = state.table.key_at(self.source(), Kind::Chunk, offset) {
+                offset = key.next;
+                ahead += 1;
+                continue;
+            }
+            let (place, candidates) = match self.locate(state, offset, OnMiss::Load)? {
+                Some(Located::Whole(place)) => self.whole(place),
+                Some(Located::Chunk(object, index)) => self.run_of(&object, index, RUN_CHUNKS),
+                Some(Located::LostUpTo(_)) => break,
+                // The next object need not wait for this one's footer.
+                None => {
+                    let Some(footer) = state.table.key_at(self.source(), Kind::Footer, offset) else { break };
+                    offset = footer.next;
+                    ahead += RUN_CHUNKS;
+                    continue;
+                }
+            };
+
+            let from = offset;
+            let mut pieces = vec![];
+            for (key, piece) in candidates {
+                let bytes = piece.memory(&place);
+                let is_present =
+                    state.table.key_at(self.source(), Kind::Chunk, key.first.max(from)).is_some();
+                if bytes > spare || is_present || key.first >= self.view.log.start {
+                    break;
+                }
+                spare -= bytes;
+                offset = key.next;
+                pieces.push((key, piece));
+            }
+            if pieces.is_empty() {
+                break;
+            }
+            ahead += pieces.len();
+            self.load(state, Job::Pieces { place, pieces }, from, OnMiss::Load)?;
         }
-
-        let Ok(Some(Value::Footer(object))) = self.find(state, Kind::Footer, offset, OnMiss::Load) else {
-            return;
-        };
-        let Some(index) = object.footer.chunk_at(offset) else { return };
-        let is_wanted = |chunk: &&Chunk| {
-            let bytes = Piece::chunk(&object, **chunk).memory();
-            let fits = bytes <= spare;
-            spare = spare.saturating_sub(bytes);
-            let is_missing = state.table.key_at(self.source(), Kind::Chunk, chunk.first).is_none();
-            fits && is_missing && chunk.first < self.view.log.start
-        };
-        let count = object.footer.chunks[index..].iter().take(RUN_CHUNKS).take_while(is_wanted).count();
-        let run = self.load_of_chunks(&object, &object.footer.chunks[index..index + count]);
-        let _nobody_waits = self.cache.queue(state, run, offset);
+        Ok(())
     }
 
-    /// The entry of this kind with `offset`, if it is loaded.
-    pub(super) fn get(
-        &self,
-        kind: Kind,
-        offset: Offset,
-        on_miss: OnMiss<'_>,
-    ) -> Result<Option<Value>, ErrorCode> {
-        self.cache.with_state(|state| self.find(state, kind, offset, on_miss))
-    }
-
-    fn find(
+    /// The records at `offset`; `None` if they are not loaded yet.
+    pub(super) fn stored(
         &self,
         state: &mut State,
-        kind: Kind,
         offset: Offset,
         on_miss: OnMiss<'_>,
-    ) -> Result<Option<Value>, ErrorCode> {
-        let key = match state.table.get(self.source(), kind, offset, clock::now()) {
-            Lookup::Loaded((value, _)) => return Ok(Some(value)),
-            Lookup::Failed(error) => return Err(error),
-            Lookup::Loading(key) => key,
-            Lookup::Missing if matches!(on_miss, OnMiss::Nothing) => return Ok(None),
-            Lookup::Missing => match self.load_of(state, kind, offset, on_miss)? {
-                Some(load) => self.cache.queue(state, load, offset)?,
-                None => return Ok(None),
-            },
-        };
-        if let OnMiss::Wake(set, slot) = on_miss {
-            state.table.watch(key, set, slot, clock::now());
+    ) -> Result<Option<Stored>, ErrorCode> {
+        match self.look_up(state, Kind::Chunk, offset, on_miss)? {
+            Found::Loaded(Value::Chunks { chunks, next }) => {
+                let index = chunks.partition_point(|records| records.chunk.next <= offset);
+                return Ok(Some(match chunks.get(index) {
+                    Some(records) if records.chunk.first <= offset => Stored::Records(records.clone()),
+                    later => Stored::LostUpTo(later.map_or(next, |records| records.chunk.first)),
+                }));
+            }
+            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Pending => return Ok(None),
+            Found::NeedsLoad => {}
         }
+
+        let (place, pieces) = match self.locate(state, offset, on_miss)? {
+            Some(Located::Whole(place)) => self.whole(place),
+            Some(Located::Chunk(object, index)) => self.run_of(&object, index, 1),
+            Some(Located::LostUpTo(next)) => return Ok(Some(Stored::LostUpTo(next))),
+            None => return Ok(None),
+        };
+        self.load(state, Job::Pieces { place, pieces }, offset, on_miss)?;
         Ok(None)
     }
 
-    /// The load of a missing entry. `None` if the entry that says where it is must be loaded first.
-    fn load_of(
+    /// Where the store has `offset`; `None` if the catalog or the footer is not loaded yet.
+    pub(super) fn locate(
+        &self,
+        state: &mut State,
+        offset: Offset,
+        on_miss: OnMiss<'_>,
+    ) -> Result<Option<Located>, ErrorCode> {
+        match self.look_up(state, Kind::Footer, offset, on_miss)? {
+            Found::Loaded(Value::Footer(object)) => {
+                let index = object.chunks.partition_point(|(chunk, _)| chunk.next <= offset);
+                let first =
+                    object.chunks.get(index).map_or(object.place.offsets.end, |(chunk, _)| chunk.first);
+                let located =
+                    if first <= offset { Located::Chunk(object, index) } else { Located::LostUpTo(first) };
+                return Ok(Some(located));
+            }
+            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Pending => return Ok(None),
+            Found::NeedsLoad => {}
+        }
+
+        let Some(catalog) = self.catalog(state, offset, on_miss)? else { return Ok(None) };
+        let Some(place) = catalog.place_at(offset) else {
+            return self.end_of_gap(state, &catalog, offset).map(|next| Some(Located::LostUpTo(next)));
+        };
+        if place.entry.object_bytes() <= self.cache.whole_bytes_max {
+            return Ok(Some(Located::Whole(place)));
+        }
+        let pieces = vec![(self.key(Kind::Footer, place.offsets.clone()), Piece::Footer)];
+        self.load(state, Job::Pieces { place, pieces }, offset, on_miss)?;
+        Ok(None)
+    }
+
+    /// The first stored offset after one that no object has. Fails unless the offsets between them are lost.
+    fn end_of_gap(&self, state: &mut State, catalog: &Catalog, offset: Offset) -> Result<Offset, ErrorCode> {
+        let manifest = &catalog.manifest;
+        if offset < manifest.start && catalog.is_substitute() {
+            self.report(state, offset..manifest.start, "the owner of the store has deleted them");
+        }
+        match manifest.objects_from(offset).first() {
+            Some(later) if (manifest.start..later.first).contains(&offset) => Ok(later.first),
+            _ => Err(ErrorCode::KafkaStorageError),
+        }
+    }
+
+    /// A catalog that reaches `offset`; `None` if it is not loaded yet.
+    pub(super) fn catalog(
+        &self,
+        state: &mut State,
+        offset: Offset,
+        on_miss: OnMiss<'_>,
+    ) -> Result<Option<Arc<Catalog>>, ErrorCode> {
+        match self.look_up(state, Kind::Manifest, offset, on_miss)? {
+            Found::Loaded(Value::Manifest(catalog)) => return Ok(Some(catalog)),
+            Found::Loaded(_) => unreachable!("an entry has the kind of its key"),
+            Found::Pending => return Ok(None),
+            Found::NeedsLoad => {}
+        }
+
+        // A follower may learn of its local start before its image has the commit.
+        let tier = self.view.tier.filter(|tier| offset < tier.end).ok_or(ErrorCode::KafkaStorageError)?;
+        let key = self.key(Kind::Manifest, Offset::ZERO..tier.end);
+        self.load(state, Job::Catalog { key, misses: vec![] }, offset, on_miss)?;
+        Ok(None)
+    }
+
+    fn look_up(
         &self,
         state: &mut State,
         kind: Kind,
         offset: Offset,
         on_miss: OnMiss<'_>,
-    ) -> Result<Option<Load>, ErrorCode> {
-        let index = match kind {
-            // A follower may learn of its local start before its image has the commit.
-            Kind::Manifest => {
-                return self.load_of_manifest(offset).map(Some).ok_or(ErrorCode::KafkaStorageError)
+    ) -> Result<Found, ErrorCode> {
+        let committed = self.view.tier.and_then(|tier| tier.manifest);
+        match state.table.get(self.source(), kind, offset, clock::now()) {
+            Lookup::Loaded((value, _)) => Ok(Found::Loaded(value)),
+            Lookup::Loading(key) => {
+                on_miss.watch(state, key);
+                Ok(Found::Pending)
             }
-            Kind::Footer => self.find(state, Kind::Manifest, offset, on_miss)?,
-            Kind::Chunk => self.find(state, Kind::Footer, offset, on_miss)?,
-        };
-        let next_stored = match index {
-            Some(Value::Manifest(manifest)) => match manifest.objects_from(offset).first() {
-                Some(entry) if entry.first <= offset => {
-                    let piece = (self.key(kind, entry.first, entry.next), Piece::Footer(*entry));
-                    return Ok(Some(self.load(manifest.name_of(entry), vec![piece])));
-                }
-                Some(entry) if manifest.start <= offset => entry.first,
-                _ => return Err(ErrorCode::KafkaStorageError),
-            },
-            Some(Value::Footer(object)) => {
-                match object.footer.chunks.iter().find(|chunk| offset < chunk.next) {
-                    Some(chunk) if chunk.first <= offset => {
-                        return Ok(Some(self.load_of_chunks(&object, &[*chunk])))
-                    }
-                    later => later.map_or(object.next, |chunk| chunk.first),
-                }
-            }
-            Some(Value::Chunk(_)) | None => return Ok(None),
-        };
+            // A later manifest may have a repair.
+            Lookup::Failed(error, manifest) if committed <= Some(manifest) => Err(error),
+            Lookup::Failed(..) | Lookup::Missing if matches!(on_miss, OnMiss::Nothing) => Ok(Found::Pending),
+            Lookup::Failed(..) | Lookup::Missing => Ok(Found::NeedsLoad),
+        }
+    }
+
+    fn whole(&self, place: Place) -> (Place, Vec<(Key, Piece)>) {
+        let key = self.key(Kind::Chunk, place.offsets.clone());
+        (place, vec![(key, Piece::Whole)])
+    }
+
+    /// Up to `count` chunks of an object, from `index` on.
+    fn run_of(&self, object: &Object, index: usize, count: usize) -> (Place, Vec<(Key, Piece)>) {
+        let mut pieces = vec![];
+        for (chunk, aborted) in object.chunks.iter().skip(index).take(count) {
+            let key = self.key(Kind::Chunk, object.place.offsets_of(chunk));
+            pieces.push((key, Piece::Chunk(*chunk, aborted.clone())));
+        }
+        (object.place.clone(), pieces)
+    }
+
+    fn load(
+        &self,
+        state: &mut State,
+        job: Job,
+        offset: Offset,
+        on_miss: OnMiss<'_>,
+    ) -> Result<(), ErrorCode> {
+        let tier = self.view.tier.ok_or(ErrorCode::KafkaStorageError)?;
+        let manifest = tier.manifest.ok_or(ErrorCode::KafkaStorageError)?;
+        let Source { topic_id, partition, .. } = self.source();
+        let prefix = Prefix { cluster: self.cache.cluster_id(), topic_id, partition };
+        let committed = Arc::new(Committed { topic: self.partition.topic().clone(), prefix, tier, manifest });
+        let key = state.queue(Load { committed, job }, offset)?;
+        on_miss.watch(state, key);
+        Ok(())
+    }
+
+    fn report(&self, state: &mut State, offsets: Range<Offset>, cause: &str) {
         let topic = self.partition.topic();
         let index = self.partition.index();
-        let cause = format!(
-            "{topic}-{index} from offset {offset} up to {next_stored}: they were lost before their copy, so consumers must seek past them"
+        let Range { start, end } = offsets;
+        let text = format!(
+            "{topic}-{index} from offset {start} up to {end}: {cause}, so consumers must seek past them"
         );
-        self.cache.report(state, cause);
-        Err(ErrorCode::CorruptMessage)
+        state.report(text, clock::now());
     }
 
-    fn load_of_manifest(&self, offset: Offset) -> Option<Load> {
-        let tier = self.view.tier.filter(|tier| offset < tier.end)?;
-        let Source { topic_id, partition, .. } = self.source();
-        let name = Prefix { cluster: self.cache.cluster_id(), topic_id, partition }.manifest(tier.manifest?);
-        let piece = Piece::Manifest { bytes: tier.bytes / BYTES_PER_MANIFEST_BYTE };
-        Some(self.load(name, vec![(self.key(Kind::Manifest, Offset::ZERO, tier.end), piece)]))
-    }
-
-    fn load_of_chunks(&self, object: &Object, chunks: &[Chunk]) -> Load {
-        let piece =
-            |chunk: &Chunk| (self.key(Kind::Chunk, chunk.first, chunk.next), Piece::chunk(object, *chunk));
-        self.load(object.name.clone(), chunks.iter().map(piece).collect())
-    }
-
-    fn load(&self, name: String, pieces: Vec<(Key, Piece)>) -> Load {
-        Load { topic: self.partition.topic().clone(), name, pieces }
-    }
-
-    fn key(&self, kind: Kind, first: Offset, next: Offset) -> Key {
-        Key { source: self.source(), kind, first, next }
+    fn key(&self, kind: Kind, offsets: Range<Offset>) -> Key {
+        Key { source: self.source(), kind, first: offsets.start, next: offsets.end }
     }
 
     fn source(&self) -> Source {

@@ -1,10 +1,11 @@
 //! Finds tiered offsets by timestamp and by leader epoch. The store is asked only if the metadata and the local log cannot answer.
 //!
 //! At its deadline a search fails with KAFKA_STORAGE_ERROR. Its loads go on, so the client's next attempt gets further.
+//! Objects may be merged meanwhile, so a search advances by offsets, and asks anew where each one is.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
-use norn_core::tier::{Chunk, Manifest, ObjectEntry};
+use norn_core::tier::{Manifest, ObjectEntry};
 use norn_env::{
     clock::{self, Instant},
     task,
@@ -17,11 +18,23 @@ use norn_protocol::{
 };
 
 use super::{
-    load::Value,
-    log::{is_remote, OnMiss, RemoteLog},
-    table::Kind,
+    catalog::Catalog,
+    log::{is_remote, Located, OnMiss, RemoteLog, Stored},
+    state::State,
 };
 use crate::partition::ReadySet;
+
+/// A lookup in the cache, which returns `None` while a load is under way.
+type Find<T> = fn(&RemoteLog<'_>, &mut State, Offset, OnMiss<'_>) -> Result<Option<T>, ErrorCode>;
+
+/// What a manifest or a footer says about the records from one offset up to `next`.
+struct Summary {
+    next: Offset,
+    /// No record has a later timestamp.
+    max_timestamp: i64,
+    /// Whether one of the records has that timestamp. Otherwise it may be that of a deleted record, or of another cluster's.
+    is_exact: bool,
+}
 
 impl RemoteLog<'_> {
     /// The first tiered record with a timestamp of at least `timestamp`. After `None`, the local log may have one.
@@ -34,15 +47,22 @@ impl RemoteLog<'_> {
         if !self.may_reach(timestamp) {
             return Ok(None);
         }
-        let manifest = self.manifest(deadline).await?;
-        for object in self.objects(&manifest) {
+        let catalog = self.full_catalog(deadline).await?;
+        let mut offset = self.view.log_start;
+        for object in self.objects(&catalog.manifest) {
             if object.max_timestamp < timestamp {
                 continue;
             }
-            let mut chunks = self.chunks(object, deadline).await?;
-            chunks.retain(|chunk| chunk.max_timestamp >= timestamp);
-            for chunk in chunks {
-                for batch in self.batches(chunk, timestamp, deadline).await? {
+            offset = offset.max(object.first);
+            while offset < object.next.min(self.view.log.start) {
+                let summary = self.summary(offset, deadline).await?;
+                if summary.max_timestamp < timestamp {
+                    offset = summary.next;
+                    continue;
+                }
+                let (batches, next) = self.batches(offset, timestamp, deadline).await?;
+                offset = next;
+                for batch in batches {
                     let search = first_record_since(batch, timestamp, self.view.log_start, decoding);
                     let found =
                         clock::timeout_at(deadline, search).await.or(Err(ErrorCode::KafkaStorageError))?;
@@ -68,15 +88,45 @@ impl RemoteLog<'_> {
             return Ok(local);
         }
 
-        let manifest = self.manifest(deadline).await?;
-        let Some((first, others)) = self.objects(&manifest).split_first() else { return Ok(local) };
-        max = others.iter().map(|object| object.max_timestamp).fold(max, i64::max);
+        // The largest timestamp of an object may be that of a record below the log start, or beyond the tier's end.
+        let catalog = self.full_catalog(deadline).await?;
+        let mut partial = vec![];
+        for object in self.objects(&catalog.manifest) {
+            if start < object.first && object.next <= catalog.manifest.end {
+                max = max.max(object.max_timestamp);
+            } else {
+                partial.push(*object);
+            }
+        }
+        for object in partial {
+            if object.max_timestamp > max {
+                let offsets = object.first.max(start)..object.next.min(self.view.log.start);
+                max = self.max_timestamp_in(offsets, max, decoding, deadline).await?;
+            }
+        }
+        Ok(self.offset_for_timestamp(max, decoding, deadline).await?.or(local))
+    }
 
-        // The largest timestamp of the first object may be that of a record below the log start.
-        let chunks = if first.max_timestamp > max { self.chunks(first, deadline).await? } else { vec![] };
-        if let Some((first, others)) = chunks.split_first() {
-            max = others.iter().map(|chunk| chunk.max_timestamp).fold(max, i64::max);
-            for batch in self.batches(*first, max, deadline).await? {
+    /// The largest timestamp in the chunks with these offsets, or `max` if that is larger.
+    async fn max_timestamp_in(
+        &self,
+        offsets: Range<Offset>,
+        mut max: i64,
+        decoding: &Decoding,
+        deadline: Instant,
+    ) -> Result<i64, ErrorCode> {
+        let start = self.view.log_start;
+        let mut offset = offsets.start;
+        while offset < offsets.end {
+            let summary = self.summary(offset, deadline).await?;
+            if summary.is_exact || summary.max_timestamp <= max {
+                max = max.max(summary.max_timestamp);
+                offset = summary.next;
+                continue;
+            }
+            let (batches, next) = self.batches(offset, max, deadline).await?;
+            offset = next;
+            for batch in batches {
                 let largest = if batch.header.base_offset < start {
                     clock::timeout_at(deadline, largest_timestamp_since(batch, start, decoding)).await
                 } else {
@@ -85,15 +135,15 @@ impl RemoteLog<'_> {
                 max = max.max(largest.or(Err(ErrorCode::KafkaStorageError))?.unwrap_or(-1));
             }
         }
-        Ok(self.offset_for_timestamp(max, decoding, deadline).await?.or(local))
+        Ok(max)
     }
 
     /// The epoch of the tiered record at the log start, if it is known without the store. Monitors ask for the start of all partitions all the
     /// time, and a store that is down must not delay them.
     pub fn first_epoch(&self) -> Option<LeaderEpoch> {
         let start = self.view.log_start;
-        match self.get(Kind::Manifest, start, OnMiss::Nothing) {
-            Ok(Some(Value::Manifest(manifest))) => manifest.epoch_at(start),
+        match self.cache.with_state(|state| self.catalog(state, start, OnMiss::Nothing)) {
+            Ok(Some(catalog)) => catalog.manifest.epoch_at(start),
             _ => Some(self.view.tier?.end_epoch).filter(|last| *last == LeaderEpoch(0)),
         }
     }
@@ -115,7 +165,8 @@ impl RemoteLog<'_> {
         if (LeaderEpoch(0)..=epoch).contains(&tier.end_epoch) {
             return Ok((tier.end_epoch, tier.end.max(local.start)));
         }
-        let manifest = self.manifest(deadline).await?;
+        let catalog = self.full_catalog(deadline).await?;
+        let manifest = &catalog.manifest;
         let (up_to, later) =
             manifest.epochs.split_at(manifest.epochs.partition_point(|entry| entry.epoch <= epoch));
         let end = later.first().map_or(local.start, |next| next.start.max(view.log_start));
@@ -135,54 +186,58 @@ impl RemoteLog<'_> {
         &kept[..kept.partition_point(|object| object.first < self.view.log.start)]
     }
 
-    /// A manifest that reaches the local start.
-    async fn manifest(&self, deadline: Instant) -> Result<Arc<Manifest>, ErrorCode> {
-        match self.wait_for(Kind::Manifest, self.view.log.start.plus(-1), deadline).await? {
-            Value::Manifest(manifest) => Ok(manifest),
-            _ => unreachable!("an entry has the kind of its key"),
-        }
+    /// A catalog that reaches the local start.
+    async fn full_catalog(&self, deadline: Instant) -> Result<Arc<Catalog>, ErrorCode> {
+        let find: Find<Arc<Catalog>> = |log, state, offset, on_miss| log.catalog(state, offset, on_miss);
+        self.wait_for(find, self.view.log.start.plus(-1), deadline).await
     }
 
-    /// The chunks of an object that have offsets which only the store has.
-    async fn chunks(&self, object: &ObjectEntry, deadline: Instant) -> Result<Vec<Chunk>, ErrorCode> {
-        let start = self.view.log_start;
-        let end = self.view.log.start;
-        let Value::Footer(object) = self.wait_for(Kind::Footer, object.first.max(start), deadline).await?
-        else {
-            unreachable!("an entry has the kind of its key")
+    async fn summary(&self, offset: Offset, deadline: Instant) -> Result<Summary, ErrorCode> {
+        let summary = |stored: Range<Offset>, next: Offset, max_timestamp: i64| {
+            let is_exact = self.view.log_start < offset && stored == (offset..next);
+            Summary { next, max_timestamp, is_exact }
         };
-        Ok(object
-            .footer
-            .chunks
-            .iter()
-            .filter(|chunk| start < chunk.next && chunk.first < end)
-            .copied()
-            .collect())
+        let find: Find<Located> = |log, state, offset, on_miss| log.locate(state, offset, on_miss);
+        Ok(match self.wait_for(find, offset, deadline).await? {
+            Located::Whole(place) => {
+                summary(place.entry.first..place.entry.next, place.offsets.end, place.entry.max_timestamp)
+            }
+            Located::Chunk(object, index) => {
+                let (chunk, _) = &object.chunks[index];
+                summary(chunk.first..chunk.next, object.place.offsets_of(chunk).end, chunk.max_timestamp)
+            }
+            Located::LostUpTo(next) => Summary { next, max_timestamp: -1, is_exact: false },
+        })
     }
 
-    /// The batches of a chunk that end above the log start, and have a timestamp of at least this.
+    /// The batches of one chunk from `offset` on that have a timestamp of at least this, and the offset after that chunk.
     async fn batches(
         &self,
-        chunk: Chunk,
+        offset: Offset,
         timestamp: i64,
         deadline: Instant,
-    ) -> Result<Vec<Batch>, ErrorCode> {
-        let start = self.view.log_start;
-        let Value::Chunk(records) = self.wait_for(Kind::Chunk, chunk.first.max(start), deadline).await?
-        else {
-            unreachable!("an entry has the kind of its key")
+    ) -> Result<(Vec<Batch>, Offset), ErrorCode> {
+        let find: Find<Stored> = |log, state, offset, on_miss| log.stored(state, offset, on_miss);
+        let records = match self.wait_for(find, offset, deadline).await? {
+            Stored::Records(records) => records,
+            Stored::LostUpTo(next) => return Ok((vec![], next)),
         };
         let all = BatchIter::new(&records.batches).map_while(Result::ok);
         let wanted = all.filter(|(header, _)| {
-            !header.is_empty() && start < header.next_offset() && header.max_timestamp >= timestamp
+            !header.is_empty() && offset < header.next_offset() && header.max_timestamp >= timestamp
         });
-        Ok(wanted.map(|(header, bytes)| Batch { header, bytes: records.batches.slice_ref(bytes) }).collect())
+        let batches =
+            wanted.map(|(header, bytes)| Batch { header, bytes: records.batches.slice_ref(bytes) }).collect();
+        Ok((batches, records.chunk.next))
     }
 
-    async fn wait_for(&self, kind: Kind, offset: Offset, deadline: Instant) -> Result<Value, ErrorCode> {
+    /// Calls `find` after each load, until it has a result.
+    async fn wait_for<T>(&self, find: Find<T>, offset: Offset, deadline: Instant) -> Result<T, ErrorCode> {
         let ready = Arc::new(ReadySet::default());
         loop {
-            if let Some(value) = self.get(kind, offset, OnMiss::Wake(&ready, 0))? {
+            if let Some(value) =
+                self.cache.with_state(|state| find(self, state, offset, OnMiss::Wake(&ready, 0)))?
+            {
                 return Ok(value);
             }
             let what =

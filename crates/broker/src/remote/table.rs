@@ -4,25 +4,26 @@
 //!
 //! Between two requests, a slow reader looks like one that has left. So a chunk is protected only briefly at first, and for long once it
 //! has to be loaded again. Readers that leave then hardly delay the others, and slow ones advance at the cost of a second load.
+//! Such reservations take at most half of the cache, so the other half serves fast readers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound::{Excluded, Included},
-    sync::{Arc, Weak},
 };
 
+use norn_core::tier::ObjectId;
 use norn_env::clock::{Duration, Instant};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
 };
 
-use super::unread::Unread;
-use crate::partition::ReadySet;
+use super::{
+    unread::Unread,
+    waiters::{Waiter, Waiters, OFFERED_FOR},
+};
 
-/// How long a new chunk stays for the request that its load has woken.
-const OFFERED_FOR: Duration = Duration::from_millis(100);
-/// How long an entry stays for the next request of a slow reader. Other loads queue meanwhile if the cache is full.
+/// How long an entry stays for the next request of a slow reader.
 const PROTECTED_FOR: Duration = Duration::from_secs(10);
 /// An entry that nobody uses for so long is dropped.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -31,8 +32,11 @@ const RETRY_STEP: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After this number of reads with the same invalid bytes, the object is corrupt, and not its transfer.
 const CORRUPT_AFTER: u32 = 3;
+/// After this number of replacements in a row an entry fails, since two unusable objects may lead to each other.
+const REDIRECTS_MAX: u32 = 3;
 
-/// A partition in one leader epoch. Within that, an offset never gets another record, so an older manifest is as good as the latest.
+/// A partition in one leader epoch. Within that, an offset never gets another record, so an older manifest serves until an
+/// object is missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     pub topic_id: TopicId,
@@ -46,6 +50,7 @@ pub(super) struct Source {
 pub(super) enum Kind {
     Manifest,
     Footer,
+    /// A chunk, or a small object.
     Chunk,
 }
 
@@ -67,9 +72,10 @@ enum Rank {
     Useful,
     /// The reader that has asked for it has not got it yet, and may have left.
     Offered,
-    /// As `Offered`, but the entry was evicted unread before. Manifests and footers begin here: they are small, and a chunk's
-    /// load needs both.
+    /// As `Offered`, for a manifest or a footer. They stay longer, since they are small, and a chunk's load needs both.
     Awaited,
+    /// As `Offered`, but the chunk was evicted unread before, and has a reservation.
+    Reserved,
 }
 
 /// The failed loads of an entry, in a row.
@@ -78,12 +84,33 @@ struct Failures {
     count: u32,
     /// The checksum of the latest invalid bytes, and how often they came.
     invalid: Option<(u32, u32)>,
+    /// The loads since the last failure whose objects were replaced.
+    redirects: u32,
+}
+
+/// The protection of a chunk that is loaded again, since it was evicted unread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reload {
+    /// For a fast reader, the load may start without a reservation.
+    Unreserved,
+    /// The last load was without a reservation, and in vain.
+    NeedsReservation,
+    Reserved,
 }
 
 enum State<V> {
-    Loading { waiters: Vec<(Weak<ReadySet>, u32)>, asked_at: Option<Instant>, was_evicted_unread: bool },
+    Loading {
+        waiters: Waiters,
+        reload: Option<Reload>,
+    },
     Loaded(V),
-    Failed { error: ErrorCode, retry_at: Instant },
+    Failed {
+        error: ErrorCode,
+        manifest: ObjectId,
+        retry_at: Instant,
+    },
+    /// Another object has the offsets. The entry only keeps its count of failures.
+    Redirected,
 }
 
 struct Entry<V> {
@@ -95,8 +122,19 @@ struct Entry<V> {
 }
 
 impl<V> Entry<V> {
-    fn is_reload(&self) -> bool {
-        matches!(self.state, State::Loading { was_evicted_unread: true, .. })
+    fn reload(&self) -> Option<Reload> {
+        match self.state {
+            State::Loading { reload, .. } => reload,
+            _ => None,
+        }
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        if self.reload() == Some(Reload::Reserved) || matches!(self.rank, Some((Rank::Reserved, _))) {
+            self.bytes
+        } else {
+            0
+        }
     }
 
     fn needed_bytes(&self) -> u64 {
@@ -111,11 +149,12 @@ impl<V> Entry<V> {
 pub(super) enum Lookup<V> {
     Loaded(V),
     Loading(Key),
-    Failed(ErrorCode),
+    /// The load has failed while this manifest was the committed one.
+    Failed(ErrorCode, ObjectId),
     Missing,
 }
 
-/// What has preceded a successful load.
+/// What has preceded the end of a load.
 #[derive(Default)]
 pub(super) struct History {
     pub has_failed: bool,
@@ -125,18 +164,25 @@ pub(super) struct History {
 /// The loaded and loading entries of the cache, and their order of eviction.
 pub(super) struct Table<V> {
     entries: BTreeMap<Key, Entry<V>>,
-    by_rank: [BTreeSet<(Instant, Key)>; 4],
+    by_rank: [BTreeSet<(Instant, Key)>; 5],
     unread: Unread<Key>,
+    /// The chunks that were loaded again without a reservation, and have not been read since.
+    unreserved: Unread<Key>,
     needed_bytes: u64,
+    reserved_bytes: u64,
+    reserved_bytes_max: u64,
 }
 
 impl<V: Clone> Table<V> {
-    pub fn new() -> Self {
+    pub fn new(cache_bytes: u64) -> Self {
         Table {
             entries: BTreeMap::new(),
             by_rank: Default::default(),
             unread: Unread::new(),
+            unreserved: Unread::new(),
             needed_bytes: 0,
+            reserved_bytes: 0,
+            reserved_bytes_max: cache_bytes / 2,
         }
     }
 
@@ -153,9 +199,27 @@ impl<V: Clone> Table<V> {
             .map(|(key, _)| *key)
     }
 
-    /// The entry with `offset`, in any state.
+    /// The entry with `offset` that is loading, is loaded or has failed.
     pub fn key_at(&self, source: Source, kind: Kind, offset: Offset) -> Option<Key> {
-        self.above(source, kind, offset).next().filter(|key| key.first <= offset)
+        let key = self.above(source, kind, offset).next().filter(|key| key.first <= offset)?;
+        let is_redirected = matches!(self.entries[&key].state, State::Redirected);
+        (!is_redirected).then_some(key)
+    }
+
+    /// The loaded entry with `offset`. Its protection goes on.
+    pub fn peek(&self, source: Source, kind: Kind, offset: Offset) -> Option<&V> {
+        self.value(self.key_at(source, kind, offset)?)
+    }
+
+    fn value(&self, key: Key) -> Option<&V> {
+        match &self.entries.get(&key)?.state {
+            State::Loaded(value) => Some(value),
+            _ => None,
+        }
+    }
+
+    pub fn is_loading(&self, key: Key) -> bool {
+        self.entries.get(&key).is_some_and(|entry| entry.rank.is_none())
     }
 
     /// Looks up an entry, which counts as a use.
@@ -164,24 +228,61 @@ impl<V: Clone> Table<V> {
         let value = match &self.entries[&key].state {
             State::Loaded(value) => value.clone(),
             State::Loading { .. } => return Lookup::Loading(key),
-            State::Failed { error, retry_at } if now < *retry_at => return Lookup::Failed(*error),
-            State::Failed { .. } => return Lookup::Missing,
+            State::Failed { error, manifest, retry_at } if now < *retry_at => {
+                return Lookup::Failed(*error, *manifest)
+            }
+            State::Failed { .. } | State::Redirected => return Lookup::Missing,
         };
+        self.unreserved.take(key, now);
         self.set_rank(key, Rank::Useful, now);
         Lookup::Loaded(value)
     }
 
-    /// Adds `slot` to `set` when the load of this entry ends.
-    pub fn watch(&mut self, key: Key, set: &Arc<ReadySet>, slot: u32, now: Instant) {
+    /// Wakes `waiter` when the load of this entry ends.
+    pub fn watch(&mut self, key: Key, waiter: Waiter, now: Instant) {
         let state = self.entries.get_mut(&key).map(|entry| &mut entry.state);
-        if let Some(State::Loading { waiters, asked_at, was_evicted_unread }) = state {
-            // The load may be queued for longer than its eviction is remembered.
-            *was_evicted_unread |= self.unread.take(key, now);
-            *asked_at = Some(now);
-            let set = Arc::downgrade(set);
-            waiters.retain(|(other, its)| other.strong_count() > 0 && !(other.ptr_eq(&set) && *its == slot));
-            waiters.push((set, slot));
+        let Some(State::Loading { waiters, reload }) = state else { return };
+        waiters.add(waiter, now);
+        // The load may be queued for longer than its eviction is remembered.
+        if self.unread.take(key, now) && reload.is_none() {
+            let was_in_vain = self.unreserved.take(key, now);
+            *reload = Some(if was_in_vain { Reload::NeedsReservation } else { Reload::Unreserved });
         }
+    }
+
+    /// Whether this chunk is loading again, since it was evicted unread.
+    pub fn is_reload(&self, key: Key) -> bool {
+        self.entries.get(&key).is_some_and(|entry| entry.reload().is_some())
+    }
+
+    /// Whether this chunk's load should start without a reservation.
+    pub fn is_urgent(&self, key: Key, now: Instant) -> bool {
+        match self.entries.get(&key).map(|entry| &entry.state) {
+            Some(State::Loading { waiters, reload: Some(Reload::Unreserved) }) => {
+                waiters.has_fast_reader(now)
+            }
+            _ => false,
+        }
+    }
+
+    /// Lets a chunk that is loading again stay until its reader comes. Returns false if the load has to wait for that.
+    pub fn reserve(&mut self, key: Key, now: Instant) -> bool {
+        while let Some(&(wanted_at, oldest)) = self.by_rank[Rank::Reserved as usize].first() {
+            if now < wanted_at + PROTECTED_FOR {
+                break;
+            }
+            self.set_rank(oldest, Rank::Useful, wanted_at);
+        }
+
+        let Some(entry) = self.entries.get_mut(&key) else { return true };
+        let State::Loading { reload: Some(reload), .. } = &mut entry.state else { return true };
+        // A single chunk may exceed the limit, or it would never be read.
+        let fits = self.reserved_bytes == 0 || self.reserved_bytes + entry.bytes <= self.reserved_bytes_max;
+        if fits && *reload != Reload::Reserved {
+            *reload = Reload::Reserved;
+            self.reserved_bytes += entry.bytes;
+        }
+        *reload == Reload::Reserved
     }
 
     /// Adds an entry that is loading, in place of those that would hide it from a reader at `offset`.
@@ -190,9 +291,11 @@ impl<V: Clone> Table<V> {
         let hiding = self.above(key.source, key.kind, offset).take_while(|other| other.next <= key.next);
         let replaced =
             hiding.into_iter().collect::<Vec<_>>().into_iter().filter_map(|other| self.remove(other));
-        let failures =
-            replaced.map(|entry| entry.failures).max_by_key(|failures| failures.count).unwrap_or_default();
-        let state = State::Loading { waiters: vec![], asked_at: None, was_evicted_unread: false };
+        let failures = replaced
+            .map(|entry| entry.failures)
+            .max_by_key(|failures| (failures.count, failures.redirects))
+            .unwrap_or_default();
+        let state = State::Loading { waiters: Waiters::default(), reload: None };
         self.insert(key, Entry { state, bytes, failures, rank: None });
     }
 
@@ -213,17 +316,17 @@ impl<V: Clone> Table<V> {
     pub fn loaded(&mut self, key: Key, value: V, bytes: u64, now: Instant) -> History {
         let Some(before) = self.remove(key) else { return History::default() };
         let wanted_at = match &before.state {
-            State::Loading { waiters, .. } if waiters.iter().any(|(set, _)| set.strong_count() > 0) => {
-                Some(now)
-            }
-            // The protection counts from the request, since the reader may have left. Otherwise its queued loads would fill the
-            // cache again and again.
-            State::Loading { asked_at, .. } => *asked_at,
+            State::Loading { waiters, .. } => waiters.wanted_at(now),
             _ => None,
         };
-        let was_evicted_unread = before.is_reload();
+        let was_evicted_unread = before.reload().is_some();
+        let is_reserved = before.reload() == Some(Reload::Reserved);
+        if was_evicted_unread && !is_reserved {
+            self.unreserved.add(key, now);
+        }
         let rank = Some(match wanted_at {
-            Some(at) if was_evicted_unread || key.kind != Kind::Chunk => (Rank::Awaited, at),
+            Some(at) if key.kind != Kind::Chunk => (Rank::Awaited, at),
+            Some(at) if is_reserved => (Rank::Reserved, at),
             Some(at) => (Rank::Offered, at),
             None => (Rank::Useful, now),
         });
@@ -231,14 +334,39 @@ impl<V: Clone> Table<V> {
         History { has_failed: before.failures.count > 0, was_evicted_unread }
     }
 
+    /// Adds a manifest that readers will need, in place of all that would hide it.
+    pub fn replace(&mut self, key: Key, value: V, bytes: u64, now: Instant) {
+        self.begin(key, key.first, bytes);
+        self.loaded(key, value, bytes, now);
+        self.set_rank(key, Rank::Awaited, now);
+    }
+
+    /// Ends a load whose object was replaced, so that its readers ask again at once. `None` if the load has to fail instead.
+    pub fn redirect(&mut self, key: Key, now: Instant) -> Option<History> {
+        let mut failures = self.entries.get(&key)?.failures;
+        if !self.is_loading(key) || failures.redirects >= REDIRECTS_MAX {
+            return None;
+        }
+        failures.redirects += 1;
+        self.remove(key);
+        self.insert(
+            key,
+            Entry { state: State::Redirected, bytes: 0, failures, rank: Some((Rank::Useful, now)) },
+        );
+        Some(History { has_failed: failures.count > 0, was_evicted_unread: false })
+    }
+
     /// Ends a load, which may have returned invalid bytes with this checksum. Returns how many have failed in a row.
-    pub fn failed(&mut self, key: Key, checksum: Option<u32>, now: Instant) -> u32 {
-        let Some(before) = self.remove(key) else { return 0 };
-        if before.is_reload() {
+    pub fn failed(&mut self, key: Key, checksum: Option<u32>, manifest: ObjectId, now: Instant) -> u32 {
+        if !self.is_loading(key) {
+            return 0;
+        }
+        let before = self.remove(key).expect("the entry is loading");
+        if before.reload().is_some() {
             self.unread.add(key, now);
         }
 
-        let mut failures = before.failures;
+        let mut failures = Failures { redirects: 0, ..before.failures };
         failures.count = failures.count.saturating_add(1);
         let repeats =
             failures.invalid.filter(|(before, _)| Some(*before) == checksum).map_or(0, |(_, times)| times);
@@ -247,8 +375,11 @@ impl<V: Clone> Table<V> {
             Some((_, CORRUPT_AFTER..)) => ErrorCode::CorruptMessage,
             _ => ErrorCode::KafkaStorageError,
         };
-        let state =
-            State::Failed { error, retry_at: now + (RETRY_STEP * failures.count).min(RETRY_PAUSE_MAX) };
+        let state = State::Failed {
+            error,
+            manifest,
+            retry_at: now + (RETRY_STEP * failures.count).min(RETRY_PAUSE_MAX),
+        };
         self.insert(key, Entry { state, bytes: 0, failures, rank: Some((Rank::Useful, now)) });
         failures.count
     }
@@ -258,21 +389,21 @@ impl<V: Clone> Table<V> {
         self.set_rank(key, Rank::Spent, now);
     }
 
-    /// Drops the loaded manifests and footers that lead to this entry, since they name an object that no longer exists.
-    pub fn forget_way_to(&mut self, key: Key) {
-        for kind in [Kind::Manifest, Kind::Footer] {
-            let found = self.key_at(key.source, kind, key.first);
-            if let Some(found) = found.filter(|found| matches!(self.entries[found].state, State::Loaded(_))) {
-                self.remove(found);
-            }
+    /// Drops those loaded entries of a kind for which `is_stale` holds.
+    pub fn drop_loaded(&mut self, source: Source, kind: Kind, is_stale: impl Fn(&V) -> bool) {
+        let all = self.above(source, kind, Offset::ZERO);
+        let stale: Vec<_> = all.filter(|key| self.value(*key).is_some_and(&is_stale)).collect();
+        for key in stale {
+            self.remove(key);
         }
     }
 
     /// Drops the entry that is needed least. Returns false if all are loading or protected.
     pub fn evict(&mut self, now: Instant) -> bool {
-        let [spent, useful, offered, awaited] =
+        let [spent, useful, offered, awaited, reserved] =
             self.by_rank.each_ref().map(|entries| entries.first().copied());
-        let abandoned = awaited.filter(|(loaded, _)| *loaded + PROTECTED_FOR <= now);
+        let protected = awaited.into_iter().chain(reserved).min();
+        let abandoned = protected.filter(|(loaded, _)| *loaded + PROTECTED_FOR <= now);
         let unclaimed = offered.filter(|(loaded, _)| *loaded + OFFERED_FOR <= now);
         let victim = spent.or(abandoned).or(useful.into_iter().chain(unclaimed).min());
         let Some((_, key)) = victim else { return false };
@@ -309,6 +440,7 @@ impl<V: Clone> Table<V> {
 
     fn insert(&mut self, key: Key, entry: Entry<V>) {
         self.needed_bytes += entry.needed_bytes();
+        self.reserved_bytes += entry.reserved_bytes();
         if let Some((rank, used)) = entry.rank {
             self.by_rank[rank as usize].insert((used, key));
         }
@@ -319,14 +451,12 @@ impl<V: Clone> Table<V> {
     fn remove(&mut self, key: Key) -> Option<Entry<V>> {
         let entry = self.entries.remove(&key)?;
         self.needed_bytes -= entry.needed_bytes();
+        self.reserved_bytes -= entry.reserved_bytes();
         if let Some((rank, used)) = entry.rank {
             self.by_rank[rank as usize].remove(&(used, key));
         }
         if let State::Loading { waiters, .. } = &entry.state {
-            let present = waiters.iter().filter_map(|(set, slot)| Some((set.upgrade()?, *slot)));
-            for (set, slot) in present {
-                set.add(slot);
-            }
+            waiters.wake();
         }
         Some(entry)
     }

@@ -17,7 +17,7 @@ use norn_protocol::{
 use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};
 use crate::{
     partition::ReadySet,
-    remote::{is_remote, OnMiss, Records, RemoteLog, WAITING_MAX},
+    remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
 };
 
 /// The chunks, and about the bytes, that one partition adds to a response.
@@ -34,12 +34,16 @@ pub(super) struct Loads {
     pub waiting: usize,
     /// Whether the response has parts of chunks.
     pub holds_chunks: bool,
+    /// Tells the cache that the Fetch still waits. A Fetch of local records has none.
+    request: Option<OpenRequest>,
 }
 
 impl Loads {
-    fn on_miss(&self) -> OnMiss<'_> {
+    fn on_miss(&mut self) -> OnMiss<'_> {
         match &self.ready {
-            Some(ready) if self.waiting < WAITING_MAX => OnMiss::Wake(ready, self.slot),
+            Some(ready) if self.waiting < WAITING_MAX => {
+                OnMiss::WakeDuring(ready, self.slot, self.request.get_or_insert_default())
+            }
             _ => OnMiss::Nothing,
         }
     }

@@ -1,0 +1,197 @@
+//! Reads a partition's catalog from the store, and looks for the replacements of objects that are missing or corrupt.
+//!
+//! The committed manifest knows the merges and repairs of this cluster. Another cluster may own the store or an origin, and its
+//! changes are only in the newest manifest of its folder.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use norn_core::{
+    metadata::Tier,
+    tier::{
+        FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+    },
+};
+use norn_env::task;
+use tracing::debug;
+
+use super::{
+    catalog::{folder_of, Catalog, Place},
+    error::LoadError,
+    table::Key,
+};
+use crate::objects::Objects;
+
+/// From this size on, a thread for blocking work checks an answer.
+pub(super) const CHECKED_HERE_MAX: usize = 64 << 10;
+/// A listing or a manifest with more objects takes longer than other tasks should wait.
+const LONG_OBJECTS: usize = 2000;
+/// The tiered bytes for each byte of a manifest whose objects are half full.
+const BYTES_PER_MANIFEST_BYTE: u64 = 256 << 10;
+
+/// A partition as its reader has seen it in the metadata.
+pub(super) struct Committed {
+    pub topic: Arc<str>,
+    pub prefix: Prefix,
+    pub tier: Tier,
+    pub manifest: ObjectId,
+}
+
+impl Committed {
+    /// A guess of the manifest's length.
+    pub fn manifest_bytes(&self) -> u64 {
+        self.tier.bytes / BYTES_PER_MANIFEST_BYTE
+    }
+}
+
+/// An entry whose object is missing or corrupt. It counts as loading until the search for a replacement has ended.
+pub(super) struct Miss {
+    pub committed: Arc<Committed>,
+    pub key: Key,
+    pub place: Place,
+    pub error: LoadError,
+}
+
+impl Miss {
+    /// Whether another object has the entry's last offset. Its first ones may have been deleted since.
+    pub fn is_replaced_in(&self, catalog: &Catalog) -> bool {
+        catalog.place_at(self.key.next.plus(-1)).is_some_and(|place| !place.is_same_object(&self.place))
+    }
+}
+
+/// The requests of a load, and the bytes that the store has sent.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cost {
+    pub requests: u64,
+    pub bytes: u64,
+}
+
+/// The content of a partition's folder.
+#[derive(Default)]
+struct Listing {
+    records: BTreeSet<ObjectId>,
+    newest_manifest: Option<ObjectId>,
+}
+
+/// The requests for one catalog.
+pub(super) struct ManifestReader<'a> {
+    pub objects: &'a Objects,
+    pub committed: &'a Committed,
+    pub cost: Cost,
+}
+
+impl ManifestReader<'_> {
+    /// Reads the catalog, with all replacements that the store has if the manifest has none for `misses`.
+    pub async fn catalog(&mut self, misses: &[Miss]) -> Result<Catalog, LoadError> {
+        let committed = self.committed;
+        let mut catalog = match self.manifest(&committed.prefix, committed.manifest).await {
+            Ok(manifest) => Catalog::committed(manifest, &committed.tier),
+            Err(error) if error.is_lost_object() => self.substitute().await.ok_or(error)?,
+            Err(error) => return Err(error),
+        };
+        // In place of a replacement, the manifest lists the object that was missed before.
+        if !misses.iter().all(|miss| miss.place.is_committed() && miss.is_replaced_in(&catalog)) {
+            let failed: BTreeSet<_> = misses.iter().map(|miss| miss.place.entry.id).collect();
+            let places = self.replacements(&catalog, &failed).await;
+            for place in places {
+                catalog.add_replacement(place);
+            }
+        }
+        Ok(catalog)
+    }
+
+    async fn substitute(&mut self) -> Option<Catalog> {
+        let committed = self.committed;
+        let listing = self.list(&committed.prefix).await?;
+        Catalog::substitute(self.newest(&committed.prefix, &listing).await?, &committed.tier)
+    }
+
+    /// The replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
+    ///
+    /// A cluster that has taken an origin over merges its objects into a folder of its own. So the search goes from the oldest origin
+    /// to the partition's folder. An origin never replaces the objects of a later folder, since it has other records there.
+    async fn replacements(&mut self, catalog: &Catalog, failed: &BTreeSet<ObjectId>) -> Vec<Place> {
+        let manifest = &catalog.manifest;
+        let is_long = manifest.objects.len() > LONG_OBJECTS;
+        let oldest = manifest.objects.iter().map(|object| object.origin).max().unwrap_or(0);
+        let mut unusable: Vec<ObjectEntry> = vec![];
+        let mut found = BTreeMap::new();
+        for origin in (0..=oldest).rev() {
+            let prefix = folder_of(manifest, origin);
+            let Some(listing) = self.list(prefix).await else { continue };
+            task::compute(is_long, || {
+                let here = manifest.objects.iter().filter(|object| object.origin == origin);
+                unusable.extend(
+                    here.filter(|object| {
+                        failed.contains(&object.id) || !listing.records.contains(&object.id)
+                    }),
+                );
+            });
+            if unusable.is_empty() {
+                continue;
+            }
+
+            let Some(newest) = self.newest(prefix, &listing).await else { continue };
+            task::compute(is_long, || {
+                for missing in &unusable {
+                    let places = catalog.find_in(&newest, missing);
+                    if !places.is_empty() {
+                        found.insert(missing.first, places);
+                    }
+                }
+            });
+        }
+        found.into_values().flatten().collect()
+    }
+
+    /// Lists a folder. After a failure the reader gets the error of its own object, and its next attempt searches again.
+    async fn list(&mut self, prefix: &Prefix) -> Option<Listing> {
+        self.cost.requests += 1;
+        let deadline = self.objects.deadline_for(self.committed.manifest_bytes());
+        let listed = self.objects.list_all(&prefix.folder(), deadline).await;
+        let listed = listed.inspect_err(|error| debug!(%error, "cannot look for replaced objects")).ok()?;
+        let mut listing = Listing::default();
+        task::compute(listed.len() > LONG_OBJECTS, || {
+            for name in listed.iter().filter_map(|object| ObjectName::parse(&object.name)) {
+                if name.kind == ObjectKind::Records {
+                    listing.records.insert(name.id);
+                } else if name.kind == ObjectKind::Manifest {
+                    listing.newest_manifest = listing.newest_manifest.max(Some(name.id));
+                }
+            }
+        });
+        Some(listing)
+    }
+
+    /// The newest manifest of a folder, unless it is no later than the committed one.
+    async fn newest(&mut self, prefix: &Prefix, listing: &Listing) -> Option<Manifest> {
+        let id = listing.newest_manifest?;
+        if *prefix == self.committed.prefix && id <= self.committed.manifest {
+            return None;
+        }
+        let read = self.manifest(prefix, id).await;
+        read.inspect_err(|error| debug!(%error, "cannot look for replaced objects")).ok()
+    }
+
+    async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, LoadError> {
+        self.cost.requests += 1;
+        let name = prefix.manifest(id);
+        let deadline = self.objects.deadline_for(self.committed.manifest_bytes());
+        let bytes = self.objects.get_whole(&name, MANIFEST_BYTES_MAX, deadline).await?;
+        self.cost.bytes += bytes.len() as u64;
+
+        let is_long = bytes.len() > CHECKED_HERE_MAX;
+        let check = move || match Manifest::decode(&bytes) {
+            Ok(manifest) if manifest.prefix.manifest(manifest.id) == name => Ok(manifest),
+            Ok(_) => Err(LoadError::invalid(name, FormatError::Invalid("name"), &bytes)),
+            Err(cause) => Err(LoadError::invalid(name, cause, &bytes)),
+        };
+        if is_long {
+            task::blocking("check an object", check).await
+        } else {
+            check()
+        }
+    }
+}
