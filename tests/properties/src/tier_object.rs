@@ -1,17 +1,27 @@
-//! Properties of what an object store returns: names, manifests and footers.
+//! Properties of what an object store returns: names, leases, manifests and footers.
 
 use norn_core::{
     producer::{Aborted, StoredProducers},
-    tier::{BuiltObject, Footer, Manifest, ObjectBuilder, ObjectId, ObjectName},
+    tier::{BuiltObject, Footer, Lease, Ledger, Manifest, ObjectBuilder, ObjectId, ObjectName, OwnerEpoch},
 };
 use norn_protocol::{
     batch::empty_batch,
     types::{LeaderEpoch, Offset},
 };
 
+/// How a footer of version 2 begins. Only a merge writes one.
+const FOOTER_BY_CHUNK: &[u8] = b"NRNF\x00\x02";
+
 /// Any bytes are rejected, or read back as written. They get a valid length and checksum, or few would reach the fields.
 pub fn tier_object(input: &[u8]) {
-    if let Some(name) = ObjectName::parse(&String::from_utf8_lossy(input)) {
+    let text = String::from_utf8_lossy(input);
+    if let Some(lease) = Lease::of_name(&text) {
+        assert_eq!(Lease::of_name(&lease.name("a")), Some(lease));
+    }
+    if let Some(number) = OwnerEpoch::number_of(&text) {
+        assert_eq!(OwnerEpoch::number_of(&OwnerEpoch::new(number, 0).name("a")), Some(number));
+    }
+    if let Some(name) = ObjectName::parse(&text) {
         assert!(input.starts_with(format!("{}/{}.", name.prefix.folder(), name.id).as_bytes()));
     }
 
@@ -25,11 +35,22 @@ pub fn tier_object(input: &[u8]) {
         assert!(manifest.objects.iter().all(|object| manifest.object_at(object.first) == Some(object)));
         assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
+    if let Ok(ledger) = Ledger::decode(&sealed) {
+        assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
+    }
 
     let entry = object().entry;
     if let Ok(footer) = Footer::decode(&sealed, &entry) {
         assert!(footer.chunks.iter().all(|chunk| chunk.range().end <= entry.bytes));
-        assert_eq!(footer.encode(entry.id), sealed);
+        assert_eq!(
+            Footer::aborted_by_chunk(&sealed, &entry).map(|lists| lists.len()),
+            Ok(footer.chunks.len())
+        );
+        let encoded = footer.encode(entry.id);
+        assert!(encoded == sealed || sealed.starts_with(FOOTER_BY_CHUNK));
+        assert_eq!(Footer::decode(&encoded, &entry), Ok(footer));
+    } else {
+        assert!(Footer::aborted_by_chunk(&sealed, &entry).is_err());
     }
 }
 
@@ -44,8 +65,14 @@ fn object() -> BuiltObject {
 
 #[cfg(test)]
 mod tests {
-    use norn_core::tier::Prefix;
-    use norn_protocol::types::TopicId;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use norn_core::{
+        producer::AbortedTransaction,
+        tier::{merge_objects, DropCause, Dropped, Prefix},
+    };
+    use norn_protocol::types::{ProducerId, TopicId};
     use proptest::prelude::*;
 
     use super::*;
@@ -61,7 +88,49 @@ mod tests {
         vec![name, unsealed(&manifest.moved_to(prefix, true).encode()), unsealed(parts.last().unwrap())]
     }
 
+    /// The footer of [`object`], merged from sources that disagree about the start of a transaction.
+    fn footer_by_chunk() -> Bytes {
+        let sources = [0, 100, 200].map(Offset).map(|first| {
+            let mut aborted = Aborted::default();
+            let marker = Offset(300);
+            aborted.add(AbortedTransaction {
+                producer_id: ProducerId(1),
+                first,
+                marker,
+                last_stable: marker,
+            });
+            let mut builder = ObjectBuilder::new(first, 1);
+            builder.push(empty_batch(first, first.plus(100), LeaderEpoch(0)).bytes).unwrap();
+            let built = builder.finish(ObjectId::default(), &aborted);
+            (built.entry, Bytes::from(built.parts.concat()))
+        });
+        let mut merged = merge_objects(&sources, Offset(0)..Offset(300), ObjectId::default(), 1).unwrap();
+        let footer = merged.parts.pop().unwrap();
+        assert!(footer.starts_with(FOOTER_BY_CHUNK) && Footer::decode(&footer, &object().entry).is_ok());
+        footer
+    }
+
+    fn valid_in_a_guarded_store() -> Vec<Vec<u8>> {
+        let prefix = Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 1 };
+        let mut ledger = Ledger::from(Manifest::new(prefix, Offset::ZERO));
+        let causes = [DropCause::Deleted, DropCause::Replaced, DropCause::Forked(TopicId::NONE)];
+        ledger.annex.deleted_ms = Some(1);
+        ledger.annex.defaults.insert("a".to_owned(), "b".to_owned());
+        ledger.annex.dropped = causes.map(|cause| Dropped::new(object().entry, 2, cause)).to_vec();
+        ledger.annex.producers = Bytes::from_static(b"states");
+
+        let unsealed = |bytes: Bytes| bytes[..bytes.len() - 8].to_vec();
+        let lease = Lease::new(7, Duration::from_secs(30)).name("a").into_bytes();
+        let epoch = OwnerEpoch::new(3, 0).name("a").into_bytes();
+        vec![lease, epoch, unsealed(ledger.encode()), unsealed(footer_by_chunk())]
+    }
+
     proptest! {
+        #[test]
+        fn any_bytes_of_a_guarded_store_are_rejected_or_read_back(nearly_right in nearly(prop::sample::select(valid_in_a_guarded_store()))) {
+            tier_object(&nearly_right);
+        }
+
         #[test]
         fn any_states_of_producers_are_rejected_or_read_back(nearly_right in nearly(Just(StoredProducers::default().encode().to_vec()))) {
             tier_object(&nearly_right);

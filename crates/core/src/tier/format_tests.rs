@@ -1,5 +1,7 @@
 //! Stores keep names, footers and manifests for years, so the bytes here must stay readable.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use norn_protocol::{
     batch::empty_batch,
@@ -9,7 +11,11 @@ use proptest::{prelude::*, sample::Index};
 use uuid::Uuid;
 
 use super::{
+    claim::Claim,
+    envelope::{seal_as, FormatError},
     footer::{Chunk, Footer},
+    lease::{Lease, LeaseState, OwnerEpoch},
+    ledger::{DropCause, Dropped, Ledger},
     manifest::{EpochStart, Manifest, ObjectEntry},
     name::{ObjectId, ObjectKind, ObjectName, Prefix},
     object::{verify_object, ObjectBuilder},
@@ -37,6 +43,22 @@ const MANIFEST: &str = "\
     0001000000036f6c6400000000000000000000000000000001000000030100000001000000000000000700000002000000000000\
     00ab00000001000000000000000a000000000000001400000000000001f40000006a000000000000006300000000000000640000\
     000100000002000000000000000a000000e6bd243f4f";
+const FOOTER_BY_CHUNK: &str = "\
+    4e524e46000200000000000000070000000200000000000000ab00000002000000000000000a000000000000000f000000fa0000\
+    00000000006300c0ffee000000000000000f0000000000000014000000fa000000000000006300c0ffee00000001000000000000\
+    0005000000000000000b0000000000000019000000000000001a000000000000008e5fbd7906";
+const LEDGER: &str = "\
+    4e524e4d0002000000036e6577000000000000000000000000000000010000000300000000000000070000000200000000000000\
+    ab000000017400000004000300000001000000016100000001620000000000000065000000000000000a00000000000000140000\
+    0001000000036f6c6400000000000000000000000000000001000000030100000001000000000000000700000002000000000000\
+    00ab00000001000000000000000a000000000000001400000000000001f40000006a000000000000006300000000000000640000\
+    000100000002000000000000000a0000000000000000000000000000000900000000000000660000000100000001630000000164\
+    0000000300000000000000070000000200000000000000ab00000000000000000000000a000000000000001400000000000001f4\
+    0000006a0000000000000063000000000000006400000000000000670000000000000000070000000200000000000000ab000000\
+    00000000000000000a000000000000001400000000000001f40000006a0000000000000063000000000000006400000000000000\
+    670100000000000000070000000200000000000000ab00000000000000000000000a000000000000001400000000000001f40000\
+    006a0000000000000063000000000000006400000000000000670200000000000000000000000000000008000000067374617465\
+    730000021186fd3ee0";
 
 fn from_hex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
@@ -110,6 +132,76 @@ fn a_manifest_has_its_stored_bytes() {
     };
     assert_eq!(manifest.encode(), from_hex(MANIFEST));
     assert_eq!(Manifest::decode(&from_hex(MANIFEST)), Ok(manifest));
+}
+
+#[test]
+fn a_footer_with_a_list_for_each_chunk_has_its_stored_bytes() {
+    let first = Chunk {
+        first: Offset(10),
+        next: Offset(15),
+        position: 0,
+        len: 250,
+        max_timestamp: 99,
+        crc: 0x00c0_ffee,
+    };
+    let chunks = vec![first, Chunk { first: Offset(15), next: Offset(20), position: 250, ..first }];
+    let listed: Vec<_> = aborted().iter().copied().collect();
+    let stored = from_hex(FOOTER_BY_CHUNK);
+    assert_eq!(Footer::encode_by_chunk(ID, chunks.clone(), &[listed.clone(), vec![]]), stored);
+    assert_eq!(Footer::aborted_by_chunk(&stored, &ENTRY), Ok(vec![aborted(), Aborted::default()]));
+
+    let footer = Footer { chunks: chunks.clone(), aborted: aborted() };
+    let agreed = Footer::encode_by_chunk(ID, chunks, &[listed.clone(), listed]);
+    assert_eq!(agreed, footer.encode(ID));
+    assert_eq!(Footer::aborted_by_chunk(&agreed, &ENTRY), Ok(vec![aborted(), aborted()]));
+    assert_eq!(Footer::decode(&stored, &ENTRY), Ok(footer));
+}
+
+#[test]
+fn a_ledger_has_its_stored_bytes_and_is_a_plain_manifest_without_an_annex() {
+    let mut ledger = Ledger::decode(&from_hex(MANIFEST)).unwrap();
+    assert_eq!(ledger.encode(), from_hex(MANIFEST));
+
+    let causes = [DropCause::Deleted, DropCause::Replaced, DropCause::Forked(TopicId(Uuid::from_u128(8)))];
+    ledger.annex.store = Some(Uuid::from_u128(9));
+    ledger.annex.deleted_ms = Some(102);
+    ledger.annex.defaults.insert("c".to_owned(), "d".to_owned());
+    ledger.annex.dropped = causes.map(|cause| Dropped::new(ENTRY, 103, cause)).to_vec();
+    ledger.annex.producers = Bytes::from_static(b"states");
+    let stored = from_hex(LEDGER);
+    assert_eq!(ledger.encode(), stored);
+    assert_eq!(Manifest::decode(&stored), Manifest::decode(&from_hex(MANIFEST)));
+    assert_eq!(Ledger::decode(&stored), Ok(ledger));
+}
+
+#[test]
+fn a_later_version_is_not_mistaken_for_corruption() {
+    assert_eq!(Footer::decode(&seal_as(b"NRNF", 3, |_| {}), &ENTRY), Err(FormatError::Version(3)));
+    assert_eq!(Ledger::decode(&seal_as(b"NRNM", 3, |_| {})), Err(FormatError::Version(3)));
+}
+
+#[test]
+fn a_lease_has_its_stored_name_which_is_also_that_of_a_claim() {
+    let claim = Claim(0x12);
+    let states =
+        [(LeaseState::Held, "held"), (LeaseState::Isolated, "isolated"), (LeaseState::Released, "released")];
+    for (state, word) in states {
+        let lease = Lease { claim, epoch: 3, renewal: 4, state, ..Lease::new(0xab, Duration::from_secs(30)) };
+        let name = format!("a/claim-0000000000000012-00000000000000ab-3-4-30000-{word}");
+        assert_eq!(lease.name("a"), name);
+        assert_eq!(Lease::of_name(&name), Some(lease));
+        assert_eq!(Claim::of_name(&name), Some(claim));
+        assert_eq!(Lease::of_name(&format!("{name}#1")), None);
+    }
+    assert_eq!(Lease::of_name(&claim.name("a", 0xab)), None);
+}
+
+#[test]
+fn an_owner_epoch_has_its_stored_name_and_content() {
+    let epoch = OwnerEpoch::new(3, 0xab);
+    assert_eq!(epoch.name("a"), "a/owner-00000000000000000003");
+    assert_eq!(epoch.text(), "00000000000000ab\n");
+    assert_eq!(OwnerEpoch::number_of(&epoch.name("a")), Some(3));
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn epoch_at(offset: Offset) -> LeaderEpoch {
 /// The aborted transactions of a log. The last record of an unfinished one stands in for its marker, as before corrupt records.
 fn aborted_in(log: &[Step]) -> Aborted {
     let mut open = BTreeMap::new();
-    let mut ended = vec![];
+    let mut ended: Vec<AbortedTransaction> = vec![];
     for (marker, step) in (0..).map(Offset).zip(log) {
         match *step {
             Step::Write(producer) => {
@@ -130,7 +130,7 @@ fn read(chunks: &[ReadChunk], offsets: Range<Offset>) -> Vec<Seen> {
     let mut seen = vec![];
     for (batches, aborted) in chunks {
         let mut announced: Vec<_> = aborted.overlapping(offsets.start, offsets.end).collect();
-        let mut skipped = BTreeSet::new();
+        let mut skipped: BTreeSet<ProducerId> = BTreeSet::new();
         let by_producer = aborted.by_producer();
         for Batch { header, bytes } in
             batches.iter().filter(|batch| offsets.contains(&batch.header.base_offset))
