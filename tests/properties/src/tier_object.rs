@@ -2,11 +2,16 @@
 
 use norn_core::{
     producer::{Aborted, StoredProducers},
-    tier::{BuiltObject, Footer, Lease, Ledger, Manifest, ObjectBuilder, ObjectId, ObjectName, OwnerEpoch},
+    tier::{
+        groups::{OffsetSnapshot, SnapshotName},
+        restoring::{Receipt, Taken},
+        verify_chunks, BuiltObject, Footer, Lease, Ledger, Manifest, ObjectBuilder, ObjectEntry, ObjectId,
+        ObjectName, OwnerEpoch, Prefix, Salvage,
+    },
 };
 use norn_protocol::{
     batch::empty_batch,
-    types::{LeaderEpoch, Offset},
+    types::{LeaderEpoch, Offset, TopicId},
 };
 
 /// How a footer of version 2 begins. Only a merge writes one.
@@ -20,6 +25,9 @@ pub fn tier_object(input: &[u8]) {
     }
     if let Some(number) = OwnerEpoch::number_of(&text) {
         assert_eq!(OwnerEpoch::number_of(&OwnerEpoch::new(number, 0).name("a")), Some(number));
+    }
+    if let Some(name) = SnapshotName::parse("a", &text) {
+        assert_eq!(name.within("a"), text);
     }
     if let Some(name) = ObjectName::parse(&text) {
         assert!(input.starts_with(format!("{}/{}.", name.prefix.folder(), name.id).as_bytes()));
@@ -35,11 +43,30 @@ pub fn tier_object(input: &[u8]) {
         assert!(manifest.objects.iter().all(|object| manifest.object_at(object.first) == Some(object)));
         assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
+    if let Ok(taken) = Taken::decode(&sealed) {
+        assert_eq!(taken.encode(), sealed);
+    }
+    if let Ok(receipt) = Receipt::decode(&sealed) {
+        assert_eq!(receipt.encode(), sealed);
+    }
+    if let Ok(snapshot) = OffsetSnapshot::decode(&sealed) {
+        assert_eq!(OffsetSnapshot::decode(&snapshot.encode()), Ok(snapshot));
+    }
     if let Ok(ledger) = Ledger::decode(&sealed) {
         assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
     }
 
     let entry = object().entry;
+    if let Ok(described) = ObjectEntry::of_footer(&sealed, entry.id, entry.bytes, 0) {
+        assert!(Footer::decode(&sealed, &described).is_ok());
+    }
+    let mut manifest =
+        Manifest::new(Prefix { cluster: "c".into(), topic_id: TopicId::NONE, partition: 0 }, entry.first);
+    manifest.add(entry, &object().epochs);
+    let salvage = Salvage::of(&input.to_vec().into(), &entry, &manifest);
+    let (saved, _) = salvage.object(entry.first..entry.next, entry.id, 1);
+    assert_eq!(verify_chunks(&saved.parts.concat(), &saved.entry), Ok(()));
+
     if let Ok(footer) = Footer::decode(&sealed, &entry) {
         assert!(footer.chunks.iter().all(|chunk| chunk.range().end <= entry.bytes));
         assert_eq!(
@@ -69,10 +96,15 @@ mod tests {
 
     use bytes::Bytes;
     use norn_core::{
+        group::{Committed, CommittedKey},
         producer::AbortedTransaction,
-        tier::{merge_objects, DropCause, Dropped, Prefix},
+        tier::{
+            api::Source,
+            groups::{Ends, History, StoredOffset},
+            merge_objects, DropCause, Dropped,
+        },
     };
-    use norn_protocol::types::{ProducerId, TopicId};
+    use norn_protocol::types::{PartitionIndex, ProducerId};
     use proptest::prelude::*;
 
     use super::*;
@@ -125,7 +157,30 @@ mod tests {
         vec![lease, epoch, unsealed(ledger.encode()), unsealed(footer_by_chunk())]
     }
 
+    fn valid_for_a_restore() -> Vec<Vec<u8>> {
+        let topic_id = TopicId::NONE;
+        let source = Source { cluster: "a".to_owned(), topic_id };
+        let taken = Taken::new("t".to_owned(), source.clone(), topic_id.0, 1);
+        let receipt = Receipt::new(source, topic_id.0, 1, vec![Offset(7)]);
+        let key = CommittedKey { group: "g".into(), topic: "t".into(), partition: PartitionIndex(0) };
+        let mut snapshot = OffsetSnapshot::default();
+        snapshot
+            .offsets
+            .push(StoredOffset::committed(Committed { key, topic_id, offset: Offset(3) }, "m".into()));
+        snapshot.ends = Ends::from([(topic_id, vec![Offset(7)])]).into();
+        assert_eq!(OffsetSnapshot::decode(&snapshot.encode()).as_ref(), Ok(&snapshot));
+
+        let unsealed = |bytes: Bytes| bytes[..bytes.len() - 8].to_vec();
+        let name = History::default().next_name(1, 2).within("a").into_bytes();
+        vec![name, unsealed(taken.encode()), unsealed(receipt.encode()), unsealed(snapshot.encode())]
+    }
+
     proptest! {
+        #[test]
+        fn any_bytes_of_a_restore_are_rejected_or_read_back(nearly_right in nearly(prop::sample::select(valid_for_a_restore()))) {
+            tier_object(&nearly_right);
+        }
+
         #[test]
         fn any_bytes_of_a_guarded_store_are_rejected_or_read_back(nearly_right in nearly(prop::sample::select(valid_in_a_guarded_store()))) {
             tier_object(&nearly_right);

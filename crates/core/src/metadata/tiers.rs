@@ -161,6 +161,11 @@ impl Image {
         self.tiers.purged_ms.get(&topic).copied()
     }
 
+    /// The topics that have an [`Image::tier_purged_ms`].
+    pub fn purged_tiers(&self) -> impl Iterator<Item = TopicId> + '_ {
+        self.tiers.purged_ms.keys().copied()
+    }
+
     /// Whether the topic is among [`Image::deleted_tiers`].
     pub fn is_deleted_tier(&self, topic: TopicId) -> bool {
         self.tiers.deleted.contains(&topic)

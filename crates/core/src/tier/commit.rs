@@ -23,7 +23,7 @@ pub enum TierChange {
     Start(Offset),
     /// The store has a new manifest, which was made from `base`.
     Manifest { base: Option<ObjectId>, written: Tier },
-    /// The partition is no longer tiered, and the store has no object of it any more.
+    /// The partition is no longer tiered, and this cluster has nothing of it to delete any more.
     Cleared,
     /// The store's newest manifest, which metadata from a backup may not know.
     Found {
@@ -43,6 +43,10 @@ impl Tier {
             TierChange::Found { newest, .. } if newest.manifest >= self.manifest => {
                 (newest, self.generation.wrapping_add(1))
             }
+            // An outdated tier stays so, since its folder may keep objects that a later leader must not take for garbage.
+            TierChange::Cleared if self.manifest.is_none() => {
+                return Some(Tier { is_trimmed: false, ..*self })
+            }
             _ if self.is_outdated => return None,
             TierChange::Start(start) => return Some(self.starting_at(start)),
             TierChange::Manifest { base, written } if base == self.manifest && written.manifest > base => {
@@ -51,9 +55,6 @@ impl Tier {
                     return None;
                 }
                 (written, self.generation)
-            }
-            TierChange::Cleared if self.manifest.is_none() => {
-                return Some(Tier { is_trimmed: false, ..*self })
             }
             TierChange::Cleared | TierChange::Manifest { .. } | TierChange::Found { .. } => return None,
         };
@@ -73,6 +74,11 @@ impl Tier {
     /// The tier of a topic that is no longer tiered. Its leader then deletes all objects.
     pub fn switched_off(&self) -> Tier {
         Tier { is_trimmed: true, generation: self.generation.wrapping_add(1), ..Tier::default() }
+    }
+
+    /// Whether the folder may still have the objects from before tiering was switched off, and no manifest has dropped them.
+    pub fn is_switched_off(&self) -> bool {
+        self.manifest.is_none() && self.is_trimmed && self.generation > 0
     }
 
     /// The tier in metadata that may have lost commits.

@@ -2,40 +2,70 @@
 //!
 //! `uploads` says what a leader puts and may delete, `commit` what the controller accepts, `retention` what expires, and `claim` which
 //! copy of a cluster may write. `restore` makes a topic of manifests, and `api` has the commands of `norn tier`.
+//!
+//! The owner's leaders decide by the other modules: `schedule` when to upload, `revision` and `description` what the next manifest has,
+//! `deletion` what may leave the store, `proof` what may leave the disks, and `merge_plan` what is merged. `salvage` and `rebuild` make
+//! up for lost objects. `adoption` and `fork` deal with the manifests of other writers.
 
+mod adoption;
 pub mod api;
 mod attempts;
 mod claim;
 mod commit;
+mod deletion;
+mod description;
 mod envelope;
 mod footer;
+mod fork;
 #[cfg(test)]
 mod format_tests;
+pub mod groups;
 mod lease;
 mod ledger;
+#[cfg(test)]
+mod ledger_tests;
 mod manifest;
 mod merge;
+mod merge_plan;
 mod name;
 mod object;
 mod ownership;
+mod proof;
+mod rebuild;
 mod restore;
+pub mod restoring;
 mod retention;
+mod revision;
 #[cfg(test)]
 mod rule_tests;
+mod salvage;
+mod schedule;
+#[cfg(test)]
+mod upkeep_tests;
 mod uploads;
 
+pub use adoption::{Adoption, Comparison};
 pub use attempts::Attempts;
 pub use claim::{store_folder, Claim, ClaimStep, ClaimWatch, SILENT_CHECKS};
 pub use commit::{TierChange, TierCommit};
+pub use deletion::{Delay, Retirement};
+pub use description::Description;
 pub use envelope::FormatError;
 pub use footer::{Chunk, Footer};
+pub use fork::{fork_id, is_fork, is_fork_of};
 pub use lease::{closed_name, marker_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch};
 pub use ledger::{Annex, DropCause, Dropped, Ledger};
 pub use manifest::{EpochStart, Manifest, ObjectEntry, Origin, MANIFEST_BYTES_MAX};
 pub use merge::merge_objects;
+pub use merge_plan::MergeLimits;
 pub use name::{cluster_folder, cluster_of_folder, topic_folder, ObjectId, ObjectKind, ObjectName, Prefix};
 pub use object::{verify_object, BuiltObject, ObjectBuilder};
 pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch};
+pub use proof::{verify_chunks, Proofs};
+pub use rebuild::EpochSearch;
 pub use restore::{newest_manifest, StoredTopic};
 pub use retention::{Retention, Span};
+pub use revision::{Amendments, Revision};
+pub use salvage::Salvage;
+pub use schedule::{PutSize, UploadTimer};
 pub use uploads::Uploads;

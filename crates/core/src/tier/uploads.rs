@@ -3,7 +3,7 @@
 //! Each put has its own sequence, whose upper half is the leader epoch. So the newest manifest has the highest sequence, whatever a
 //! deposed leader still writes. An object that a committed manifest has passed over is never named by a later one.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -33,6 +33,18 @@ impl Uploads {
             epoch: self.epoch,
             nonce,
         }
+    }
+
+    /// The id for a manifest that must outrank another writer's. If it has a later epoch, its commit must begin a still later one.
+    pub fn id_above(&mut self, other: ObjectId, nonce: u64) -> ObjectId {
+        if other.epoch == self.epoch {
+            self.puts = self.puts.max(other.sequence as u32);
+        }
+        let own = self.next_id(nonce);
+        if own.sequence > other.sequence {
+            return own;
+        }
+        ObjectId { sequence: other.sequence.saturating_add(1), epoch: other.epoch.max(self.epoch), nonce }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -93,6 +105,22 @@ impl Uploads {
 }
 
 impl Manifest {
+    /// Whether this object is part of the log.
+    pub(super) fn lists(&self, object: &ObjectEntry) -> bool {
+        self.object_at(object.first).is_some_and(|listed| listed.id == object.id)
+    }
+
+    /// The folder of one of its objects.
+    pub fn prefix_of(&self, object: &ObjectEntry) -> &Prefix {
+        self.origin_of(object).map_or(&self.prefix, |origin| &origin.prefix)
+    }
+
+    /// The objects with any of these offsets.
+    pub fn objects_within(&self, offsets: Range<Offset>) -> &[ObjectEntry] {
+        let later = self.objects_from(offsets.start);
+        &later[..later.partition_point(|object| object.first.max(offsets.start) < offsets.end)]
+    }
+
     /// The manifest without the objects beyond `end`, which another copy of the cluster has added.
     pub fn ending_at(&self, end: Offset) -> Manifest {
         let mut shorter = Manifest { start: self.start.min(end), end, ..self.clone() };

@@ -1,0 +1,110 @@
+//! How much a leader with old metadata adopts of a manifest that a clone of its cluster has written.
+//!
+//! Clones use the same leader epochs, so only the bytes of a batch show whether both have the same records up to there.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+use super::{DropCause, Ledger, Manifest, ObjectEntry, Span};
+use crate::metadata::Tier;
+
+/// How the log's batch at one offset relates to that of a manifest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Comparison {
+    Same,
+    Different,
+    /// One of them cannot be read. The log has this epoch there, and no record of its segment is newer than `newest_ms`.
+    Unknown {
+        epoch: Option<LeaderEpoch>,
+        newest_ms: i64,
+    },
+}
+
+/// The decision on the newest manifest, by a leader that may have acknowledged other records.
+#[derive(Debug)]
+pub struct Adoption<'a> {
+    tier: Tier,
+    newest: &'a Manifest,
+    /// The offsets on the leader's disk.
+    log: Range<Offset>,
+}
+
+impl<'a> Adoption<'a> {
+    pub fn new(tier: &Tier, newest: &'a Manifest, log: Range<Offset>) -> Adoption<'a> {
+        assert!(Some(newest.id) >= tier.manifest, "no older manifest is adopted");
+        Adoption { tier: *tier, newest, log }
+    }
+
+    /// The offsets whose batches must be compared.
+    pub fn questions(&self) -> Vec<Offset> {
+        self.last_tiered().into_iter().chain(self.last_untiered()).collect()
+    }
+
+    /// The tier to commit. `answers` has all [`Self::questions`].
+    pub fn decide(&self, answers: &BTreeMap<Offset, Comparison>) -> Tier {
+        if self.last_tiered().is_some_and(|offset| answers[&offset] == Comparison::Different) {
+            // Nothing tells where they parted, so all local records are uploaded again.
+            return self.newest.tier_up_to(self.log.start.max(self.tier.start));
+        }
+        let is_shared = self.last_untiered().is_none_or(|offset| match answers[&offset] {
+            Comparison::Same => true,
+            Comparison::Different => false,
+            Comparison::Unknown { epoch, newest_ms } => self.is_plain_backup(offset, epoch, newest_ms),
+        });
+        self.newest.tier_up_to(if is_shared { self.newest.end } else { self.tier.end })
+    }
+
+    fn is_known(&self) -> bool {
+        self.tier.manifest == Some(self.newest.id)
+    }
+
+    /// The last offset that the log, the tier and the manifest have in common.
+    fn last_tiered(&self) -> Option<Offset> {
+        let last = self.tier.end.min(self.newest.end).plus(-1);
+        (!self.is_known() && last >= self.tier.start && self.log.contains(&last)).then_some(last)
+    }
+
+    /// The last offset beyond the tier that both writers have used.
+    fn last_untiered(&self) -> Option<Offset> {
+        let last = self.log.end.min(self.newest.end).plus(-1);
+        (last >= self.tier.end.max(self.log.start)).then_some(last)
+    }
+
+    /// Whether the other cluster seems to have had the record at `offset`, before it deleted it. A backup's records are older than
+    /// all that its original wrote afterwards. A cluster that knows the manifest has run beside its writer, so that shows nothing.
+    fn is_plain_backup(&self, offset: Offset, epoch: Option<LeaderEpoch>, newest_ms: i64) -> bool {
+        let has_same_epoch = self.newest.epoch_at(offset).is_none_or(|stored| Some(stored) == epoch);
+        let following = self.newest.objects_from(offset).first();
+        let following_ms = following.map_or(i64::MAX, |object| Span::of(object).newest_ms);
+        !self.is_known() && has_same_epoch && newest_ms <= following_ms.min(self.newest.written_ms)
+    }
+}
+
+impl Manifest {
+    /// The tier with its records below `end`. An object may straddle that end: readers stop there, and the owner replaces it.
+    pub fn tier_up_to(&self, end: Offset) -> Tier {
+        let end = end.min(self.end);
+        let mut shorter = self.ending_at(end);
+        if let Some(last) = self.object_at(end).filter(|object| object.first < end) {
+            shorter.objects.push(ObjectEntry { next: end, ..*last });
+        }
+        Tier::of(&shorter)
+    }
+
+    /// The object that has both records of the tier and later ones.
+    pub fn straddler(&self, tier: &Tier) -> Option<&ObjectEntry> {
+        self.object_at(tier.end).filter(|object| object.first.max(tier.start) < tier.end)
+    }
+}
+
+impl Ledger {
+    /// The object with the writer's record at `offset`, even if that awaits its deletion.
+    pub fn witness_at(&self, offset: Offset) -> Option<&ObjectEntry> {
+        let deleted = self.annex.dropped.iter().filter(|dropped| dropped.cause == DropCause::Deleted);
+        let mut deleted = deleted.map(|dropped| &dropped.object);
+        let listed = self.manifest.object_at(offset);
+        listed.or_else(|| deleted.rfind(|object| (object.first..object.next).contains(&offset)))
+    }
+}

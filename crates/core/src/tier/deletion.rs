@@ -1,0 +1,175 @@
+//! What the owner may delete in the store, and when. Deleted records wait for a delay, during which a manifest still lists them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use norn_protocol::types::Offset;
+use uuid::Uuid;
+
+use super::{is_fork, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, ObjectName, Prefix};
+use crate::metadata::Tier;
+
+/// The wait of one partition's deletions, at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Delay {
+    now_ms: i64,
+    delay_ms: i64,
+    purged_ms: Option<i64>,
+    /// The log start at the last purge.
+    purged_below: Offset,
+    /// Whether the last purge came after tiering was switched off, and before any further manifest.
+    is_switch_purged: bool,
+}
+
+/// The next step for the folder of a partition that is deleted or no longer tiered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Retirement {
+    /// No owner has decided on this deletion, so the objects stay.
+    Forget,
+    PutTombstone,
+    Wait,
+    Purge,
+}
+
+impl Delay {
+    /// `purged_ms` is the topic's time in the metadata.
+    pub fn new(delay: Duration, purged_ms: Option<i64>, now_ms: i64) -> Delay {
+        let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+        Delay { now_ms, delay_ms, purged_ms, purged_below: Offset::ZERO, is_switch_purged: false }
+    }
+
+    /// Adds the tier at the time of the last purge. A deletion gets its time only with the next manifest, which may follow that purge.
+    pub fn with_purged_tier(self, purged: &Tier, present: &Tier) -> Delay {
+        if purged.generation != present.generation {
+            return self;
+        }
+        let purged_below = purged.start.min(present.start);
+        Delay {
+            purged_below,
+            is_switch_purged: purged.is_switched_off() && present.is_switched_off(),
+            ..self
+        }
+    }
+
+    pub fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
+    /// The offset below which deleted records no longer wait.
+    pub fn purged_below(&self) -> Offset {
+        self.purged_below
+    }
+
+    /// Whether a deletion of this time (Unix ms) no longer waits.
+    pub fn is_over(&self, at_ms: i64) -> bool {
+        self.has_passed(at_ms) || self.purged_ms >= Some(at_ms)
+    }
+
+    fn has_passed(&self, at_ms: i64) -> bool {
+        self.delay_ms == 0 || at_ms.saturating_add(self.delay_ms) <= self.now_ms
+    }
+
+    /// The entry in the next ledger; `None` if the object is plain garbage. A purged one counts as waiting until it is gone, and gets
+    /// the time of the purge, so that a later leader knows.
+    pub(super) fn entry_for(&self, dropped: Dropped) -> Option<Dropped> {
+        if !self.is_due(&dropped) {
+            return Some(dropped);
+        }
+        if self.has_passed(dropped.at_ms) {
+            return None;
+        }
+        Some(Dropped { at_ms: dropped.at_ms.min(self.purged_ms?), ..dropped })
+    }
+
+    fn is_due(&self, dropped: &Dropped) -> bool {
+        let is_purged = self.is_switch_purged || dropped.object.next <= self.purged_below;
+        dropped.fork().is_none() && (is_purged || self.is_over(dropped.at_ms))
+    }
+
+    /// `deleted_ms` is the time in the folder's newest manifest, if that is a tombstone.
+    pub fn retirement(&self, deleted_ms: Option<i64>, is_outdated: bool) -> Retirement {
+        match deleted_ms {
+            None if is_outdated => Retirement::Forget,
+            _ if self.delay_ms == 0 || self.is_switch_purged => Retirement::Purge,
+            None => Retirement::PutTombstone,
+            Some(at_ms) if self.is_over(at_ms) => Retirement::Purge,
+            Some(_) => Retirement::Wait,
+        }
+    }
+}
+
+impl Ledger {
+    /// A ledger without objects.
+    pub fn empty(prefix: &Prefix) -> Ledger {
+        Manifest::new(prefix.clone(), Offset::ZERO).into()
+    }
+
+    /// The dropped objects that only wait for their time.
+    fn waiting(&self) -> Vec<&Dropped> {
+        let forked = self.forked_ids();
+        let is_waiting = |object: &ObjectEntry| {
+            self.manifest.owns(object) && !self.manifest.lists(object) && !forked.contains(&object.id)
+        };
+        self.annex.dropped.iter().filter(|dropped| is_waiting(&dropped.object)).collect()
+    }
+
+    /// The objects that may be deleted by their names, if this ledger has been committed.
+    pub fn due_objects(&self, delay: &Delay) -> Vec<ObjectEntry> {
+        let due = self.waiting().into_iter().filter(|dropped| delay.is_due(dropped));
+        due.map(|dropped| dropped.object).collect()
+    }
+
+    /// The owned objects that it still lists, although all their records lie below `start`.
+    pub fn trimmed_objects(&self, start: Offset) -> Vec<ObjectEntry> {
+        let trimmed = self.manifest.objects.iter().take_while(|object| object.next <= start);
+        let forked = self.forked_ids();
+        trimmed.filter(|object| self.manifest.owns(object) && !forked.contains(&object.id)).copied().collect()
+    }
+
+    /// The time (Unix ms) of the deletion that is due first.
+    pub fn oldest_deletion_ms(&self) -> Option<i64> {
+        self.waiting().iter().map(|dropped| dropped.at_ms).min()
+    }
+
+    /// The bytes of records that await their deletion, in a log that begins at `start`.
+    pub fn waiting_bytes(&self, start: Offset) -> u64 {
+        let dropped: u64 = self.waiting().iter().map(|dropped| dropped.object.bytes).sum();
+        dropped + self.trimmed_objects(start).iter().map(|object| object.bytes).sum::<u64>()
+    }
+
+    /// Like [`Manifest::garbage_among`], but spares the dropped objects and the manifests with the ids `kept`.
+    pub fn garbage_among(&self, names: Vec<String>, kept: &[ObjectId]) -> Vec<String> {
+        let manifest = &self.manifest;
+        let dropped = self.annex.dropped.iter().map(|dropped| &dropped.object);
+        let mut spared: BTreeSet<_> = dropped.clone().map(|object| manifest.name_of(object)).collect();
+        spared.extend(kept.iter().map(|id| manifest.prefix.manifest(*id)));
+
+        // The objects of a restored fork stay only as long as the fork's manifest.
+        let reads_origins = manifest.objects.iter().chain(dropped).any(|object| object.origin > 0);
+        let is_of_fork =
+            |name: &str| ObjectName::parse(name).is_some_and(|name| is_fork(name.prefix.topic_id));
+        let mut garbage = manifest.garbage_among(names);
+        garbage.retain(|name| !(spared.contains(name) || (reads_origins && is_of_fork(name))));
+        garbage
+    }
+
+    /// The tombstone after this ledger. The records below `start` were deleted earlier, so a plain restore omits them.
+    pub fn tombstone(mut self, id: ObjectId, store: Uuid, start: Offset, now_ms: i64) -> Ledger {
+        assert!(id > self.manifest.id, "a tombstone is the newest manifest");
+        for object in self.manifest.trim(start) {
+            self.annex.dropped.push(Dropped::new(object, now_ms, DropCause::Deleted));
+        }
+        self.manifest.id = id;
+        self.annex.store = Some(store);
+        self.annex.deleted_ms = Some(now_ms);
+        self
+    }
+
+    /// What a purge leaves of this ledger: the objects of forks. Any other name up to the sequence of `id` is its garbage.
+    pub fn purged(mut self, id: ObjectId) -> Ledger {
+        self.manifest = Manifest { id, ..self.manifest.ending_at(Offset::ZERO) };
+        self.annex.dropped.retain(|dropped| dropped.fork().is_some());
+        self.annex.producers.clear();
+        self
+    }
+}

@@ -1,0 +1,94 @@
+//! What a manifest says of its topic and of its writer. A change of that needs a new manifest.
+
+use uuid::Uuid;
+
+use super::{Ledger, Retention};
+use crate::metadata::{ConfigLayers, ConfigMap, ConfigSource, Topic, TOPIC_CONFIGS};
+
+const RETENTION_SETTINGS: [&str; 2] = ["retention.ms", "retention.bytes"];
+
+/// The part of a ledger that follows from the metadata alone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Description {
+    topic: String,
+    partitions: i32,
+    replication_factor: i16,
+    configs: ConfigMap,
+    /// `None` below feature level 7.
+    store: Option<Uuid>,
+    defaults: ConfigMap,
+}
+
+impl Description {
+    /// The description in a manifest of version 1.
+    pub fn of_topic(topic: &Topic) -> Description {
+        Description {
+            topic: topic.name.to_string(),
+            partitions: topic.partition_count(),
+            replication_factor: topic.replication_factor() as i16,
+            configs: topic.configs.clone(),
+            ..Description::default()
+        }
+    }
+
+    /// The values that a topic without settings inherits under these layers. Of Norn's own defaults, only the retention is among them.
+    pub fn defaults(layers: &ConfigLayers<'_>) -> ConfigMap {
+        let mut defaults = ConfigMap::new();
+        for def in TOPIC_CONFIGS.defs {
+            let Some(set) = layers.value(def) else { continue };
+            if set.source != ConfigSource::Default || RETENTION_SETTINGS.contains(&def.name) {
+                defaults.insert(def.name.to_owned(), def.canonical(&set.value));
+            }
+        }
+        defaults
+    }
+
+    /// Adds the facts of feature level 7.
+    pub fn with_annex(self, store: Uuid, mut defaults: ConfigMap) -> Description {
+        defaults.retain(|name, _| !self.configs.contains_key(name));
+        Description { store: Some(store), defaults, ..self }
+    }
+
+    pub fn has_annex(&self) -> bool {
+        self.store.is_some()
+    }
+}
+
+impl Ledger {
+    /// `None` for a tombstone, which describes no tiered topic.
+    pub fn description(&self) -> Option<Description> {
+        if self.annex.deleted_ms.is_some() {
+            return None;
+        }
+        Some(Description {
+            topic: self.manifest.topic.clone(),
+            partitions: self.manifest.partitions,
+            replication_factor: self.manifest.replication_factor,
+            configs: self.manifest.configs.clone(),
+            store: self.annex.store,
+            defaults: self.annex.defaults.clone(),
+        })
+    }
+
+    pub fn describe(&mut self, description: Description) {
+        self.manifest.topic = description.topic;
+        self.manifest.partitions = description.partitions;
+        self.manifest.replication_factor = description.replication_factor;
+        self.manifest.configs = description.configs;
+        self.annex.store = description.store;
+        self.annex.defaults = description.defaults;
+    }
+
+    /// The settings with which its writer kept more records than `own` would, each with its value.
+    pub fn longer_retention(&self, own: Retention) -> Vec<(&'static str, i64)> {
+        let mut longer = vec![];
+        for (name, own) in RETENTION_SETTINGS.into_iter().zip([own.ms, own.bytes]) {
+            let text = self.manifest.configs.get(name).or(self.annex.defaults.get(name));
+            let Some(stored) = text.and_then(|text| text.parse::<i64>().ok()) else { continue };
+            if own.is_some_and(|own| stored < 0 || stored > own) {
+                longer.push((name, stored.max(-1)));
+            }
+        }
+        longer
+    }
+}

@@ -1,0 +1,182 @@
+//! The next ledger of a partition: the committed one with its leader's uploads, amendments and retention.
+
+use std::{collections::BTreeSet, ops::Range};
+
+use norn_protocol::types::{Offset, TopicId};
+
+use super::{
+    Delay, Description, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, Retention, Span, Uploads,
+};
+use crate::metadata::Tier;
+
+/// What a leader has done to the objects of one committed ledger. It is void once another one is committed.
+#[derive(Debug, Default)]
+pub struct Amendments {
+    replacements: Vec<Replacement>,
+    forked: Vec<Dropped>,
+    purged_forks: BTreeSet<TopicId>,
+    deleted: BTreeSet<ObjectId>,
+}
+
+#[derive(Debug)]
+struct Replacement {
+    offsets: Range<Offset>,
+    objects: Vec<ObjectEntry>,
+}
+
+impl Amendments {
+    pub fn is_empty(&self) -> bool {
+        let has_fork_changes = !self.forked.is_empty() || !self.purged_forks.is_empty();
+        self.replacements.is_empty() && self.deleted.is_empty() && !has_fork_changes
+    }
+
+    pub fn has_replacements(&self) -> bool {
+        !self.replacements.is_empty()
+    }
+
+    /// Notes that `new` have all offsets that the tier needs of the adjacent objects `old`.
+    pub fn replace(&mut self, old: &[ObjectEntry], new: Vec<ObjectEntry>, tier: &Tier) {
+        let offsets = offsets_of(old);
+        let needed = offsets.start.max(tier.start)..offsets.end.min(tier.end);
+        assert_eq!(offsets_of(&new), needed, "a replacement has the same offsets");
+        let is_apart =
+            |other: &Replacement| other.offsets.end <= offsets.start || offsets.end <= other.offsets.start;
+        assert!(self.replacements.iter().all(is_apart), "an object is replaced once");
+        self.replacements.push(Replacement { offsets, objects: new });
+    }
+
+    /// Notes that forks need these objects, and adds them to `ledger`.
+    pub fn preserve(&mut self, forked: Vec<Dropped>, ledger: &mut Ledger) {
+        let known = forked_keys(ledger);
+        for dropped in forked {
+            let fork = dropped.fork().expect("only a fork preserves objects");
+            if !known.contains(&(fork, dropped.object.id)) {
+                self.purged_forks.remove(&fork);
+                self.forked.push(dropped);
+            }
+        }
+        self.apply(ledger);
+    }
+
+    /// Notes that the manifest of this fork is gone, so that its objects are garbage.
+    pub fn release(&mut self, fork: TopicId, ledger: &mut Ledger) {
+        self.forked.retain(|dropped| dropped.fork() != Some(fork));
+        self.purged_forks.insert(fork);
+        self.apply(ledger);
+    }
+
+    /// Notes that these objects are deleted.
+    pub fn forget(&mut self, objects: &[ObjectEntry], ledger: &mut Ledger) {
+        self.deleted.extend(objects.iter().map(|object| object.id));
+        self.apply(ledger);
+    }
+
+    /// Updates the committed ledger for the decisions before the next one. Replacements count only once they are committed.
+    pub fn apply(&self, ledger: &mut Ledger) {
+        let mut known = forked_keys(ledger);
+        for dropped in &self.forked {
+            if dropped.fork().is_some_and(|fork| known.insert((fork, dropped.object.id))) {
+                ledger.annex.dropped.push(*dropped);
+            }
+        }
+        ledger.annex.dropped.retain(|dropped| match dropped.fork() {
+            Some(fork) => !self.purged_forks.contains(&fork),
+            None => !self.deleted.contains(&dropped.object.id),
+        });
+        ledger.manifest.objects.retain(|object| !self.deleted.contains(&object.id));
+    }
+}
+
+fn forked_keys(ledger: &Ledger) -> BTreeSet<(TopicId, ObjectId)> {
+    ledger.annex.dropped.iter().filter_map(|dropped| Some((dropped.fork()?, dropped.object.id))).collect()
+}
+
+fn offsets_of(objects: &[ObjectEntry]) -> Range<Offset> {
+    assert!(objects.is_sorted_by(|one, next| one.next == next.first), "objects are adjacent");
+    let (first, last) = objects.first().zip(objects.last()).expect("a replacement has objects");
+    first.first..last.next
+}
+
+/// The next ledger while it is being made.
+#[derive(Debug)]
+pub struct Revision<'a> {
+    base: &'a Ledger,
+    tier: Tier,
+    next: Manifest,
+    /// The objects that are new since the base, and may have expired already.
+    added: Vec<ObjectEntry>,
+}
+
+impl<'a> Revision<'a> {
+    /// `base` is the tier's ledger after [`Amendments::apply`], or the newest readable one if the tier has neither a ledger nor records.
+    /// `None` while an object that straddles the tier's end awaits its replacement.
+    pub fn begin(
+        base: &'a Ledger,
+        uploads: &Uploads,
+        amendments: &Amendments,
+        tier: &Tier,
+        local_start: Offset,
+    ) -> Option<Revision<'a>> {
+        assert!(!tier.has_records() || tier.manifest == Some(base.manifest.id), "the base is committed");
+        let mut amended = base.manifest.clone();
+        let mut added = vec![];
+        for Replacement { offsets, objects } in &amendments.replacements {
+            let from = amended.objects.partition_point(|object| object.next <= offsets.start);
+            let to = amended.objects.partition_point(|object| object.first < offsets.end);
+            amended.objects.splice(from..to, objects.iter().copied());
+            added.extend_from_slice(objects);
+        }
+        if amended.straddler(tier).is_some() {
+            return None;
+        }
+        let next = uploads.next_manifest(&amended, tier, local_start);
+        Some(Revision { base, tier: *tier, next, added })
+    }
+
+    /// The offset after the last tiered one.
+    pub fn end(&self) -> Offset {
+        self.next.end
+    }
+
+    /// Applies total retention. `local` has the records from [`Self::end`] on.
+    pub fn expire(&mut self, retention: Retention, local: Vec<Span>, high_watermark: Offset, now_ms: i64) {
+        let spans: Vec<_> = self.next.objects.iter().map(Span::of).chain(local).collect();
+        if let Some(start) = retention.expired(&spans, now_ms, self.next.end.min(high_watermark)) {
+            self.added.extend(self.next.trim(start));
+        }
+    }
+
+    /// Returns the ledger, and the names that may be its garbage.
+    pub fn finish(self, id: ObjectId, description: Description, delay: &Delay) -> (Ledger, Vec<String>) {
+        let Revision { base, tier, next, added } = self;
+        assert!(next.end.max(tier.start) >= tier.end, "a manifest keeps all tiered offsets");
+        assert!(next.objects.is_sorted_by(|one, later| one.next <= later.first), "objects never overlap");
+
+        let is_continued = tier.manifest == Some(base.manifest.id);
+        let deleted_ms = if is_continued { None } else { base.annex.deleted_ms };
+        let mut departed = base.annex.dropped.clone();
+        for object in base.manifest.objects.iter().chain(&added).filter(|object| !next.lists(object)) {
+            let is_deleted = !is_continued || object.next <= next.start;
+            let cause = if is_deleted { DropCause::Deleted } else { DropCause::Replaced };
+            departed.push(Dropped::new(*object, deleted_ms.unwrap_or(delay.now_ms()), cause));
+        }
+
+        let mut ledger = Ledger::from(Manifest { id, written_ms: delay.now_ms(), ..next });
+        let manifest = &ledger.manifest;
+        let mut names: Vec<_> = tier.manifest.iter().map(|id| manifest.prefix.manifest(*id)).collect();
+        let mut seen = base.forked_ids();
+        for dropped in departed {
+            let object = &dropped.object;
+            let has_left = manifest.owns(object) && !manifest.lists(object) && seen.insert(object.id);
+            if !has_left && dropped.fork().is_none() {
+                continue;
+            }
+            match delay.entry_for(dropped) {
+                Some(entry) if description.has_annex() => ledger.annex.dropped.push(entry),
+                _ => names.push(manifest.name_of(object)),
+            }
+        }
+        ledger.describe(description);
+        (ledger, names)
+    }
+}
