@@ -10,11 +10,16 @@ pub(crate) struct TierMetrics {
     pub copied_bytes: Counter,
     pub copied_objects: Counter,
     pub deleted_objects: Counter,
+    pub merged_objects: Counter,
+    pub repaired_objects: Counter,
     pub errors: Counter,
     pub lost_offsets: Counter,
     pub failing: Gauge,
+    pub owner: Gauge,
     pub lag: Gauge,
     pub bytes: Gauge,
+    pub waiting_bytes: Gauge,
+    pub forks: Gauge,
     pub unknown_topics: Gauge,
 }
 
@@ -28,6 +33,12 @@ impl TierMetrics {
                 &self.copied_objects,
             ),
             ("norn_tier_deleted_objects", "Objects deleted in the remote storage", &self.deleted_objects),
+            ("norn_tier_merged_objects", "Small objects merged into larger ones", &self.merged_objects),
+            (
+                "norn_tier_repaired_objects",
+                "Missing or corrupt objects uploaded again",
+                &self.repaired_objects,
+            ),
             (
                 "norn_tier_errors",
                 "Failed attempts to check the remote storage, copy to it or delete in it",
@@ -40,6 +51,7 @@ impl TierMetrics {
             ),
         ];
         let gauges = [
+("norn_tier_owner", "1 while this broker acts for the owner of the remote storage, and so may change it", &self.owner),
             (
                 "norn_tier_failing",
                 "Led partitions and other tasks of tiered storage whose last attempt has failed",
@@ -55,6 +67,12 @@ impl TierMetrics {
                 "Bytes of records that led partitions have in the remote storage",
                 &self.bytes,
             ),
+            (
+                "norn_tier_waiting_bytes",
+                "Bytes of deleted or replaced records that await their deletion in the remote storage",
+                &self.waiting_bytes,
+            ),
+            ("norn_tier_forks", "Forks in the remote storage at the last survey", &self.forks),
             (
                 "norn_tier_unknown_topics",
                 "Folders of this cluster in the remote storage that belong to no topic, or have partitions that it lacks",

@@ -36,6 +36,8 @@ const TICK: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The partitions that use the store at once. Each may hold a manifest and a listing.
 const PARTITIONS_AT_ONCE: u64 = 32;
+/// The partitions that merge or repair objects at once. More would take the whole buffer from the uploads.
+const REPLACERS_AT_ONCE: u64 = 2;
 
 /// The state that the tasks of tiered storage share on one broker.
 pub(crate) struct TierContext {
@@ -53,7 +55,9 @@ pub(crate) struct TierContext {
     pub(super) waiting: WaitingDeletions,
     /// For the records of objects that are being put.
     pub(super) buffer: Budget,
+    /// A task that has one of these never waits for the buffer.
     pub(super) permits: Budget,
+    pub(super) replacers: Budget,
     min_free_bytes: u64,
     // Neither is locked across an await.
     rate: Mutex<Bucket>,
@@ -90,6 +94,7 @@ impl TierContext {
             verified: watch::Sender::new(None),
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
+            replacers: Budget::new("tier replacements", REPLACERS_AT_ONCE),
             min_free_bytes: config.storage.min_free_bytes,
             resolved: Mutex::default(),
             rate: Mutex::new(Bucket::new(clock::now())),

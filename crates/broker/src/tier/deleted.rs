@@ -1,43 +1,70 @@
-//! The first broker removes the objects of deleted topics, and reports folders that belong to no topic or partition.
+//! The first broker gives deleted topics their tombstones, and removes their objects when the wait is over.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use futures::future::try_join_all;
 use norn_core::{
     controller::TierRequest,
-    health::Partitions,
-    metadata::Image,
-    tier::{cluster_folder, topic_folder, Prefix},
+    tier::{Delay, ObjectId, Prefix, Retirement},
 };
-use norn_env::clock::{self, Instant};
-use norn_protocol::types::{parse_uuid, TopicId};
-use tracing::{info, warn};
+use norn_env::{
+    clock::{self, Instant},
+    rand,
+};
+use norn_protocol::types::TopicId;
+use tracing::info;
 
 use super::{
     error::TierError,
-    probe::while_mounted,
     reporter::{GaugePart, Reporter},
+    retired::RetiredFolder,
+    survey::{partitions_of, taken_topics, Survey},
     TierContext,
 };
 use crate::status::TierWork;
 
+const PARTITIONS_AT_ONCE: usize = 8;
+/// A tombstone skips this number of sequences, which the last leader may still use.
+const SKIPPED_SEQUENCES: u64 = 1 << 20;
+
 struct Purger {
     context: Arc<TierContext>,
-    /// When the topics whose folders were emptied are listed again. A put of a former leader may still arrive meanwhile.
-    emptied: BTreeMap<TopicId, Instant>,
-    survey_at: Instant,
-    unknown: GaugePart,
+    topics: BTreeMap<TopicId, Deletion>,
+    survey: Survey,
+    waiting_bytes: GaugePart,
+}
+
+/// The progress of one topic's deletion.
+struct Deletion {
+    id: TopicId,
+    name: String,
+    bytes: u64,
+    /// The latest time in its tombstones, once all partitions have one.
+    deleted_ms: Option<i64>,
+    /// When the tombstones are checked once more. A put of a former leader may still arrive meanwhile.
+    mark_again_at: Option<Instant>,
+    /// When its emptied folders are listed again, for the same reason.
+    purge_again_at: Option<Instant>,
+}
+
+/// One partition with its tombstone.
+struct Marked {
+    topic: Option<String>,
+    bytes: u64,
+    deleted_ms: i64,
 }
 
 /// Runs as long as any topic uses the store.
 pub(super) async fn purge_deleted(context: Arc<TierContext>) {
     let mut reporter = Reporter::new(&context, TierWork::Purge, "deleted topics".to_owned());
-    let unknown = GaugePart::of(&context.metrics.tier.unknown_topics);
-    let mut purger = Purger { context, emptied: BTreeMap::new(), survey_at: clock::now(), unknown };
+    let mut purger = Purger {
+        topics: BTreeMap::new(),
+        survey: Survey::new(&context),
+        waiting_bytes: GaugePart::of(&context.metrics.tier.waiting_bytes),
+        context,
+    };
     loop {
-        match purger.step().await {
+        match Box::pin(purger.step()).await {
             Ok(()) => reporter.succeeded(),
             Err(error) => reporter.failed(error).await,
         }
@@ -48,108 +75,169 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
 impl Purger {
     async fn step(&mut self) -> Result<(), TierError> {
         if !self.context.is_first_broker() || !self.context.may_change() {
-            self.unknown.set(0);
-            self.survey_at = clock::now();
+            self.topics.clear();
+            self.survey = Survey::new(&self.context);
+            self.show();
             return Ok(());
         }
 
-        let deleted: BTreeSet<_> = self.context.controller.image().deleted_tiers().collect();
-        self.emptied.retain(|topic, _| deleted.contains(topic));
+        let image = self.context.controller.image();
+        self.topics.retain(|id, _| image.is_deleted_tier(*id));
+        for id in image.deleted_tiers() {
+            self.topics.entry(id).or_insert_with(|| Deletion::new(&self.context, id));
+        }
+        drop(image);
+        self.show();
+
         let mut result = Ok(());
-        for topic in deleted {
-            if self.emptied.get(&topic).is_none_or(|at| *at <= clock::now()) {
-                // One that keeps failing must not hold up the others.
-                result = self.purge(topic).await.and(result);
-            }
+        for deletion in self.topics.values_mut() {
+            // One that keeps failing must not hold up the others.
+            result = deletion.step(&self.context).await.and(result);
         }
-        if self.survey_at <= clock::now() {
-            self.survey().await?;
-            self.survey_at = clock::now() + self.context.settings.sweep_interval;
-        }
-        result
+        self.show();
+        self.survey.step(&self.context).await.and(result)
     }
 
-    async fn purge(&mut self, topic_id: TopicId) -> Result<(), TierError> {
-        let context = &*self.context;
-        let mut had_objects = false;
-        let parent = topic_folder(&context.cluster, topic_id);
-        let folders = async { Ok(context.store.objects.folders(&parent, context.store.deadline()).await?) };
-        for folder in while_mounted(context, folders).await? {
-            let Ok(partition) = folder.parse() else { continue };
-            let prefix = Prefix { cluster: context.cluster.clone(), topic_id, partition };
-            had_objects |= while_mounted(context, context.store.purge(&prefix, u64::MAX)).await?;
+    fn show(&mut self) {
+        let waiting = self.topics.values().filter(|deletion| deletion.purge_again_at.is_none());
+        let rows: Vec<_> =
+            waiting.map(|deletion| (deletion.id, deletion.name.clone(), deletion.bytes)).collect();
+        self.waiting_bytes.set(rows.iter().map(|(_, _, bytes)| *bytes as i64).sum());
+        self.context.waiting.set_deleted(rows);
+    }
+}
+
+impl Drop for Purger {
+    fn drop(&mut self) {
+        self.context.waiting.set_deleted(vec![]);
+    }
+}
+
+impl Deletion {
+    /// The metadata provides the name and the size until the manifests are read.
+    fn new(context: &TierContext, id: TopicId) -> Deletion {
+        let topic = context.waiting.last_tiered(id);
+        let name = topic.as_ref().map(|topic| topic.name.to_string()).unwrap_or_default();
+        let bytes = topic.as_ref().map_or(0, |topic| topic.tiers().map(|(_, tier)| tier.bytes).sum::<u64>());
+        Deletion { id, name, bytes, deleted_ms: None, mark_again_at: None, purge_again_at: None }
+    }
+
+    async fn step(&mut self, context: &TierContext) -> Result<(), TierError> {
+        if context.is_taken(self.id) {
+            return self.forget_taken(context).await;
         }
-        if had_objects || !self.emptied.contains_key(&topic_id) {
-            info!(%topic_id, "removed a deleted topic from the remote storage");
-            self.emptied.insert(topic_id, clock::now() + context.settings.deletion_grace);
+        if self.purge_again_at.is_some_and(|at| clock::now() < at) {
             return Ok(());
         }
-        norn_env::sometimes!("deleted topic's tier is empty for good");
-        context.request(TierRequest::Purged(topic_id)).await
+        if !is_final(context, self.id) {
+            self.wait(context).await?;
+        }
+        if !is_final(context, self.id) || !context.may_delete() {
+            return Ok(());
+        }
+        // A restore creates that object before its commit, which is refused from now on.
+        if context.is_guarded() && taken_topics(context).await?.contains(&self.id) {
+            return self.forget_taken(context).await;
+        }
+        self.purge(context).await
     }
 
-    /// Such a folder may be of a topic that a recovery has lost, or of another cluster with the same id. So it stays.
-    async fn survey(&mut self) -> Result<(), TierError> {
-        let context = &*self.context;
-        let store = &self.context.store;
-        let folders = store.objects.folders(&cluster_folder(&context.cluster), store.deadline()).await?;
-        let image = context.controller.current_image(store.deadline()).await?;
-        let deleted: BTreeSet<_> = image.deleted_tiers().collect();
-        let mut unknown = Partitions::default();
-        for folder in folders {
-            let Some(id) = parse_uuid(&folder).map(TopicId) else { continue };
-            if deleted.contains(&id) || image.topic(id).is_some_and(|topic| topic.uses_store()) {
-                continue;
-            }
-            // A directory may outlast its files.
-            if !store
-                .objects
-                .list(&topic_folder(&context.cluster, id), None, 1, store.deadline())
-                .await?
-                .is_empty()
-            {
-                unknown.add(id);
-            }
-        }
-        if unknown.count > 0 {
-            warn!(
-                "the remote storage has objects of the topic ids {unknown}, which are no tiered topics of this cluster. They stay: \
-                 `norn tier list` shows their names"
-            );
-        }
+    async fn forget_taken(&self, context: &TierContext) -> Result<(), TierError> {
+        info!(topic_id = %self.id, "the objects of a deleted topic stay in the remote storage, since a restore has taken them over");
+        context.request(TierRequest::Purged(self.id)).await
+    }
 
-        let outgrown = self.survey_partitions(&image).await?;
-        self.unknown.set(unknown.count as i64 + outgrown);
+    /// Puts the tombstones, and makes the deletion final when their time has come.
+    async fn wait(&mut self, context: &TierContext) -> Result<(), TierError> {
+        let delay = Delay::new(context.settings.delete_delay, None, clock::wall_ms());
+        if delay.retirement(self.deleted_ms, false) == Retirement::Purge && context.may_delete() {
+            return context.request(TierRequest::Purge { topic: self.id, before_ms: delay.now_ms() }).await;
+        }
+        if self.deleted_ms.is_none() {
+            self.deleted_ms = Some(self.mark(context).await?);
+            self.mark_again_at = Some(clock::now() + context.settings.deletion_grace);
+        } else if self.mark_again_at.is_some_and(|at| at <= clock::now()) {
+            self.mark(context).await?;
+            self.mark_again_at = None;
+        }
         Ok(())
     }
 
-    /// Reports and counts the topics to which only the original of this cluster has added partitions.
-    async fn survey_partitions(&self, image: &Image) -> Result<i64, TierError> {
-        if !image.tier_store().is_some_and(|store| store.is_inherited) {
-            return Ok(0);
-        }
-
-        let context = &*self.context;
-        let store = &self.context.store;
-        let mut count = 0;
-        let tiered: Vec<_> = image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id).collect();
-        for id in tiered {
-            let folders =
-                store.objects.folders(&topic_folder(&context.cluster, id), store.deadline()).await?;
-            let last = folders.iter().filter_map(|folder| folder.parse::<i32>().ok()).max();
-            let total = last.map_or(0, |last| last.saturating_add(1));
-            // The topic may have grown during the survey.
-            if let Some(topic) =
-                context.controller.image().topic(id).filter(|topic| topic.partition_count() < total)
-            {
-                warn!(
-                    "the remote storage has partitions that this cluster has lost with a backup or a recovery: \
-                     `norn topic add-partitions {} --total {total}` brings their records back",
-                    topic.name
-                );
-                count += 1;
+    /// Returns the latest time in the tombstones. That is 0 for a topic without objects, which need not wait.
+    async fn mark(&mut self, context: &TierContext) -> Result<i64, TierError> {
+        let mut bytes = 0;
+        let mut deleted_ms = 0_i64;
+        let prefixes = partitions_of(context, self.id).await?;
+        for some in prefixes.chunks(PARTITIONS_AT_ONCE) {
+            let marks: Vec<_> = some.iter().map(|prefix| mark_partition(context, prefix)).collect();
+            for marked in try_join_all(marks).await?.into_iter().flatten() {
+                bytes += marked.bytes;
+                deleted_ms = deleted_ms.max(marked.deleted_ms);
+                if let Some(name) = marked.topic {
+                    self.name = name;
+                }
             }
         }
-        Ok(count)
+        self.bytes = bytes;
+        Ok(deleted_ms)
     }
+
+    async fn purge(&mut self, context: &TierContext) -> Result<(), TierError> {
+        let mut had_objects = false;
+        let prefixes = partitions_of(context, self.id).await?;
+        for some in prefixes.chunks(PARTITIONS_AT_ONCE) {
+            let purges: Vec<_> = some.iter().map(|prefix| purge_partition(context, prefix)).collect();
+            had_objects |= try_join_all(purges).await?.contains(&true);
+        }
+        if self.purge_again_at.is_none() {
+            info!(topic_id = %self.id, "removed a deleted topic from the remote storage");
+        } else if !had_objects {
+            norn_env::sometimes!("deleted topic's tier is empty for good");
+            return context.request(TierRequest::Purged(self.id)).await;
+        }
+        self.purge_again_at = Some(clock::now() + context.settings.deletion_grace);
+        Ok(())
+    }
+}
+
+/// Whether the topic is deleted, and no restore can bring it back any more.
+fn is_final(context: &TierContext, topic: TopicId) -> bool {
+    let image = context.controller.image();
+    image.is_deleted_tier(topic) && (image.tier_purged_ms(topic).is_some() || !context.is_guarded())
+}
+
+fn tombstone_id(folder: &RetiredFolder) -> ObjectId {
+    let last = folder.last_id();
+    ObjectId { sequence: last.sequence.saturating_add(SKIPPED_SEQUENCES), nonce: rand::u64(), ..last }
+}
+
+/// `None` if the folder is empty, or a restore has cancelled the deletion.
+async fn mark_partition(context: &TierContext, prefix: &Prefix) -> Result<Option<Marked>, TierError> {
+    let _permit = context.permits.acquire(1).await;
+    let folder = RetiredFolder::read(context, prefix.clone()).await?;
+    if folder.is_empty() || !context.controller.image().is_deleted_tier(prefix.topic_id) {
+        return Ok(None);
+    }
+    let topic = folder.ledger().map(|ledger| ledger.manifest.topic.clone());
+    let bytes = folder.bytes();
+    let deleted_ms = match folder.deleted_ms() {
+        Some(deleted_ms) => deleted_ms,
+        None => {
+            let id = tombstone_id(&folder);
+            folder.put_tombstone(context, id).await?
+        }
+    };
+    Ok(Some(Marked { topic, bytes, deleted_ms }))
+}
+
+/// Returns whether the folder had any object.
+async fn purge_partition(context: &TierContext, prefix: &Prefix) -> Result<bool, TierError> {
+    let _permit = context.permits.acquire(1).await;
+    let folder = RetiredFolder::read(context, prefix.clone()).await?;
+    let has_objects = !folder.is_empty();
+    if is_final(context, prefix.topic_id) {
+        let id = tombstone_id(&folder);
+        folder.purge(context, id).await?;
+    }
+    Ok(has_objects)
 }

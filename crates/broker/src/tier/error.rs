@@ -45,10 +45,27 @@ pub(super) enum TierError {
     )]
     Full { location: String, kept: u64 },
     #[error(
-        "{name} is missing or empty, so only the disks have the offsets {first} to {last}: put it back. To give them up, \
-         create it with any text"
+        "{name} is missing or corrupt, and the disks cannot provide the offsets from {first} up to {next}: put it back, or give up \
+         all records up to there with `norn topic trim TOPIC -p PARTITION --before {next}`"
     )]
-    LostRecords { name: String, first: Offset, last: Offset },
+    LostRecords { name: String, first: Offset, next: Offset },
+    #[error("{0} is missing or corrupt right after its put: check the remote storage")]
+    NotKept(String),
+    #[error(
+        "{0} is missing or corrupt, so the disks keep its records: put it back, or run `norn cluster upgrade`, after which they are \
+         uploaded again"
+    )]
+    Unrepaired(String),
+    #[error(
+        "a restore has taken the topic's objects over, so this cluster neither uploads nor deletes its records: copy out what you need \
+         with a consumer, and delete the topic here, which leaves the objects to their new owner"
+    )]
+    Taken,
+    #[error(
+        "the partition rejects records until its topic has the longer retention of its newest manifest ({cause}): set that with \
+         `norn topic config TOPIC {settings}`"
+    )]
+    ShorterRetention { settings: String, cause: RequestError },
     #[error(
         "the original of this cluster wrote {0} after the backup, and a restore would take it for the newest manifest: copy its \
          records out of a restore without --take-over if you need them, and then delete it"
@@ -92,6 +109,11 @@ pub(super) enum TierError {
     Unfenced(String),
     #[error("the remote storage has not confirmed that this cluster owns it: {0}")]
     NotOwner(String),
+    #[error(
+        "the groups of __consumer_offsets-{0} have more than 16 MiB of offsets in tiered topics, and a restore would lack the rest: \
+         delete unused groups"
+    )]
+    TooManyOffsets(i32),
 }
 
 impl TierError {

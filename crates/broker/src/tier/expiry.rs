@@ -4,9 +4,9 @@ use std::{ops::Range, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
     metadata::{Partition, Tier},
-    tier::TierChange,
+    tier::{ObjectEntry, TierChange},
 };
-use norn_env::{clock, objects::StoreErrorKind, select};
+use norn_env::{clock, select};
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
 use tracing::info;
@@ -14,12 +14,10 @@ use tracing::info;
 use super::{
     error::TierError,
     led::{segments_from, spans_from, LedPartition, Snapshot},
+    probe::while_mounted,
     reporter::{GaugePart, Reporter},
 };
 use crate::status::TierWork;
-
-/// One deletion from the disks covers at most this number of objects. Its partition then lets others use the store.
-const CONFIRMED_MAX: usize = 256;
 
 /// `changed` tells of a new state of the partition in the image, since a move must not wait for the next tick.
 pub(super) async fn run(led: &LedPartition, changed: &Notify) {
@@ -36,7 +34,9 @@ async fn run_total(led: &LedPartition) {
             let awaiting = now.view.high_watermark.0 - now.tier.end.max(now.view.log_start).0;
             lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
             bytes.set(now.tier.bytes as i64);
-            if now.topic.is_tiered() && expire_at <= clock::now() {
+            // A clone must not hide records by settings that the owner may have changed since.
+            let may_expire = is_owned(led) || !led.context.is_guarded();
+            if now.topic.is_tiered() && may_expire && expire_at <= clock::now() {
                 Box::pin(expire(led, now)).await;
                 expire_at = clock::now() + led.context.manifest_interval();
             }
@@ -74,49 +74,84 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
     }
 }
 
-/// Deletes these offsets from the disks, as far as the store has them now. After a wipe or a rollback, the disks may have the only copy.
+/// Deletes these offsets from the disks, as far as their copies are proven. The copier repairs an object that fails its proof.
 async fn discard_local(
     led: &LedPartition,
     offsets: Range<Offset>,
     move_start: Option<Offset>,
 ) -> Result<(), TierError> {
+    let Some(Unproven { tier, objects, mut end }) = unproven(led, offsets.clone()).await? else {
+        return Ok(());
+    };
+    let mut outcome = Ok(true);
+    for (name, object) in &objects {
+        outcome = prove(led, name, object).await;
+        if !matches!(outcome, Ok(true)) {
+            end = object.first;
+            break;
+        }
+    }
+
+    if end > offsets.start {
+        led.context.confirm_owner().await?;
+        // The settings may have changed meanwhile.
+        let snapshot = led.snapshot().filter(|snapshot| snapshot.tier.generation == tier.generation);
+        let Some(snapshot) = snapshot else { return Ok(()) };
+        if let Some(start) = wanted_start(led, &snapshot, move_start) {
+            snapshot.partition.want_local_start(led.epoch, start.min(end));
+        }
+    }
+    outcome.map(drop)
+}
+
+/// The objects, with their names, whose proofs let the disks drop the records below `end`.
+struct Unproven {
+    tier: Tier,
+    objects: Vec<(String, ObjectEntry)>,
+    end: Offset,
+}
+
+/// Reads the committed manifest, without which the objects would be of no use.
+async fn unproven(led: &LedPartition, offsets: Range<Offset>) -> Result<Option<Unproven>, TierError> {
     let _permit = led.context.permits.acquire(1).await;
-    let Some(Tier { manifest: Some(id), generation, start, end, .. }) = led.tier() else { return Ok(()) };
+    let Some(tier @ Tier { manifest: Some(id), .. }) = led.tier() else { return Ok(None) };
     let manifest = match led.context.store.manifest(&led.prefix, id).await {
         Err(error) if error.is_lost_object() => {
             led.is_manifest_in_doubt.store(true, Relaxed);
-            return Ok(());
+            return Ok(None);
         }
         read => read?,
     };
-    let offsets = offsets.start.max(start)..offsets.end.min(end);
-    let objects = manifest.objects_from(offsets.start);
-    let due = objects.partition_point(|object| object.first < offsets.end);
-    let (objects, later) = objects[..due].split_at(due.min(CONFIRMED_MAX));
-    let unconfirmed = led.context.store.first_unconfirmed(&manifest, objects).await;
-    let first_kept = unconfirmed.as_ref().map(|(object, _)| object).or(later.first());
-    let confirmed = first_kept.map_or(offsets.end, |object| object.first);
+    let offsets = offsets.start.max(tier.start)..offsets.end.min(tier.end);
+    let (objects, end) = led.proofs.lock().plan(&manifest, offsets, clock::now());
+    let objects = objects.iter().map(|object| (manifest.name_of(object), *object)).collect();
+    Ok(Some(Unproven { tier, objects, end }))
+}
 
-    // The settings may have changed meanwhile, and total retention may have deleted objects.
-    let Some(now) = led.snapshot().filter(|now| now.tier.generation == generation) else { return Ok(()) };
-    if let Some(start) = wanted_start(led, &now, move_start) {
-        if confirmed > offsets.start {
-            now.partition.want_local_start(led.epoch, start.min(confirmed));
+/// Returns whether the store has the object intact.
+async fn prove(led: &LedPartition, name: &str, object: &ObjectEntry) -> Result<bool, TierError> {
+    let context = &led.context;
+    let is_footer_enough = led.proofs.lock().is_footer_enough(object.id, clock::now());
+    if is_footer_enough {
+        let _permit = context.permits.acquire(1).await;
+        if context.store.footer(name, object).await?.is_some() {
+            return Ok(true);
         }
     }
-    match unconfirmed.filter(|(object, _)| object.next > now.tier.start) {
-        Some((object, error))
-            if matches!(error.kind(), StoreErrorKind::NotFound | StoreErrorKind::Length) =>
-        {
-            Err(TierError::LostRecords {
-                name: manifest.name_of(&object),
-                first: object.first.max(offsets.start),
-                last: object.next.plus(-1),
-            })
-        }
-        Some((_, error)) => Err(error.into()),
-        None => Ok(()),
+
+    let _memory = context.buffer.acquire(object.object_bytes() as usize).await;
+    let _permit = context.permits.acquire(1).await;
+    let is_intact = while_mounted(context, context.store.object(name, object)).await?.is_some();
+    if is_intact {
+        led.proofs.lock().proven(object, clock::now());
+    } else {
+        led.proofs.lock().suspect(object.id);
     }
+    Ok(is_intact)
+}
+
+fn is_owned(led: &LedPartition) -> bool {
+    led.context.may_change() && !led.context.is_taken(led.prefix.topic_id)
 }
 
 /// Whether a new replica is being added that need not copy what the store has (KIP-1023).
@@ -129,7 +164,7 @@ fn is_moved_from_tier(led: &LedPartition, now: &Snapshot) -> bool {
 /// A higher local start, if one is due. The replica follows the tier's start by itself.
 fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) -> Option<Offset> {
     // A store that is missing or another's may not keep these records.
-    if !led.context.may_change() || led.is_manifest_in_doubt.load(Relaxed) {
+    if !is_owned(led) || led.is_manifest_in_doubt.load(Relaxed) {
         return None;
     }
 

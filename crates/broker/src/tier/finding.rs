@@ -1,94 +1,179 @@
 //! Reconciles a partition's tier with the store, when either has lost something. Nothing here changes an object.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
+    controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::Tier,
-    tier::{newest_manifest, Manifest, ObjectKind, ObjectName, TierChange},
+    tier::{newest_manifest, Adoption, Ledger, ObjectId, ObjectName, TierChange},
 };
 use norn_log::LogView;
-use norn_protocol::types::Offset;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::{
     error::TierError,
+    forks,
     led::{LedPartition, Snapshot},
     probe::{check_marker, while_mounted},
 };
-
-/// The tier's manifest; an empty one before the first commit.
-pub(super) async fn committed_manifest(led: &LedPartition, now: &Snapshot) -> Result<Manifest, TierError> {
-    let manifest = if now.tier.has_records() { now.tier.manifest } else { None };
-    let read = match manifest {
-        Some(id) => while_mounted(&led.context, led.context.store.manifest(&led.prefix, id)).await,
-        None => while_mounted(&led.context, obsolete_manifest(led, &now.tier)).await,
-    };
-    match read {
-        Err(cause) if cause.is_lost_object() => {
-            led.is_manifest_in_doubt.store(true, Relaxed);
-            if now.tier.start >= now.view.log.start {
-                begin_anew(led, now).await?;
-            } else {
-                find_manifest(led, now).await?;
-            }
-            Err(TierError::LostManifest { cause: Box::new(cause), local_start: now.view.log.start })
-        }
-        read => read.inspect(|_| led.is_manifest_in_doubt.store(false, Relaxed)),
-    }
-}
-
-/// The manifest of a tier without records. It is empty if the store has lost it, or if the topic was switched off since.
-async fn obsolete_manifest(led: &LedPartition, tier: &Tier) -> Result<Manifest, TierError> {
-    let store = &led.context.store;
-    match tier.manifest {
-        Some(id) => match store.manifest(&led.prefix, id).await {
-            Err(error) if error.is_lost_object() => {}
-            read => return read,
-        },
-        None if tier.generation == 0 => return Ok(Manifest::new(led.prefix.clone(), Offset::ZERO)),
-        None => {}
-    }
-    let names = store.list(&led.prefix.folder()).await?;
-    store.empty_manifest(&led.prefix, &names).await
-}
+use crate::controller::RequestError;
 
 /// Commits the store's newest manifest, if the metadata does not know it.
-pub(super) async fn find_manifest(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
-    let store = &led.context.store;
-    let tier = now.tier;
-    let names = while_mounted(&led.context, store.list(&led.prefix.folder())).await?;
-    let id = newest_manifest(&names).filter(|id| Some(*id) > tier.manifest);
-    let newest = match id {
-        Some(id) if tier.is_outdated => Tier::of(&store.manifest(&led.prefix, id).await?),
+pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Result<(), TierError> {
+    let context = &led.context;
+    let tier = snapshot.tier;
+    let log = &snapshot.view.log;
+    // Until the partition knows that its tier is outdated, it accepts further records.
+    if tier.is_outdated && !snapshot.is_in_view() {
+        return Ok(());
+    }
+    let names = while_mounted(context, context.store.list(&led.prefix.folder())).await?;
+    let newest_id = newest_manifest(&names);
+    let newest = match read_newest(led, &tier, newest_id).await? {
+        Some(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
         // The log has gone its own way since.
-        Some(id) => Tier::of(&store.manifest(&led.prefix, id).await?.ending_at(tier.end)),
-        None if !tier.is_outdated => return Ok(()),
+        Some(ledger) if Some(ledger.manifest.id) > tier.manifest => ledger.manifest.tier_up_to(tier.end),
+        _ if !tier.is_outdated => return Ok(()),
         // The lost metadata has deleted the topic, or switched it off.
-        None if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
-            return begin_anew(led, now).await;
+        _ if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
+            return begin_anew(led, snapshot).await;
         }
-        None => {
-            led.is_manifest_in_doubt.store(newest_manifest(&names) < tier.manifest, Relaxed);
+        _ => {
+            led.is_manifest_in_doubt.store(newest_id < tier.manifest, Relaxed);
             tier
         }
     };
-    let is_continued = newest.end <= tier.end || continues(&now.view.log, &newest);
+
     if tier.is_outdated {
+        // A write that was under way has added records, which the next look compares.
+        if led.snapshot().is_none_or(|later| later.view.log.end != log.end) {
+            return Ok(());
+        }
         norn_env::sometimes!("tier manifest found after a recovery");
         info!(log = %led.name, known = %tier.end, found = %newest.end, "read the tiered end from the remote storage");
     }
+    let is_continued = newest.end <= tier.end || continues(log, &newest);
     led.commit(&tier, TierChange::Found { newest, is_continued }).await;
     Ok(())
 }
 
+/// The ledger that may have commits which `tier` lacks. `id` is the highest in the folder.
+async fn read_newest(
+    led: &LedPartition,
+    tier: &Tier,
+    id: Option<ObjectId>,
+) -> Result<Option<Ledger>, TierError> {
+    let context = &led.context;
+    let Some(id) = id else { return Ok(None) };
+    // A cluster that only reads commits the manifests of the owner without their later records.
+    if Some(id) == tier.manifest && tier.is_outdated && context.is_guarded() {
+        return while_mounted(context, context.store.newest_readable(&led.prefix, vec![id])).await;
+    }
+    if Some(id) <= tier.manifest {
+        return Ok(None);
+    }
+
+    let newest = context.store.ledger(&led.prefix, id).await?;
+    if tier.is_switched_off() && newest.annex.deleted_ms.is_some() {
+        return Ok(None);
+    }
+    let displaced = forks::displaced_by(context, &newest, tier).await?;
+    Ok(Some(displaced.unwrap_or(newest)))
+}
+
+/// The part of `newest` that an outdated tier gets.
+async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Result<Tier, TierError> {
+    let manifest = &newest.manifest;
+    if !led.context.is_guarded() {
+        return Ok(Tier::of(manifest));
+    }
+    adopt_retention(led, newest).await?;
+    if newest.annex.deleted_ms.is_some() {
+        warn!(
+            log = %led.name, start = %manifest.start, end = %manifest.end,
+            "the topic was deleted or its tiering switched off after the backup: it returns with the records that await their deletion"
+        );
+    }
+
+    // At the first look after a recovery, the store has this cluster's own commits, which win.
+    let Snapshot { tier, image, view, .. } = snapshot;
+    if !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id) {
+        return Ok(Tier::of(manifest));
+    }
+    let adoption = Adoption::new(tier, manifest, view.log.start..view.log.end);
+    let mut answers = BTreeMap::new();
+    for offset in adoption.questions() {
+        let comparison = forks::compare(&led.context, &view.log, newest, offset).await?;
+        answers.insert(offset, comparison);
+    }
+    let adopted = adoption.decide(&answers);
+    if adopted.end < manifest.end {
+        warn!(
+            log = %led.name, from = %adopted.end,
+            "a clone of this cluster has tiered other records than the log has: the log keeps its own, and the others become a fork \
+             if this cluster takes the remote storage over"
+        );
+    }
+    Ok(adopted)
+}
+
+/// Raises the topic's retention to that of the manifest's writer. The older setting would delete records that the writer has kept.
+async fn adopt_retention(led: &LedPartition, newest: &Ledger) -> Result<(), TierError> {
+    // The leader of another partition may have raised it by now.
+    let Snapshot { topic, total, config, .. } = led.snapshot().ok_or(TierError::PartitionUnavailable)?;
+    let longer = newest.longer_retention(total);
+    if longer.is_empty() {
+        return Ok(());
+    }
+    let mut edits = vec![];
+    for (name, value) in &longer {
+        edits.push(ConfigEdit {
+            name: (*name).to_owned(),
+            op: ConfigOp::Set,
+            value: Some(value.to_string()),
+        });
+        // While nothing is uploaded, a local limit must equal the total one.
+        if !config.copies {
+            edits.push(ConfigEdit {
+                name: format!("local.{name}"),
+                op: ConfigOp::Set,
+                value: Some("-2".to_owned()),
+            });
+        }
+    }
+
+    let resource =
+        ResourceEdits { target: ConfigTarget::Topic(topic.name.to_string()), wanted: Wanted::Edited(edits) };
+    let request = Request::AlterConfigs { resources: vec![resource], validate_only: false };
+    let response = led.context.controller.request(request, led.context.store.deadline()).await?;
+    let Response::Items(items) = &response else { return Err(RequestError::unexpected(&response).into()) };
+    let settings: Vec<_> = longer.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let settings = settings.join(" ");
+    if let Some(Err(failure)) = items.first() {
+        return Err(TierError::ShorterRetention { settings, cause: failure.clone().into() });
+    }
+    warn!(topic = %topic.name, "the topic gets {settings} from its newest manifest, since this cluster's older settings would delete more");
+    Ok(())
+}
+
 /// Commits an empty tier at the local start, so that all records on the disk stay and are copied again.
-async fn begin_anew(led: &LedPartition, now: &Snapshot) -> Result<(), TierError> {
+pub(super) async fn begin_anew(led: &LedPartition, snapshot: &Snapshot) -> Result<(), TierError> {
     // A store that has lost its marker since the last check may be another, which lacks the objects too.
     check_marker(&led.context).await?;
-    let start = now.tier.start.max(now.view.log.start);
+    let tier = &snapshot.tier;
+    let start = tier.start.max(snapshot.view.log.start);
+    if tier.start < start {
+        error!(
+            log = %led.name,
+            "the records from offset {} up to {start} are gone: the topic was deleted or its tiering switched off after the backup, \
+             and the remote storage no longer has them. The partition keeps only the records on its disks",
+            tier.start
+        );
+        led.context.metrics.tier.lost_offsets.inc_by(start.0.abs_diff(tier.start.0));
+    }
     warn!(log = %led.name, %start, "the remote storage no longer has this partition: copying begins again at the local start");
-    let newest = Tier { start, end: start, manifest: now.tier.manifest, is_trimmed: true, ..Tier::default() };
-    led.commit(&now.tier, TierChange::Found { newest, is_continued: true }).await;
+    let newest = Tier { start, end: start, manifest: tier.manifest, is_trimmed: true, ..Tier::default() };
+    led.commit(tier, TierChange::Found { newest, is_continued: true }).await;
     Ok(())
 }
 
@@ -119,16 +204,8 @@ pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result
     Ok(())
 }
 
-/// Fails if one of these objects is a manifest of a leader epoch that the partition has not reached. No manifest of this leader outranks it.
-pub(super) async fn reject_foreign(led: &LedPartition, names: &[ObjectName]) -> Result<(), TierError> {
-    let later = names.iter().rfind(|name| name.kind == ObjectKind::Manifest && name.id.epoch > led.epoch);
-    let Some(later) = later else { return Ok(()) };
-    // It may be that of a successor, of which this broker has not heard yet.
-    led.context.controller.current_image(led.context.store.deadline()).await?;
-    led.snapshot().map_or(Ok(()), |_| Err(TierError::ForeignManifest(led.prefix.manifest(later.id))))
-}
-
-fn continues(log: &LogView, tier: &Tier) -> bool {
+/// Whether the leader epochs show that the log continues the tier.
+pub(super) fn continues(log: &LogView, tier: &Tier) -> bool {
     let last_epoch = if log.start < tier.end { log.epoch_at(tier.end.plus(-1)) } else { None };
     tier.is_continued_by(log.end, last_epoch)
 }

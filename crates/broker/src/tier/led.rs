@@ -2,15 +2,23 @@
 
 use std::sync::{atomic::AtomicBool, Arc};
 
+use bytes::Bytes;
 use norn_core::{
     metadata::{Image, Tier, TierConfig, Topic},
     replica::AlterOutcome,
-    tier::{Prefix, Retention, Span, TierChange, TierCommit},
+    tier::{Delay, Prefix, Proofs, Retention, Span, TierChange, TierCommit},
 };
-use norn_log::{FilePosition, LogView};
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
+use norn_env::{
+    clock::{self, Duration},
+    sync::Mutex,
+};
+use norn_log::{FilePosition, LogView, ReadError};
+use norn_protocol::{
+    batch::BatchIter,
+    types::{LeaderEpoch, Offset, PartitionIndex},
+};
 
-use super::TierContext;
+use super::{error::TierError, store::delete_as_owner, TierContext};
 use crate::partition::{Partition, View};
 
 /// A limit for reads that bound themselves by offsets.
@@ -26,6 +34,8 @@ pub(super) struct LedPartition {
     /// Set when the committed manifest is missing or corrupt, so that the disks keep what they still have. The copier then reads it
     /// again, and reports why that fails.
     pub is_manifest_in_doubt: AtomicBool,
+    /// Local retention finds corrupt objects, and the copier repairs them. Never locked across an await.
+    pub proofs: Mutex<Proofs>,
 }
 
 /// The partition at one moment. The tier is at least as new as the view, so it has all that the log has deleted.
@@ -49,6 +59,7 @@ impl LedPartition {
             index,
             epoch,
             is_manifest_in_doubt: AtomicBool::new(false),
+            proofs: Mutex::default(),
         }
     }
 
@@ -72,6 +83,35 @@ impl LedPartition {
         self.context.controller.image().topic(self.prefix.topic_id)?.tier(self.index)
     }
 
+    /// Whether the controller has committed neither a later leader epoch nor another manifest or generation than those of `tier`.
+    pub async fn still_leads(&self, tier: &Tier) -> Result<bool, TierError> {
+        self.context.controller.current_image(self.context.store.deadline()).await?;
+        let present = self.snapshot().map(|snapshot| snapshot.tier);
+        Ok(present.is_some_and(|present| {
+            present.generation == tier.generation && present.manifest == tier.manifest
+        }))
+    }
+
+    /// The wait of the partition's deletions now. There is none below feature level 7.
+    pub fn delay(&self, tier: &Tier) -> Delay {
+        let context = &self.context;
+        let topic = self.prefix.topic_id;
+        let wait = if context.is_guarded() { context.settings.delete_delay } else { Duration::ZERO };
+        let delay = Delay::new(wait, context.controller.image().tier_purged_ms(topic), clock::wall_ms());
+        context
+            .waiting
+            .purged_tier(topic, self.index)
+            .map_or(delay, |purged| delay.with_purged_tier(&purged, tier))
+    }
+
+    /// Deletes objects, unless the tier on which that was decided is void. Returns whether all are gone.
+    pub async fn delete(&self, on: &Tier, names: &[String]) -> Result<bool, TierError> {
+        if self.tier().is_none_or(|tier| tier.generation != on.generation) {
+            return Ok(false);
+        }
+        delete_as_owner(&self.context, names).await
+    }
+
     /// Asks the controller until it has decided. Only the image shows the outcome, since a repetition is rejected.
     pub async fn commit(&self, on: &Tier, change: TierChange) {
         let topic = self.prefix.topic_id;
@@ -88,13 +128,33 @@ impl LedPartition {
 impl Snapshot {
     /// Until the view has the tier, the partition may still delete records as an untiered one does.
     pub fn may_copy(&self) -> bool {
-        self.config.copies && self.view.tier.is_some_and(|tier| tier.generation == self.tier.generation)
+        self.config.copies && self.is_in_view()
+    }
+
+    /// Whether the partition's task knows this generation of the tier.
+    pub fn is_in_view(&self) -> bool {
+        self.view.tier.is_some_and(|tier| tier.generation == self.tier.generation)
+    }
+
+    /// Whether the cluster only reads the store, since a clone may own it.
+    pub fn is_superseded(&self) -> bool {
+        self.image.tier_store().is_some_and(|store| store.is_superseded)
     }
 
     /// The offset below which local retention wants no records, as far as they lie below `limit`.
     pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
         self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)
     }
+}
+
+/// The verified batch with `offset`; `None` if the log lacks it, or if it is corrupt.
+pub(super) async fn local_batch(log: &LogView, offset: Offset) -> Result<Option<Bytes>, ReadError> {
+    let bytes = match log.read_verified(offset, 1, WHOLE_LOG).await {
+        Err(ReadError::OutOfRange { .. } | ReadError::Corrupt { .. }) => return Ok(None),
+        read => read?.unwrap_or_default(),
+    };
+    let first = BatchIter::new(&bytes).next().and_then(Result::ok);
+    Ok(first.map(|(_, batch)| bytes.slice_ref(batch)))
 }
 
 /// The segments that have records from `offset` on.

@@ -59,13 +59,20 @@ impl Reporter {
         }
     }
 
-    /// Also waits until the next attempt is due.
-    pub async fn failed(&mut self, error: TierError) {
+    /// Shows a failure whose caller has other work until the next attempt.
+    pub fn report(&mut self, error: &TierError) {
         self.context.metrics.tier.errors.inc();
         self.failing.set(1);
-        self.context.board.tier.failed(self.work, &self.subject, &error);
-        let backoff = self.backoff.get_or_insert_with(|| self.context.backoff());
-        backoff.pause("use the remote storage").await;
+        self.context.board.tier.failed(self.work, &self.subject, error);
+        self.backoff.get_or_insert_with(|| self.context.backoff());
+    }
+
+    /// Also waits until the next attempt is due.
+    pub async fn failed(&mut self, error: TierError) {
+        self.report(&error);
+        if let Some(backoff) = &mut self.backoff {
+            backoff.pause("use the remote storage").await;
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads the records of the next object from the leader's log. Corrupt ones wait for their repair, and are listed as lost only if
 //! no replica has them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use norn_core::{
@@ -11,7 +11,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::ReadError;
 use norn_protocol::{
-    batch::{BatchHeader, BatchIter},
+    batch::{empty_batch, BatchHeader, BatchIter},
     types::Offset,
     ErrorCode,
 };
@@ -36,15 +36,16 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// The object that begins at `first`, which lies below the last stable offset. It exceeds `bytes_max` by at most one batch.
+    /// An object with the first of these stable offsets, or with all. It exceeds `bytes_max` by at most one batch.
     pub async fn read(
         &mut self,
         led: &LedPartition,
         now: &Snapshot,
         id: ObjectId,
-        first: Offset,
+        offsets: Range<Offset>,
         bytes_max: u64,
     ) -> Result<BuiltObject, TierError> {
+        let first = offsets.start;
         let view = &*now.view;
         let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
         if first < view.log.start {
@@ -52,6 +53,7 @@ impl Source {
         }
 
         let (limit, aborted) = self.outcomes(led, now, first).await?;
+        let limit = limit.min(offsets.end);
         let mut is_untimed = false;
         while builder.next() < limit && builder.bytes() < bytes_max {
             let batches = match read_below(view, builder.next(), limit, bytes_max - builder.bytes()).await {
@@ -125,7 +127,6 @@ impl Source {
 
 /// An object without records, which lets copying go on. Its readers get the same error as those of the log.
 fn lost(led: &LedPartition, view: &View, id: ObjectId, first: Offset, next: Offset) -> BuiltObject {
-    error!(log = %led.name, %first, %next, "no replica has these offsets: the remote storage lists them as lost");
     let mut builder = ObjectBuilder::new(first, led.context.settings.chunk_bytes);
     builder.skip_lost(next);
     let begun = view.log.epochs.entries().iter().filter(|entry| (first..next).contains(&entry.start));
@@ -143,8 +144,13 @@ fn time_of_segment(view: &View, offset: Offset) -> i64 {
 async fn read_below(view: &View, offset: Offset, limit: Offset, bytes_max: u64) -> Result<Bytes, ReadError> {
     let read = view.log.read_verified(offset, bytes_max.min(READ_BYTES), WHOLE_LOG).await?;
     let batches = read.ok_or(ReadError::Truncated)?;
+    // Replicas compact their logs to different empty batches, so one may span the end of an object that is being repaired.
+    let spans_limit = |header: &BatchHeader| header.is_empty() && header.next_offset() > limit;
+    if let Some(header) = headers(&batches).next().filter(spans_limit) {
+        return Ok(empty_batch(header.base_offset, limit, header.leader_epoch).bytes);
+    }
     let len: usize = headers(&batches)
-        .take_while(|header| header.base_offset < limit)
+        .take_while(|header| header.base_offset < limit && !spans_limit(header))
         .map(|header| header.total_len())
         .sum();
     Ok(batches.slice(..len))

@@ -1,38 +1,49 @@
 //! Operations on the object store that take several requests, each with its own deadline.
 
-use bytes::Bytes;
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
 use norn_core::tier::{
-    FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+    verify_chunks, Chunk, Footer, FormatError, Ledger, Manifest, ObjectEntry, ObjectId, ObjectKind,
+    ObjectName, Prefix, MANIFEST_BYTES_MAX,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    objects::{ObjectStore, StoreError},
+    objects::{Listed, StoreErrorKind},
     task,
 };
-use norn_protocol::types::Offset;
+use norn_protocol::{batch::BatchIter, types::Offset};
 use prometheus_client::metrics::counter::Counter;
 
-use super::error::TierError;
-use crate::config::TierSettings;
+use super::{
+    error::TierError,
+    probe::{put_while_mounted, while_mounted},
+    TierContext,
+};
+use crate::{config::TierSettings, metrics::Metrics, objects::Objects};
 
 /// The names in one request, which must fit its deadline.
-const LISTED_AT_ONCE: usize = 10_000;
 const DELETED_AT_ONCE: usize = 1000;
 /// This number of reads in a row must give the same wrong bytes before an object counts as corrupt.
 const READS_MAX: usize = 3;
+/// An object ends with the length of its footer, and a checksum.
+const TRAILER_BYTES: u64 = 8;
 
 /// A manifest or a listing with more objects takes longer than other tasks should wait.
 pub(super) const LONG_OBJECTS: usize = 2000;
+/// Verifying more bytes takes longer than other tasks should wait.
+pub(super) const LONG_BYTES: usize = 1 << 20;
 
 pub(super) struct Store {
-    pub objects: ObjectStore,
+    pub objects: Objects,
     timeout: Duration,
     deleted: Counter,
 }
 
 impl Store {
-    pub fn new(settings: &TierSettings, deleted: Counter) -> Store {
-        Store { objects: settings.store(), timeout: settings.request_timeout, deleted }
+    pub fn new(settings: &TierSettings, metrics: &Metrics) -> Store {
+        let deleted = metrics.tier.deleted_objects.clone();
+        Store { objects: Objects::new(settings, metrics), timeout: settings.request_timeout, deleted }
     }
 
     /// The deadline of a request that begins now.
@@ -41,21 +52,23 @@ impl Store {
     }
 
     pub async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), TierError> {
-        Ok(self.objects.put(name, parts, self.deadline()).await?)
+        let bytes: usize = parts.iter().map(Bytes::len).sum();
+        Ok(self.objects.put(name, parts, self.objects.deadline_for(bytes as u64)).await?)
     }
 
     /// All names in a folder.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, TierError> {
-        let mut names: Vec<String> = vec![];
-        loop {
-            let after = names.last().cloned();
-            let page = self.objects.list(folder, after.as_deref(), LISTED_AT_ONCE, self.deadline()).await?;
-            let is_last = page.len() < LISTED_AT_ONCE;
-            names.extend(page.into_iter().map(|listed| listed.name));
-            if is_last {
-                return Ok(names);
-            }
-        }
+        let listed = self.objects.list_all(folder, self.deadline()).await?;
+        Ok(listed.into_iter().map(|object| object.name).collect())
+    }
+
+    /// All objects of a partition, in the order of their names.
+    pub async fn listing(&self, prefix: &Prefix) -> Result<Vec<Listed>, TierError> {
+        Ok(self.objects.list_all(&prefix.folder(), self.deadline()).await?)
+    }
+
+    pub async fn folders(&self, parent: &str) -> Result<Vec<String>, TierError> {
+        Ok(self.objects.folders(parent, self.deadline()).await?)
     }
 
     /// Deletes the result of [`Manifest::garbage_among`]. A store keeps no order within one request, so manifests get their own.
@@ -71,77 +84,173 @@ impl Store {
     }
 
     pub async fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, TierError> {
-        let name = prefix.manifest(id);
-        let mut cause = FormatError::Invalid("name");
-        let mut first = None;
+        Ok(self.ledger(prefix, id).await?.manifest)
+    }
+
+    pub async fn ledger(&self, prefix: &Prefix, id: ObjectId) -> Result<Ledger, TierError> {
+        let decode = |bytes: Bytes| match Ledger::decode(&bytes) {
+            Ok(ledger) if ledger.manifest.id != id || ledger.manifest.prefix != *prefix => {
+                Err(FormatError::Invalid("name"))
+            }
+            decoded => decoded,
+        };
+        self.read(&prefix.manifest(id), None, decode).await
+    }
+
+    /// The newest of these manifests that is neither missing nor corrupt.
+    pub async fn newest_readable(
+        &self,
+        prefix: &Prefix,
+        mut ids: Vec<ObjectId>,
+    ) -> Result<Option<Ledger>, TierError> {
+        ids.sort_unstable();
+        while let Some(id) = ids.pop() {
+            if let Some(ledger) = unless_lost(self.ledger(prefix, id).await)? {
+                return Ok(Some(ledger));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A verified object with records; `None` if it is missing or corrupt. The caller accounts for its memory.
+    pub async fn object(&self, name: &str, entry: &ObjectEntry) -> Result<Option<Bytes>, TierError> {
+        let verify = |bytes: Bytes| verify_chunks(&bytes, entry).map(|()| bytes);
+        unless_lost(self.read(name, Some(0..entry.object_bytes()), verify).await)
+    }
+
+    /// `None` if the object is missing or too short, or if its footer is corrupt.
+    pub async fn footer(&self, name: &str, entry: &ObjectEntry) -> Result<Option<Footer>, TierError> {
+        let decode = |bytes: Bytes| Footer::decode(&bytes, entry);
+        unless_lost(self.read(name, Some(entry.footer_range()), decode).await)
+    }
+
+    /// The verified batches of a chunk; `None` if they are missing or corrupt.
+    pub async fn chunk(&self, name: &str, chunk: &Chunk) -> Result<Option<Bytes>, TierError> {
+        let verify = |bytes: Bytes| chunk.verify(&bytes).map(|()| bytes);
+        unless_lost(self.read(name, Some(chunk.range()), verify).await)
+    }
+
+    /// The verified batch with `offset`; `None` if it is missing, corrupt or listed as lost.
+    pub async fn batch(
+        &self,
+        name: &str,
+        entry: &ObjectEntry,
+        offset: Offset,
+    ) -> Result<Option<Bytes>, TierError> {
+        let footer = self.footer(name, entry).await?.unwrap_or_default();
+        let Some(index) = footer.chunk_at(offset) else { return Ok(None) };
+        let bytes = self.chunk(name, &footer.chunks[index]).await?.unwrap_or_default();
+        let found =
+            BatchIter::new(&bytes).map_while(Result::ok).find(|(header, _)| offset < header.next_offset());
+        Ok(found.map(|(_, batch)| bytes.slice_ref(batch)))
+    }
+
+    /// What the footer says of an object that no manifest describes; `None` if it is corrupt.
+    pub async fn entry_of(&self, object: &Listed, id: ObjectId) -> Result<Option<ObjectEntry>, TierError> {
+        let Listed { name, len } = object;
+        let mut trailer = self.read_twice(name, len.saturating_sub(TRAILER_BYTES)..*len).await?;
+        let start = trailer.try_get_u32().ok().and_then(|footer_bytes| len.checked_sub(footer_bytes.into()));
+        let Some(start) = start else { return Ok(None) };
+        let decode = |bytes: Bytes| ObjectEntry::of_footer(&bytes, id, start, clock::wall_ms());
+        unless_lost(self.read(name, Some(start..*len), decode).await)
+    }
+
+    /// The unverified bytes of a corrupt object; none if it is missing.
+    pub async fn remains(&self, name: &str, entry: &ObjectEntry) -> Result<Bytes, TierError> {
+        // Only a listing tells the length of a shortened object.
+        let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let listed = self.objects.list_all(folder, self.deadline()).await?;
+        let len = listed.into_iter().find(|object| object.name == name).map_or(0, |object| object.len);
+        self.read_twice(name, 0..len.min(entry.object_bytes())).await
+    }
+
+    /// Reads bytes that no checksum protects on their way.
+    async fn read_twice(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        let len = range.end - range.start;
+        let first = self.objects.get(name, range.clone(), self.objects.deadline_for(len)).await?;
+        let second = self.objects.get(name, range, self.objects.deadline_for(len)).await?;
+        if first == second {
+            Ok(first)
+        } else {
+            Err(TierError::Garbled(name.to_owned()))
+        }
+    }
+
+    /// Reads a range, or else a whole manifest, until `decode` accepts it.
+    async fn read<T>(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+        decode: impl Fn(Bytes) -> Result<T, FormatError>,
+    ) -> Result<T, TierError> {
+        let mut cause = FormatError::Truncated;
+        let mut first: Option<Bytes> = None;
         let mut is_garbled = false;
         for _ in 0..READS_MAX {
-            let bytes = self.objects.get_whole(&name, MANIFEST_BYTES_MAX, self.deadline()).await?;
-            match Manifest::decode(&bytes) {
-                Ok(manifest) if manifest.id == id && manifest.prefix == *prefix => return Ok(manifest),
-                Ok(_) => break,
+            let bytes = match range.clone() {
+                Some(range) => self.get_unless_short(name, range).await?,
+                None => self.objects.get_whole(name, MANIFEST_BYTES_MAX, self.deadline()).await?,
+            };
+            match task::compute(bytes.len() > LONG_BYTES, || decode(bytes.clone())) {
+                Ok(decoded) => return Ok(decoded),
                 Err(error) => cause = error,
             }
             is_garbled |= *first.get_or_insert_with(|| bytes.clone()) != bytes;
         }
+        let name = name.to_owned();
         Err(if is_garbled { TierError::Garbled(name) } else { TierError::Corrupt { name, cause } })
     }
 
-    /// Reads one byte of each object, one at a time, since each request takes a descriptor. Returns the first for which that fails.
-    pub async fn first_unconfirmed(
-        &self,
-        manifest: &Manifest,
-        objects: &[ObjectEntry],
-    ) -> Option<(ObjectEntry, StoreError)> {
-        for object in objects {
-            if let Err(error) = self.objects.get(&manifest.name_of(object), 0..1, self.deadline()).await {
-                return Some((*object, error));
-            }
+    /// No bytes if the object ends before the range does.
+    async fn get_unless_short(&self, name: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        let deadline = self.objects.deadline_for(range.end - range.start);
+        match self.objects.get(name, range, deadline).await {
+            Err(error) if error.kind() == StoreErrorKind::Length => Ok(Bytes::new()),
+            read => Ok(read?),
         }
-        None
     }
+}
 
-    /// An empty manifest with the origins of the newest readable one among `names`. Nothing else knows what a restore has taken over.
-    pub async fn empty_manifest(&self, prefix: &Prefix, names: &[String]) -> Result<Manifest, TierError> {
-        let empty = Manifest::new(prefix.clone(), Offset::ZERO);
-        let mut ids: Vec<_> = names.iter().filter_map(|name| manifest_id(name)).collect();
-        ids.sort_unstable();
-        while let Some(id) = ids.pop() {
-            match self.manifest(prefix, id).await {
-                Err(error) if error.is_lost_object() => {}
-                read => return Ok(Manifest { origins: read?.origins, ..empty }),
-            }
-        }
-        Ok(empty)
+/// The object of a later release is not lost, and must not be replaced.
+fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
+    match read {
+        Err(error @ TierError::Corrupt { cause: FormatError::Version(_), .. }) => Err(error),
+        Err(error) if error.is_lost_object() => Ok(None),
+        read => read.map(Some),
     }
+}
 
-    /// Deletes what a committed manifest has made garbage. Returns the partition's later objects.
-    pub async fn sweep(&self, manifest: &Manifest) -> Result<Vec<ObjectName>, TierError> {
-        let mut names = vec![];
-        // The partition's own prefix is the last, since only its manifests know the others.
-        for prefix in manifest.owned_prefixes() {
-            names = self.list(&prefix.folder()).await?;
-            let garbage = task::compute(names.len() > LONG_OBJECTS, || manifest.garbage_among(names.clone()));
-            self.delete(&garbage).await?;
-        }
-        Ok(names
-            .iter()
-            .filter_map(|name| ObjectName::parse(name))
-            .filter(|name| name.id > manifest.id)
-            .collect())
-    }
+/// Puts a manifest, if this cluster still owns the store.
+pub(super) async fn put_ledger(context: &TierContext, ledger: &Ledger) -> Result<(), TierError> {
+    let name = ledger.manifest.prefix.manifest(ledger.manifest.id);
+    let bytes = task::compute(is_long(ledger), || ledger.encode());
+    context.confirm_owner().await?;
+    put_while_mounted(context, &name, vec![bytes]).await
+}
 
-    /// Deletes all objects of a partition up to this sequence. Returns whether it had any.
-    pub async fn purge(&self, prefix: &Prefix, sequence: u64) -> Result<bool, TierError> {
-        let mut names = self.list(&prefix.folder()).await?;
-        names.retain(|name| ObjectName::parse(name).is_some_and(|name| name.id.sequence <= sequence));
-        if names.is_empty() {
+/// Deletes the names in their order, as long as this cluster owns the store and may delete there. Returns whether all are gone.
+pub(super) async fn delete_as_owner(context: &TierContext, garbage: &[String]) -> Result<bool, TierError> {
+    for names in garbage.chunks(DELETED_AT_ONCE) {
+        context.confirm_owner().await?;
+        if !context.may_delete() {
             return Ok(false);
         }
-        let empty = self.empty_manifest(prefix, &names).await?;
-        self.sweep(&Manifest { id: ObjectId { sequence, ..ObjectId::default() }, ..empty }).await?;
-        Ok(true)
+        while_mounted(context, context.store.delete(names)).await?;
     }
+    Ok(true)
+}
+
+/// Whether a pass over the ledger takes longer than other tasks should wait.
+pub(super) fn is_long(ledger: &Ledger) -> bool {
+    ledger.manifest.objects.len() + ledger.annex.dropped.len() > LONG_OBJECTS
+}
+
+pub(super) fn names_of(listed: &[Listed]) -> Vec<String> {
+    listed.iter().map(|object| object.name.clone()).collect()
+}
+
+pub(super) fn manifest_ids(listed: &[Listed]) -> Vec<ObjectId> {
+    listed.iter().filter_map(|object| manifest_id(&object.name)).collect()
 }
 
 fn manifest_id(name: &str) -> Option<ObjectId> {

@@ -60,6 +60,7 @@ pub(crate) async fn supervise(context: Arc<TierContext>) {
 impl Supervisor {
     fn follow(&mut self, image: Arc<Image>, store: Uuid) {
         let delta = ImageDelta::between(&self.image, &image);
+        self.context.waiting.follow(&image, &delta);
         let is_new_owner = self.image.tier_owner() != image.tier_owner();
         if self.owner.is_some() && (is_new_owner || self.image.feature_level() != image.feature_level()) {
             self.context.standing.changed.notify_one();

@@ -1,0 +1,192 @@
+//! The work for a partition's next manifest, and what its leader remembers of the committed one.
+
+use norn_core::{
+    metadata::Tier,
+    tier::{
+        Amendments, BuiltObject, Description, Ledger, MergeLimits, ObjectEntry, ObjectId, PutSize, Uploads,
+    },
+};
+use norn_env::{clock, objects::StoreErrorKind, rand, task};
+
+use super::recovery::Recovery;
+use crate::tier::{
+    error::TierError,
+    led::{LedPartition, Snapshot},
+    probe::put_while_mounted,
+    store::is_long,
+    waiting::WaitingBytes,
+};
+
+/// The state that the parts of a copier share.
+pub(super) struct Draft<'a> {
+    pub led: &'a LedPartition,
+    pub uploads: Uploads,
+    pub put_size: PutSize,
+    pub base: Base,
+    /// Whether the folder may have objects that only a listing shows, as after a failed put.
+    pub needs_listing: bool,
+    pub waiting: WaitingBytes,
+    recovery: Recovery,
+}
+
+/// All that holds for only one committed manifest. A restore or a take-over may commit another beside the leader.
+#[derive(Default)]
+pub(super) struct Base {
+    generation: u32,
+    manifest: Option<ObjectId>,
+    /// `None` until the manifest has been read.
+    pub summary: Option<Summary>,
+    pub amendments: Amendments,
+    /// Whether a listing has shown all forks. Until then, a manifest or a deletion could destroy one.
+    pub is_inspected: bool,
+    /// The uncommitted manifest that the next one must outrank.
+    pub rival: Option<ObjectId>,
+    /// Whether objects with later ids need a still later manifest, which makes them garbage.
+    pub has_orphans: bool,
+    /// Whether the put of the next manifest has failed, as it does in a full store.
+    pub is_blocked: bool,
+    /// The manifests that stay for their forks.
+    pub kept: Vec<ObjectId>,
+    /// What the committed manifest has made garbage.
+    pub garbage: Vec<String>,
+}
+
+/// The facts by which an idle partition knows when it has work. A whole ledger would take too much memory.
+pub(super) struct Summary {
+    /// `None` if another manifest is needed in any case.
+    pub description: Option<Description>,
+    pub oldest_deletion_ms: Option<i64>,
+    pub has_straddler: bool,
+    pub has_merges: bool,
+}
+
+impl Base {
+    fn of(tier: &Tier) -> Base {
+        Base { generation: tier.generation, manifest: tier.manifest, ..Base::default() }
+    }
+}
+
+impl<'a> Draft<'a> {
+    pub fn new(led: &'a LedPartition) -> Draft<'a> {
+        Draft {
+            led,
+            uploads: Uploads::new(led.epoch),
+            put_size: PutSize::new(led.context.settings.object_bytes),
+            base: Base::default(),
+            needs_listing: true,
+            waiting: WaitingBytes::new(led),
+            recovery: Recovery::default(),
+        }
+    }
+
+    /// Also discards the work for another manifest than the snapshot's. So it must not be called between a put and its entry here.
+    ///
+    /// A snapshot keeps the files of deleted segments open. So none is held in a queue, which a slow store can make hours long.
+    pub fn snapshot(&mut self) -> Option<Snapshot> {
+        let snapshot = self.led.snapshot()?;
+        let tier = &snapshot.tier;
+        self.needs_listing |= self.uploads.follow(tier, snapshot.view.log.start);
+        if tier.generation != self.base.generation || tier.manifest != self.base.manifest {
+            self.base = Base::of(tier);
+            self.needs_listing = true;
+        }
+        Some(snapshot)
+    }
+
+    /// A snapshot, if this leader may change the tier.
+    pub fn owned_snapshot(&mut self) -> Option<Snapshot> {
+        let snapshot = self.snapshot()?;
+        let is_owned =
+            snapshot.topic.is_tiered() && !snapshot.tier.is_outdated && self.led.context.may_change();
+        is_owned.then_some(snapshot)
+    }
+
+    pub fn next_id(&mut self) -> ObjectId {
+        self.uploads.next_id(rand::u64())
+    }
+
+    /// Reads the ledger from which the next one is made. The caller has a permit, and `snapshot` is the draft's last.
+    pub async fn ledger(&mut self, snapshot: &Snapshot) -> Result<Ledger, TierError> {
+        let mut ledger = self.recovery.read(self.led, snapshot, &mut self.uploads).await?;
+        self.base.amendments.apply(&mut ledger);
+        self.summarise(snapshot, &ledger);
+        Ok(ledger)
+    }
+
+    pub fn summarise(&mut self, snapshot: &Snapshot, ledger: &Ledger) {
+        let tier = &snapshot.tier;
+        let manifest = &ledger.manifest;
+        let is_exact = tier.manifest == Some(manifest.id) && tier.end == manifest.end;
+        task::compute(is_long(ledger), || {
+            self.led.proofs.lock().retain(manifest.objects_within(tier.start..tier.end));
+            self.waiting.set(ledger.waiting_bytes(if tier.has_records() {
+                tier.start
+            } else {
+                manifest.end
+            }));
+            self.base.summary = Some(Summary {
+                description: if is_exact { ledger.description() } else { None },
+                oldest_deletion_ms: if tier.manifest == Some(manifest.id) {
+                    ledger.oldest_deletion_ms()
+                } else {
+                    None
+                },
+                has_straddler: manifest.straddler(tier).is_some(),
+                has_merges: !self.merges(snapshot, ledger).is_empty(),
+            });
+        });
+    }
+
+    /// The sources of the merges that are due.
+    pub fn merges<'l>(&self, snapshot: &Snapshot, ledger: &'l Ledger) -> Vec<&'l [ObjectEntry]> {
+        let context = &self.led.context;
+        // Without deletions, a merge would only take more space.
+        if !(context.is_guarded() && context.may_delete() && snapshot.config.copies) {
+            return vec![];
+        }
+        let proofs = self.led.proofs.lock();
+        let limits = MergeLimits::new(self.put_size.bytes(), snapshot.total);
+        limits.plan(&ledger.manifest, &snapshot.tier, |id| proofs.is_corrupt(id), clock::wall_ms())
+    }
+
+    /// Puts an object with records, within the broker's rate. The caller has no permit.
+    pub async fn put(&mut self, object: BuiltObject) -> Result<(), TierError> {
+        let led = self.led;
+        let entry = object.entry;
+        led.context.pace(entry.bytes).await;
+        let _permit = led.context.permits.acquire(1).await;
+        if let Err(error) = put_while_mounted(&led.context, &led.prefix.records(entry.id), object.parts).await
+        {
+            self.needs_listing = true;
+            if matches!(&error, TierError::Store(cause) if cause.kind() == StoreErrorKind::TimedOut) {
+                self.put_size.timed_out(entry.bytes);
+            }
+            return Err(error);
+        }
+        self.put_size.succeeded();
+        led.proofs.lock().put(&entry, clock::now());
+        Ok(())
+    }
+
+    /// Begins the next draft, after the commit of `ledger`. `names` may be its garbage.
+    pub fn committed(&mut self, ledger: &Ledger, names: Vec<String>) {
+        let former = std::mem::take(&mut self.base);
+        self.uploads.committed();
+        self.needs_listing |= former.has_orphans || former.rival.is_some();
+        self.base = Base {
+            generation: former.generation,
+            manifest: Some(ledger.manifest.id),
+            is_inspected: former.is_inspected,
+            garbage: task::compute(is_long(ledger), || ledger.garbage_among(names, &former.kept)),
+            kept: former.kept,
+            ..Base::default()
+        };
+        // A failure has kept the sweeper from it.
+        self.needs_listing |= !former.garbage.is_empty();
+
+        let snapshot = self.snapshot().filter(|snapshot| snapshot.tier.manifest == Some(ledger.manifest.id));
+        if let Some(snapshot) = snapshot {
+            self.summarise(&snapshot, ledger);
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Changes the folder of a led partition: objects, then a manifest, then its commit, and later the deletion of what that has dropped.
+//!
+//! The `uploader`, the `replacer` and the `sweeper` add their work to one `draft`, which the `publisher` commits. They run one after
+//! the other, so the ids of their puts rise. `clearing` takes their place once the topic is no longer tiered.
+//!
+//! The copier reads the partition's view like a Fetch, so no producer waits for it. It may be dropped at any point: the next leader
+//! continues at the committed manifest, and its first sweep finds what was left.
+
+mod clearing;
+mod draft;
+mod publisher;
+mod recovery;
+mod replacer;
+mod sweeper;
+mod uploader;
+
+use norn_core::{metadata::Tier, tier::TierChange};
+use norn_env::clock::{self, Instant};
+
+use self::{
+    clearing::Clearing,
+    draft::Draft,
+    publisher::Publisher,
+    replacer::Replacer,
+    sweeper::Sweeper,
+    uploader::{Uploaded, Uploader},
+};
+use super::{
+    error::TierError,
+    finding::{find_forgotten, find_manifest, may_have_forgotten},
+    led::{LedPartition, Snapshot},
+    reporter::Reporter,
+};
+use crate::{backoff::Backoff, status::TierWork};
+
+struct Copier<'a> {
+    draft: Draft<'a>,
+    uploader: Uploader,
+    replacer: Replacer,
+    sweeper: Sweeper,
+    publisher: Publisher,
+    clearing: Clearing,
+    reporter: Reporter,
+    /// When the garbage may go, and the next manifest may be written.
+    manifest_at: Instant,
+    retry: Option<UpkeepRetry>,
+}
+
+/// The sweeper or the replacer has failed. Their pauses must not hold up uploads, whose successes must not hide the failure.
+struct UpkeepRetry {
+    backoff: Backoff,
+    at: Instant,
+    /// Stores fail single requests now and then.
+    is_repeated: bool,
+}
+
+pub(super) async fn run(led: &LedPartition) {
+    let work = TierWork::Copy(led.prefix.topic_id, led.index.0);
+    let mut copier = Copier {
+        draft: Draft::new(led),
+        uploader: Uploader::new(led.context.settings.copy_interval),
+        replacer: Replacer::default(),
+        sweeper: Sweeper::default(),
+        publisher: Publisher::default(),
+        clearing: Clearing::default(),
+        reporter: Reporter::new(&led.context, work, led.name.clone()),
+        manifest_at: clock::now(),
+        retry: None,
+    };
+    loop {
+        // Boxed, so that an idle partition does not keep the memory of a step.
+        match Box::pin(copier.step()).await {
+            Ok(uploaded) => {
+                if copier.retry.as_ref().is_some_and(|retry| retry.is_repeated) {
+                    copier.reporter.partly_succeeded();
+                } else {
+                    copier.reporter.succeeded();
+                }
+                if uploaded == Uploaded::Nothing {
+                    led.context.tick().await;
+                }
+            }
+            Err(error) => copier.reporter.failed(error).await,
+        }
+    }
+}
+
+impl Copier<'_> {
+    async fn step(&mut self) -> Result<Uploaded, TierError> {
+        let led = self.draft.led;
+        let context = &led.context;
+        let Some(snapshot) = self.draft.snapshot() else { return Ok(Uploaded::Nothing) };
+        let is_manifest_due = self.manifest_at <= clock::now();
+        let is_tiered = snapshot.topic.is_tiered();
+        let tier = snapshot.tier;
+        let needs_look = needs_look(led, &snapshot, is_manifest_due);
+        drop(snapshot);
+
+        if !is_tiered || !context.may_change() {
+            self.retry = None;
+        }
+        if !context.is_verified() {
+            return Ok(Uploaded::Nothing);
+        }
+        if !is_tiered {
+            self.clear(&tier).await?;
+        } else if context.is_taken(led.prefix.topic_id) {
+            return Err(TierError::Taken);
+        } else if needs_look {
+            self.find().await?;
+        } else if context.may_change() {
+            return self.copy(is_manifest_due).await;
+        }
+        Ok(Uploaded::Nothing)
+    }
+
+    async fn clear(&mut self, tier: &Tier) -> Result<(), TierError> {
+        let led = self.draft.led;
+        if !led.context.may_change() {
+            return Ok(());
+        }
+        if led.context.is_taken(led.prefix.topic_id) {
+            led.commit(tier, TierChange::Cleared).await;
+            return Ok(());
+        }
+        self.clearing.step(&mut self.draft, tier).await
+    }
+
+    async fn find(&mut self) -> Result<(), TierError> {
+        let led = self.draft.led;
+        let _permit = led.context.permits.acquire(1).await;
+        let Some(snapshot) = self.draft.snapshot().filter(|snapshot| needs_look(led, snapshot, true)) else {
+            return Ok(());
+        };
+        if may_have_forgotten(led, &snapshot) {
+            find_forgotten(led, &snapshot).await?;
+        } else {
+            find_manifest(led, &snapshot).await?;
+        }
+        self.manifest_at = clock::now() + led.context.manifest_interval();
+        Ok(())
+    }
+
+    async fn copy(&mut self, is_manifest_due: bool) -> Result<Uploaded, TierError> {
+        // Neither a failed put nor a failed deletion may keep earlier objects from their commit.
+        let uploaded = self.uploader.step(&mut self.draft, is_manifest_due).await;
+        if is_manifest_due {
+            let may_merge = matches!(uploaded, Ok(Uploaded::Nothing | Uploaded::All));
+            self.keep_up(may_merge).await;
+            if self.publisher.step(&mut self.draft).await? {
+                self.manifest_at = clock::now() + self.draft.led.context.manifest_interval();
+            }
+        }
+        uploaded
+    }
+
+    async fn keep_up(&mut self, may_merge: bool) {
+        if self.retry.as_ref().is_some_and(|retry| clock::now() < retry.at) {
+            return;
+        }
+        let swept = self.sweeper.step(&mut self.draft).await;
+        let replaced = self.replacer.step(&mut self.draft, may_merge).await;
+        let former = self.retry.take();
+        let Err(error) = swept.and(replaced) else { return };
+
+        self.reporter.report(&error);
+        let is_repeated = former.is_some();
+        let mut backoff = former.map_or_else(|| self.draft.led.context.backoff(), |former| former.backoff);
+        let at = clock::now() + backoff.next_pause();
+        self.retry = Some(UpkeepRetry { backoff, at, is_repeated });
+    }
+}
+
+/// Whether the store may have a manifest that the metadata must learn of.
+fn needs_look(led: &LedPartition, snapshot: &Snapshot, is_manifest_due: bool) -> bool {
+    // The original of this cluster keeps replacing the manifest that readers need.
+    let follows = snapshot.is_superseded() && (snapshot.tier.has_records() || led.context.is_guarded());
+    let is_stale = snapshot.tier.is_outdated || (follows && is_manifest_due);
+    snapshot.topic.is_tiered() && (is_stale || may_have_forgotten(led, snapshot))
+}

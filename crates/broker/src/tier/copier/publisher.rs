@@ -1,0 +1,134 @@
+//! Puts and commits a partition's next manifest.
+
+use norn_core::{
+    metadata::{ConfigMap, Tier},
+    tier::{Description, Ledger, Revision, TierChange},
+};
+use norn_env::{clock, rand, task};
+use tracing::debug;
+
+use super::draft::Draft;
+use crate::tier::{
+    error::TierError,
+    led::{spans_from, LedPartition, Snapshot},
+    producers::states_at,
+    store::{is_long, put_ledger},
+};
+
+#[derive(Default)]
+pub(super) struct Publisher {
+    inherited: Option<Inherited>,
+}
+
+/// The defaults that follow from these dynamic settings. Resolving them costs more than the rest of a look at an idle partition.
+struct Inherited {
+    broker: ConfigMap,
+    cluster: ConfigMap,
+    defaults: ConfigMap,
+}
+
+impl Publisher {
+    /// Commits the next manifest, if it would differ from the last. Returns whether it has.
+    pub async fn step(&mut self, draft: &mut Draft<'_>) -> Result<bool, TierError> {
+        let led = draft.led;
+        if self.due(draft).is_none() {
+            return Ok(false);
+        }
+        let _permit = led.context.permits.acquire(1).await;
+        let Some((snapshot, description)) = self.due(draft) else { return Ok(false) };
+        let tier = snapshot.tier;
+        let base = draft.ledger(&snapshot).await?;
+        let log = &snapshot.view.log;
+        let Some(mut revision) =
+            Revision::begin(&base, &draft.uploads, &draft.base.amendments, &tier, log.start)
+        else {
+            return Ok(false);
+        };
+        let local = spans_from(log, revision.end()).await;
+        revision.expire(snapshot.total, local, snapshot.view.high_watermark, clock::wall_ms());
+        drop(snapshot);
+
+        let id = match draft.base.rival {
+            Some(rival) => draft.uploads.id_above(rival, rand::u64()),
+            None => draft.next_id(),
+        };
+        let has_annex = description.has_annex();
+        let (mut next, names) =
+            task::compute(is_long(&base), || revision.finish(id, description, &led.delay(&tier)));
+        if has_annex {
+            next.annex.producers = states_at(led, &base, next.manifest.end).await?;
+        }
+
+        let put = put_ledger(&led.context, &next).await;
+        draft.base.is_blocked = put.is_err();
+        put.inspect_err(|_| draft.needs_listing = true)?;
+        norn_env::sometimes!("tier manifest put");
+        if !commit(led, &tier, &next).await {
+            draft.needs_listing = true;
+            // A new leader, a new setting or the commit of a restore is no failure.
+            let is_overtaken = led.snapshot().is_none_or(|snapshot| {
+                snapshot.tier.generation != tier.generation || snapshot.tier.manifest != tier.manifest
+            });
+            return if is_overtaken { Ok(false) } else { Err(TierError::Rejected) };
+        }
+
+        norn_env::sometimes!("tier manifest committed");
+        debug!(log = %led.name, start = %next.manifest.start, end = %next.manifest.end, "manifest committed");
+        led.context.note_change();
+        // Without the former manifest, only a listing shows what this one has replaced.
+        draft.needs_listing |= tier.manifest != Some(base.manifest.id);
+        draft.committed(&next, names);
+        Ok(true)
+    }
+
+    /// The partition and its description, if it needs a manifest and may have one.
+    fn due(&mut self, draft: &mut Draft<'_>) -> Option<(Snapshot, Description)> {
+        let snapshot = draft.owned_snapshot()?;
+        let base = &draft.base;
+        let summary = base.summary.as_ref()?;
+        let description = self.describe(draft.led, &snapshot);
+        let awaits_cut = summary.has_straddler && !base.amendments.has_replacements();
+        if awaits_cut || (description.has_annex() && !base.is_inspected) {
+            return None;
+        }
+
+        let has_changes =
+            !draft.uploads.is_empty() || !base.amendments.is_empty() || snapshot.tier.is_trimmed;
+        let is_outranked = base.has_orphans || base.rival.is_some();
+        let is_due = has_changes || is_outranked || summary.description.as_ref() != Some(&description);
+        is_due.then_some((snapshot, description))
+    }
+
+    pub fn describe(&mut self, led: &LedPartition, snapshot: &Snapshot) -> Description {
+        let description = Description::of_topic(&snapshot.topic);
+        let Some(store) = snapshot.image.tier_store() else { return description };
+        if !led.context.is_guarded() {
+            return description;
+        }
+
+        let layers = led.context.effective_config.broker_layers(&snapshot.image);
+        self.inherited.take_if(|known| known.broker != *layers.broker || known.cluster != *layers.cluster);
+        let inherited = self.inherited.get_or_insert_with(|| Inherited {
+            broker: layers.broker.clone(),
+            cluster: layers.cluster.clone(),
+            defaults: Description::defaults(&layers),
+        });
+        description.with_annex(store.id, inherited.defaults.clone())
+    }
+}
+
+/// Returns whether the controller has accepted the ledger.
+async fn commit(led: &LedPartition, tier: &Tier, next: &Ledger) -> bool {
+    if let Some(delay) = norn_env::fail_point!("tier commit is late") {
+        clock::sleep(delay).await;
+    }
+    let written = Tier::of(&next.manifest);
+    let change = if next.manifest.id.epoch > led.epoch {
+        // It outranks the manifest of a clone, and only this kind of commit raises the leader epoch above that.
+        TierChange::Found { newest: written, is_continued: true }
+    } else {
+        TierChange::Manifest { base: tier.manifest, written }
+    };
+    led.commit(tier, change).await;
+    led.tier().is_some_and(|tier| tier.manifest == written.manifest)
+}

@@ -1,0 +1,252 @@
+//! Deletes a partition's garbage and its due objects. Its listings also find forks, and objects that are missing or too short.
+//!
+//! It lists the folder at the start of the epoch, after a failed put, and daily.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use norn_core::{
+    metadata::Tier,
+    tier::{Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix},
+};
+use norn_env::{
+    clock::{self, Instant},
+    objects::Listed,
+    task,
+};
+use norn_protocol::types::Offset;
+
+use super::draft::Draft;
+use crate::tier::{
+    error::TierError,
+    forks,
+    led::{LedPartition, Snapshot},
+    probe::while_mounted,
+    store::{names_of, LONG_OBJECTS},
+};
+
+/// A partition with a fork is listed after this number of manifest intervals, since only a listing shows the fork's purge.
+const FORK_INTERVALS: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct Sweeper {
+    list_at: Option<Instant>,
+    /// The records below this offset were deleted without a wait, after a purge.
+    purged_below: Offset,
+    /// The first object that the last listing lacked, and of which the disks have nothing.
+    lost: Option<Lost>,
+}
+
+struct Lost {
+    name: String,
+    object: ObjectEntry,
+}
+
+impl Sweeper {
+    pub async fn step(&mut self, draft: &mut Draft<'_>) -> Result<(), TierError> {
+        let led = draft.led;
+        let Some(tier) = draft.owned_snapshot().map(|snapshot| snapshot.tier) else { return Ok(()) };
+        if !self.is_due(draft, &tier) && draft.base.garbage.is_empty() && self.lost.is_none() {
+            return Ok(());
+        }
+
+        let _permit = led.context.permits.acquire(1).await;
+        let Some(snapshot) = draft.owned_snapshot() else { return Ok(()) };
+        let tier = snapshot.tier;
+        let garbage = std::mem::take(&mut draft.base.garbage);
+        let deleted = led.delete(&tier, &garbage).await;
+        draft.needs_listing |= deleted.is_err();
+        if self.is_due(draft, &tier) {
+            let mut ledger = draft.ledger(&snapshot).await?;
+            let listed = self.list(draft, &snapshot, &mut ledger).await;
+            let expired = self.delete_due(draft, &tier, &mut ledger).await;
+            draft.summarise(&snapshot, &ledger);
+            listed.and(expired)?;
+        }
+        deleted?;
+        self.report_lost(draft, &tier).await
+    }
+
+    fn is_listing_due(&self, draft: &Draft<'_>) -> bool {
+        draft.needs_listing || self.list_at.is_none_or(|at| at <= clock::now())
+    }
+
+    fn is_due(&self, draft: &Draft<'_>, tier: &Tier) -> bool {
+        let led = draft.led;
+        let Some(summary) = &draft.base.summary else { return true };
+        let delay = led.delay(tier);
+        let is_purged = delay.purged_below() != self.purged_below;
+        let has_due = summary.oldest_deletion_ms.is_some_and(|at_ms| is_purged || delay.is_over(at_ms));
+        (has_due && led.context.may_delete())
+            || self.is_listing_due(draft)
+            || led.is_manifest_in_doubt.load(Relaxed)
+    }
+
+    /// Deletes the objects whose wait is over. That needs no put, so it also frees a full store.
+    async fn delete_due(
+        &mut self,
+        draft: &mut Draft<'_>,
+        tier: &Tier,
+        ledger: &mut Ledger,
+    ) -> Result<(), TierError> {
+        let led = draft.led;
+        if tier.manifest != Some(ledger.manifest.id) || !draft.base.is_inspected {
+            return Ok(());
+        }
+        let delay = led.delay(tier);
+        let mut due = ledger.due_objects(&delay);
+        if draft.base.is_blocked {
+            // A restore would miss these objects until the next manifest, so they go first only if that finds no space.
+            due.extend(ledger.trimmed_objects(delay.purged_below()));
+        }
+        let names: Vec<_> = due.iter().map(|object| ledger.manifest.name_of(object)).collect();
+        if led.delete(tier, &names).await? {
+            draft.base.amendments.forget(&due, ledger);
+            self.purged_below = delay.purged_below();
+        }
+        Ok(())
+    }
+
+    /// Lists the partition's folders, if that is due.
+    async fn list(
+        &mut self,
+        draft: &mut Draft<'_>,
+        snapshot: &Snapshot,
+        ledger: &mut Ledger,
+    ) -> Result<(), TierError> {
+        if !self.is_listing_due(draft) {
+            return Ok(());
+        }
+        let led = draft.led;
+        let context = &led.context;
+        let own = while_mounted(context, context.store.listing(&led.prefix)).await?;
+        let later: Vec<_> = own
+            .iter()
+            .filter_map(|object| ObjectName::parse(&object.name))
+            .filter(|name| Some(name.id) > snapshot.tier.manifest)
+            .collect();
+        let manifests: Vec<_> =
+            later.iter().filter(|name| name.kind == ObjectKind::Manifest).map(|name| name.id).collect();
+        let foreign = manifests.iter().copied().filter(|id| id.epoch > led.epoch).max();
+        // It may be from a successor, of which this broker has not heard yet.
+        if foreign.is_some() && !led.still_leads(&snapshot.tier).await? {
+            return Ok(());
+        }
+        if context.is_guarded() {
+            inspect(draft, snapshot, ledger, manifests).await?;
+        }
+        draft.base.is_inspected = true;
+        draft.base.has_orphans = later.iter().any(|name| draft.uploads.passes_over(name.id));
+
+        self.lost = None;
+        if snapshot.tier.manifest == Some(ledger.manifest.id) {
+            for prefix in ledger.manifest.owned_prefixes() {
+                if prefix != led.prefix {
+                    let listed = while_mounted(context, context.store.listing(&prefix)).await?;
+                    self.sweep(draft, snapshot, ledger, &prefix, &listed).await?;
+                }
+            }
+            self.sweep(draft, snapshot, ledger, &led.prefix, &own).await?;
+        }
+        if let Some(id) = foreign.filter(|id| Some(*id) > draft.base.rival) {
+            return Err(TierError::ForeignManifest(led.prefix.manifest(id)));
+        }
+
+        let mut interval = context.settings.sweep_interval;
+        if !draft.base.kept.is_empty() {
+            interval = interval.min(FORK_INTERVALS * context.manifest_interval());
+        }
+        self.list_at = Some(clock::now() + interval);
+        draft.needs_listing = false;
+        Ok(())
+    }
+
+    /// Compares one folder with the committed ledger.
+    async fn sweep(
+        &mut self,
+        draft: &Draft<'_>,
+        snapshot: &Snapshot,
+        ledger: &Ledger,
+        prefix: &Prefix,
+        listed: &[Listed],
+    ) -> Result<(), TierError> {
+        let garbage = task::compute(listed.len() > LONG_OBJECTS, || {
+            self.note_missing(draft.led, snapshot, ledger, prefix, listed);
+            ledger.garbage_among(names_of(listed), &draft.base.kept)
+        });
+        draft.led.delete(&snapshot.tier, &garbage).await.map(drop)
+    }
+
+    fn note_missing(
+        &mut self,
+        led: &LedPartition,
+        snapshot: &Snapshot,
+        ledger: &Ledger,
+        prefix: &Prefix,
+        listed: &[Listed],
+    ) {
+        let manifest = &ledger.manifest;
+        let tiered = manifest.objects_within(snapshot.tier.start..snapshot.tier.end);
+        for object in tiered.iter().filter(|object| manifest.prefix_of(object) == prefix) {
+            let name = manifest.name_of(object);
+            let found = listed.binary_search_by(|other| other.name.cmp(&name));
+            if found.is_ok_and(|at| listed[at].len >= object.object_bytes()) {
+                continue;
+            }
+            if object.next > snapshot.view.log.start {
+                led.proofs.lock().suspect(object.id);
+            } else if self.lost.is_none() {
+                self.lost = Some(Lost { name, object: *object });
+            }
+        }
+    }
+
+    /// Fails until the operator has put the lost object back, or its records are deleted.
+    async fn report_lost(&mut self, draft: &mut Draft<'_>, tier: &Tier) -> Result<(), TierError> {
+        let Some(Lost { name, object }) = &self.lost else { return Ok(()) };
+        let led = draft.led;
+        let footer = while_mounted(&led.context, led.context.store.footer(name, object)).await?;
+        if footer.is_none() && object.next > tier.start {
+            return Err(TierError::LostRecords {
+                name: name.clone(),
+                first: object.first.max(tier.start),
+                next: object.next,
+            });
+        }
+        // Further objects may be lost.
+        self.lost = None;
+        draft.needs_listing = true;
+        Ok(())
+    }
+}
+
+/// Preserves the forks among the `later` manifests and in the committed one, and releases the purged forks.
+async fn inspect(
+    draft: &mut Draft<'_>,
+    snapshot: &Snapshot,
+    ledger: &mut Ledger,
+    later: Vec<ObjectId>,
+) -> Result<(), TierError> {
+    let led = draft.led;
+    let context = &led.context;
+    let tier = &snapshot.tier;
+    let base = &mut draft.base;
+    if let Some(rival) = while_mounted(context, context.store.newest_readable(&led.prefix, later)).await? {
+        // The records from before a switch were deleted on purpose.
+        if !tier.is_switched_off() {
+            let forked = forks::preserve(led, snapshot, ledger, &rival).await?;
+            base.amendments.preserve(forked, ledger);
+        }
+        // Only now, since these entries show whether its writer has displaced records of this tier.
+        base.amendments.preserve(ledger.forked_in(&rival), ledger);
+        base.rival = Some(rival.manifest.id);
+    }
+
+    let forked = match tier.manifest {
+        Some(id) if id != ledger.manifest.id => forks::discover(context, ledger).await?,
+        Some(_) if ledger.manifest.end > tier.end => forks::preserve(led, snapshot, ledger, ledger).await?,
+        _ => vec![],
+    };
+    base.amendments.preserve(forked, ledger);
+    base.kept = forks::release_purged(context, ledger, &mut base.amendments).await?;
+    Ok(())
+}

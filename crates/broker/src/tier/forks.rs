@@ -1,0 +1,154 @@
+//! Compares a log with the manifest of another writer, and keeps the records that only the latter has restorable.
+
+use norn_core::{
+    metadata::Tier,
+    tier::{cluster_folder, fork_id, is_fork_of, Amendments, Comparison, Dropped, Ledger, ObjectId, Prefix},
+};
+use norn_env::clock;
+use norn_log::LogView;
+use norn_protocol::types::{parse_uuid, Offset, TopicId};
+use tracing::warn;
+
+use super::{
+    error::TierError,
+    led::{local_batch, segments_from, LedPartition, Snapshot},
+    probe::while_mounted,
+    store::{manifest_ids, put_ledger},
+    TierContext,
+};
+
+/// The forks that one partition can get in one owner epoch.
+const FORKS_MAX: u64 = 1000;
+
+/// Compares the batches with `offset` byte for byte.
+pub(super) async fn compare(
+    context: &TierContext,
+    log: &LogView,
+    other: &Ledger,
+    offset: Offset,
+) -> Result<Comparison, TierError> {
+    let newest_ms = segments_from(log, offset).first().map_or(i64::MAX, |segment| segment.newest_ms);
+    let unknown = Comparison::Unknown { epoch: log.epoch_at(offset), newest_ms };
+    let Some(object) = other.witness_at(offset) else { return Ok(unknown) };
+    let Some(own) = local_batch(log, offset).await? else { return Ok(unknown) };
+    let name = other.manifest.name_of(object);
+    let stored = while_mounted(context, context.store.batch(&name, object, offset)).await?;
+    Ok(match stored {
+        Some(stored) if stored == own => Comparison::Same,
+        Some(_) => Comparison::Different,
+        None => unknown,
+    })
+}
+
+/// Puts the manifest of a fork, if `other` is one. Returns the objects that the ledger `own` must then preserve.
+pub(super) async fn preserve(
+    led: &LedPartition,
+    snapshot: &Snapshot,
+    own: &Ledger,
+    other: &Ledger,
+) -> Result<Vec<Dropped>, TierError> {
+    let context = &led.context;
+    let Snapshot { tier, view, image, .. } = snapshot;
+    let last = if other.manifest.end > tier.end {
+        compare(context, &view.log, other, other.manifest.end.plus(-1)).await?
+    } else {
+        Comparison::Same
+    };
+    let has_clones = image.tier_store().is_some_and(|store| store.is_inherited);
+    let Some(start) = own.fork_start(other, tier, view.log.start..view.log.end, last, has_clones) else {
+        return Ok(vec![]);
+    };
+
+    // The partitions of a topic that fork in one owner epoch get the same id.
+    for number in 0..FORKS_MAX {
+        let id = fork_id(led.prefix.topic_id, image.tier_owner().epoch.nonce.wrapping_add(number));
+        let present = manifests_of(context, &led.prefix, id).await?;
+        if image.is_deleted_tier(id) || present.iter().any(|present| *present != other.manifest.id) {
+            continue;
+        }
+        let fork = other.to_fork(id, start);
+        if present.is_empty() {
+            put_ledger(context, &fork).await?;
+        }
+        warn!(
+            log = %led.name, start = %fork.manifest.start, end = %fork.manifest.end,
+            "the remote storage has records that this log lacks or has otherwise. They stay as the fork {id}: `norn tier restore` \
+             brings them back by that id, and `norn tier purge {id}` deletes them"
+        );
+        return Ok(own.needed_by(&fork.manifest, clock::wall_ms()));
+    }
+    Err(TierError::ForeignManifest(led.prefix.manifest(other.manifest.id)))
+}
+
+/// Releases the objects of the forks that no longer have a manifest. Returns the ids of the other forks' manifests.
+pub(super) async fn release_purged(
+    context: &TierContext,
+    ledger: &mut Ledger,
+    amendments: &mut Amendments,
+) -> Result<Vec<ObjectId>, TierError> {
+    let mut kept = vec![];
+    for fork in ledger.forks() {
+        let mut ids = manifests_of(context, &ledger.manifest.prefix, fork).await?;
+        // A fork stays in the folder of its cluster when its topic is taken over.
+        for origin in &ledger.manifest.origins {
+            ids.extend(manifests_of(context, &origin.prefix, fork).await?);
+        }
+        if ids.is_empty() {
+            amendments.release(fork, ledger);
+        }
+        kept.extend(ids);
+    }
+    Ok(kept)
+}
+
+/// The objects of all forks of a partition, after the loss of the ledger that has listed them.
+pub(super) async fn discover(context: &TierContext, ledger: &Ledger) -> Result<Vec<Dropped>, TierError> {
+    let prefix = &ledger.manifest.prefix;
+    let folders = while_mounted(context, context.store.folders(&cluster_folder(&prefix.cluster))).await?;
+    let mut forked = vec![];
+    for folder in folders {
+        let id = parse_uuid(&folder).map(TopicId).filter(|id| is_fork_of(*id, prefix.topic_id));
+        let Some(id) = id else { continue };
+        if let Some(fork) = read_fork(context, prefix, id).await? {
+            forked.extend(ledger.needed_by(&fork.manifest, clock::wall_ms()));
+        }
+    }
+    Ok(forked)
+}
+
+/// The manifest with the records of `tier`, if the writer of `newest` has made them a fork.
+pub(super) async fn displaced_by(
+    context: &TierContext,
+    newest: &Ledger,
+    tier: &Tier,
+) -> Result<Option<Ledger>, TierError> {
+    let prefix = &newest.manifest.prefix;
+    let mut ids = vec![];
+    for id in newest.forks() {
+        let fork = read_fork(context, prefix, id).await?;
+        ids.extend(fork.filter(|fork| fork.manifest.is_fork_with(tier)).map(|fork| fork.manifest.id));
+    }
+    // A later fork may have the records of a third clone.
+    let earliest: Vec<_> = ids.into_iter().min().into_iter().collect();
+    context.store.newest_readable(prefix, earliest).await
+}
+
+async fn manifests_of(
+    context: &TierContext,
+    partition: &Prefix,
+    fork: TopicId,
+) -> Result<Vec<ObjectId>, TierError> {
+    let prefix = Prefix { topic_id: fork, ..partition.clone() };
+    let listed = while_mounted(context, context.store.listing(&prefix)).await?;
+    Ok(manifest_ids(&listed))
+}
+
+async fn read_fork(
+    context: &TierContext,
+    partition: &Prefix,
+    fork: TopicId,
+) -> Result<Option<Ledger>, TierError> {
+    let ids = manifests_of(context, partition, fork).await?;
+    let prefix = Prefix { topic_id: fork, ..partition.clone() };
+    while_mounted(context, context.store.newest_readable(&prefix, ids)).await
+}

@@ -1,0 +1,119 @@
+//! The folder of a partition that is deleted or no longer tiered. It gets a tombstone, and is purged when its wait is over.
+
+use norn_core::tier::{Amendments, Ledger, ObjectId, ObjectName, Prefix};
+use norn_env::{clock, objects::Listed, task};
+
+use super::{
+    error::TierError,
+    forks,
+    probe::while_mounted,
+    store::{delete_as_owner, manifest_ids, names_of, put_ledger, LONG_OBJECTS},
+    TierContext,
+};
+
+/// The folder at one listing. A purge deletes nothing in it that was put later.
+pub(super) struct RetiredFolder {
+    prefix: Prefix,
+    /// Without foreign names.
+    listed: Vec<Listed>,
+    /// The newest readable ledger. Nothing else knows what a restore has taken over.
+    ledger: Option<Ledger>,
+}
+
+impl RetiredFolder {
+    pub async fn read(context: &TierContext, prefix: Prefix) -> Result<RetiredFolder, TierError> {
+        let read = async move {
+            let mut listed = context.store.listing(&prefix).await?;
+            listed.retain(|object| ObjectName::parse(&object.name).is_some());
+            let ledger = context.store.newest_readable(&prefix, manifest_ids(&listed)).await?;
+            Ok(RetiredFolder { prefix, listed, ledger })
+        };
+        while_mounted(context, read).await
+    }
+
+    pub fn spare_above(&mut self, sequence: u64) {
+        self.listed.retain(|object| {
+            ObjectName::parse(&object.name).is_some_and(|name| name.id.sequence <= sequence)
+        });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    pub fn ledger(&self) -> Option<&Ledger> {
+        self.ledger.as_ref()
+    }
+
+    /// The id of the newest manifest, readable or not.
+    pub fn last_id(&self) -> ObjectId {
+        manifest_ids(&self.listed).into_iter().max().unwrap_or_default()
+    }
+
+    /// The time in the newest manifest, if that is a tombstone.
+    pub fn deleted_ms(&self) -> Option<i64> {
+        self.ledger().filter(|ledger| ledger.manifest.id == self.last_id())?.annex.deleted_ms
+    }
+
+    /// The bytes of records that a purge deletes.
+    pub fn bytes(&self) -> u64 {
+        match &self.ledger {
+            Some(ledger) => ledger.waiting_bytes(ledger.manifest.end),
+            None => self.listed.iter().map(|object| object.len).sum(),
+        }
+    }
+
+    /// Returns the time from which the folder waits. One without a readable manifest gets no tombstone, but waits too.
+    pub async fn put_tombstone(self, context: &TierContext, id: ObjectId) -> Result<i64, TierError> {
+        let now_ms = clock::wall_ms();
+        let store = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
+        if let Some(ledger) = self.ledger.filter(|ledger| ledger.manifest.id < id) {
+            let start = context.waiting.last_start(&self.prefix);
+            put_ledger(context, &ledger.tombstone(id, store, start, now_ms)).await?;
+            context.note_change();
+        }
+        Ok(now_ms)
+    }
+
+    /// Deletes the listed objects and the owned origins. The objects of forks stay, with an empty tombstone that gets the id `id`.
+    pub async fn purge(self, context: &TierContext, id: ObjectId) -> Result<(), TierError> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let RetiredFolder { prefix, listed, ledger } = self;
+        let ledger = ledger.unwrap_or_else(|| Ledger::empty(&prefix));
+        let former = ledger.manifest.id;
+        let is_emptied = ledger.manifest.objects.is_empty() && ledger.oldest_deletion_ms().is_none();
+        let mut rest = ledger.purged(id);
+        let mut kept = vec![];
+        if context.is_guarded() {
+            let mut amendments = Amendments::default();
+            if former == ObjectId::default() {
+                let forked = forks::discover(context, &rest).await?;
+                amendments.preserve(forked, &mut rest);
+            }
+            forks::release_purged(context, &mut rest, &mut amendments).await?;
+            let has_forks = !rest.annex.dropped.is_empty();
+            if has_forks && is_emptied {
+                kept.push(former);
+            } else if has_forks {
+                rest.annex.deleted_ms = Some(rest.annex.deleted_ms.unwrap_or_else(clock::wall_ms));
+                put_ledger(context, &rest).await?;
+            }
+        }
+
+        rest.manifest.id.sequence = u64::MAX;
+        // The partition's own prefix is the last, since only its manifests know the others.
+        for owned in rest.manifest.owned_prefixes() {
+            let names = if owned == prefix {
+                names_of(&listed)
+            } else {
+                names_of(&while_mounted(context, context.store.listing(&owned)).await?)
+            };
+            let garbage = task::compute(names.len() > LONG_OBJECTS, || rest.garbage_among(names, &kept));
+            delete_as_owner(context, &garbage).await?;
+        }
+        context.note_change();
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! The first broker's daily look for folders that belong to no topic or partition.
+//!
+//! Such a folder may be of a topic that a recovery has lost, or of another cluster with the same id. So it stays, unless its tombstones
+//! show that an owner of this store has deleted it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_core::{
+    controller::TierRequest,
+    health::Partitions,
+    metadata::Image,
+    tier::{cluster_folder, is_fork, taken_folder, topic_folder, ObjectName, Prefix},
+};
+use norn_env::clock::{self, Instant};
+use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
+use tracing::{info, warn};
+
+use super::{
+    error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder, TierContext,
+};
+
+pub(super) struct Survey {
+    due_at: Instant,
+    unknown: GaugePart,
+    forks: GaugePart,
+}
+
+impl Survey {
+    pub fn new(context: &TierContext) -> Survey {
+        let metrics = &context.metrics.tier;
+        Survey {
+            due_at: clock::now(),
+            unknown: GaugePart::of(&metrics.unknown_topics),
+            forks: GaugePart::of(&metrics.forks),
+        }
+    }
+
+    pub async fn step(&mut self, context: &TierContext) -> Result<(), TierError> {
+        if clock::now() < self.due_at {
+            return Ok(());
+        }
+        let folders = context.store.folders(&cluster_folder(&context.cluster)).await?;
+        let image = context.controller.current_image(context.store.deadline()).await?;
+        let strays = strays_among(context, &image, folders).await?;
+        let origins = origins_of(context, &image, strays.values().copied().collect()).await?;
+
+        let mut unknown = Partitions::default();
+        let mut forks = Partitions::default();
+        let mut deleted = vec![];
+        for id in strays.into_keys() {
+            if origins.contains(&id) {
+                continue;
+            }
+            if is_fork(id) {
+                forks.add(id);
+            } else if is_deleted(context, &image, id).await? {
+                deleted.push(id);
+            } else {
+                unknown.add(id);
+            }
+        }
+        for topic_id in deleted {
+            // A restore may take it over meanwhile, which the purger checks before it deletes anything.
+            info!(%topic_id, "resuming the deletion of a topic, which a former owner of the remote storage has begun");
+            context.request(TierRequest::Deleted(topic_id)).await?;
+        }
+        if unknown.count > 0 {
+            warn!(
+                "the remote storage has objects of the topic ids {unknown}, which are no tiered topics of this cluster. They stay: \
+                 `norn tier list` shows their names"
+            );
+        }
+        if forks.count > 0 {
+            warn!(
+                "the remote storage keeps the forks {forks}, with records that the logs of this cluster lack or have otherwise: \
+                 `norn tier restore` brings one back by its id, and `norn tier purge` deletes it"
+            );
+        }
+
+        let outgrown = survey_partitions(context, &image).await?;
+        self.unknown.set(unknown.count as i64 + outgrown);
+        self.forks.set(forks.count as i64);
+        self.due_at = clock::now() + context.settings.sweep_interval;
+        Ok(())
+    }
+}
+
+/// The topics of this cluster id that a restore has taken over.
+pub(super) async fn taken_topics(context: &TierContext) -> Result<BTreeSet<TopicId>, TierError> {
+    let names = while_mounted(context, context.store.list(&taken_folder(&context.cluster))).await?;
+    Ok(names.iter().filter_map(|name| parse_uuid(name.rsplit_once('/')?.1)).map(TopicId).collect())
+}
+
+/// The folders of a topic's partitions.
+pub(super) async fn partitions_of(
+    context: &TierContext,
+    topic_id: TopicId,
+) -> Result<Vec<Prefix>, TierError> {
+    let folders =
+        while_mounted(context, context.store.folders(&topic_folder(&context.cluster, topic_id))).await?;
+    let partitions = folders.iter().filter_map(|folder| folder.parse::<i32>().ok());
+    Ok(partitions.map(|partition| Prefix { cluster: context.cluster.clone(), topic_id, partition }).collect())
+}
+
+/// The topics with objects that neither the metadata nor a take-over accounts for, each with one of its partitions.
+async fn strays_among(
+    context: &TierContext,
+    image: &Image,
+    folders: Vec<String>,
+) -> Result<BTreeMap<TopicId, i32>, TierError> {
+    let store = &context.store;
+    let taken = taken_topics(context).await?;
+    let mut strays = BTreeMap::new();
+    for folder in folders {
+        let Some(id) = parse_uuid(&folder).map(TopicId) else { continue };
+        if image.is_deleted_tier(id)
+            || taken.contains(&id)
+            || image.topic(id).is_some_and(|topic| topic.uses_store())
+        {
+            continue;
+        }
+        // A directory may outlast its files.
+        let first =
+            store.objects.list(&topic_folder(&context.cluster, id), None, 1, store.deadline()).await?;
+        if let Some(object) = first.first() {
+            strays.insert(id, ObjectName::parse(&object.name).map_or(0, |name| name.prefix.partition));
+        }
+    }
+    Ok(strays)
+}
+
+/// The topic ids from which these partitions of any topic were restored. A restore keeps the numbers of partitions.
+async fn origins_of(
+    context: &TierContext,
+    image: &Image,
+    partitions: BTreeSet<i32>,
+) -> Result<BTreeSet<TopicId>, TierError> {
+    let mut origins = BTreeSet::new();
+    let tiered: Vec<_> = image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id).collect();
+    for partition in partitions {
+        for &topic_id in &tiered {
+            // Leaders replace their manifests during the survey.
+            let tier = context
+                .controller
+                .image()
+                .topic(topic_id)
+                .and_then(|topic| topic.tier(PartitionIndex(partition)));
+            let Some(id) = tier.and_then(|tier| tier.manifest) else { continue };
+            let prefix = Prefix { cluster: context.cluster.clone(), topic_id, partition };
+            if let Some(ledger) = context.store.newest_readable(&prefix, vec![id]).await? {
+                origins.extend(ledger.manifest.origins.iter().map(|origin| origin.prefix.topic_id));
+            }
+        }
+    }
+    Ok(origins)
+}
+
+/// Whether the newest manifest of each partition is a tombstone with this cluster's store id.
+async fn is_deleted(context: &TierContext, image: &Image, topic: TopicId) -> Result<bool, TierError> {
+    if !context.is_guarded() || image.topic(topic).is_some() {
+        return Ok(false);
+    }
+    let store = image.tier_store().map(|store| store.id);
+    let mut has_tombstone = false;
+    let prefixes = partitions_of(context, topic).await?;
+    for prefix in prefixes {
+        let folder = RetiredFolder::read(context, prefix).await?;
+        // A purge that was interrupted leaves objects without a manifest.
+        let Some(ledger) = folder.ledger() else { continue };
+        if folder.deleted_ms().is_none() || ledger.annex.store != store {
+            return Ok(false);
+        }
+        has_tombstone = true;
+    }
+    Ok(has_tombstone)
+}
+
+/// Reports and counts the topics to which only the original of this cluster has added partitions.
+async fn survey_partitions(context: &TierContext, image: &Image) -> Result<i64, TierError> {
+    if !image.tier_store().is_some_and(|store| store.is_inherited) {
+        return Ok(0);
+    }
+
+    let mut count = 0;
+    let tiered: Vec<_> = image.topics().filter(|topic| topic.is_tiered()).map(|topic| topic.id).collect();
+    for id in tiered {
+        let last = partitions_of(context, id).await?.iter().map(|prefix| prefix.partition).max();
+        let total = last.map_or(0, |last| last.saturating_add(1));
+        // The topic may have grown during the survey.
+        if let Some(topic) =
+            context.controller.image().topic(id).filter(|topic| topic.partition_count() < total)
+        {
+            warn!(
+                "the remote storage has partitions that this cluster has lost with a backup or a recovery: \
+                 `norn topic add-partitions {} --total {total}` brings their records back",
+                topic.name
+            );
+            count += 1;
+        }
+    }
+    Ok(count)
+}

@@ -1,0 +1,120 @@
+//! The deletions that wait in the store: their bytes, and what earlier images have said about them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use norn_core::{
+    metadata::{Image, ImageDelta, Tier, Topic},
+    tier::Prefix,
+};
+use norn_env::sync::Mutex;
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+use super::{led::LedPartition, reporter::GaugePart, TierContext};
+
+/// What one broker knows of them. No field is locked across an await.
+#[derive(Default)]
+pub(super) struct WaitingDeletions {
+    /// The task of a former leader epoch may end after that of the next has begun.
+    partitions: Mutex<BTreeMap<(TopicId, i32, LeaderEpoch), u64>>,
+    deleted: Mutex<Vec<(TopicId, String, u64)>>,
+    history: Mutex<History>,
+}
+
+#[derive(Default)]
+struct History {
+    image: Arc<Image>,
+    /// The deleted and the switched-off topics, as they were while they were tiered.
+    retired: BTreeMap<TopicId, Arc<Topic>>,
+    /// The topics as they were at their last purge.
+    purged: BTreeMap<TopicId, Arc<Topic>>,
+}
+
+impl WaitingDeletions {
+    /// The bytes that await their deletion in a partition that this broker leads; `None` until it has read the manifest.
+    pub fn of_partition(&self, topic: TopicId, partition: i32) -> Option<u64> {
+        let epochs = (topic, partition, LeaderEpoch::NONE)..=(topic, partition, LeaderEpoch(i32::MAX));
+        self.partitions.lock().range(epochs).next_back().map(|(_, bytes)| *bytes)
+    }
+
+    /// The id, the name and the bytes of each deleted topic that this broker has yet to purge.
+    pub fn of_deleted(&self) -> Vec<(TopicId, String, u64)> {
+        self.deleted.lock().clone()
+    }
+
+    pub fn set_deleted(&self, topics: Vec<(TopicId, String, u64)>) {
+        *self.deleted.lock() = topics;
+    }
+
+    /// Takes each image that has a store, with its changes since the last one.
+    pub fn follow(&self, image: &Arc<Image>, delta: &ImageDelta) {
+        let mut history = self.history.lock();
+        let former = std::mem::replace(&mut history.image, image.clone());
+        let reconfigured = delta.changed.iter().filter(|changed| changed.configs);
+        let reconfigured = reconfigured.filter_map(|changed| former.topic(changed.topic.id));
+        for topic in delta.deleted.iter().chain(reconfigured).filter(|topic| topic.is_tiered()) {
+            history.retired.insert(topic.id, topic.clone());
+        }
+        history.retired.retain(|id, _| match image.topic(*id) {
+            Some(topic) => !topic.is_tiered() && topic.uses_store(),
+            None => image.is_deleted_tier(*id),
+        });
+
+        // The first image does not show what was deleted after its purges.
+        for topic in image.purged_tiers().filter_map(|id| image.topic(id)) {
+            let is_new = former.tier_purged_ms(topic.id) != image.tier_purged_ms(topic.id);
+            if is_new && former.topic(topic.id).is_some() {
+                history.purged.insert(topic.id, topic.clone());
+            }
+        }
+        for topic in &delta.deleted {
+            history.purged.remove(&topic.id);
+        }
+    }
+
+    /// The topic when it was last tiered, if this process has seen that.
+    pub fn last_tiered(&self, id: TopicId) -> Option<Arc<Topic>> {
+        let history = self.history.lock();
+        let present = history.image.topic(id).filter(|topic| topic.is_tiered());
+        present.or(history.retired.get(&id)).cloned()
+    }
+
+    /// The partition's log start at that time, which its last manifest may lack.
+    pub fn last_start(&self, prefix: &Prefix) -> Offset {
+        let topic = self.last_tiered(prefix.topic_id);
+        topic.and_then(|topic| topic.tier(PartitionIndex(prefix.partition))).unwrap_or_default().start
+    }
+
+    /// The tier at the topic's last purge, if this process has seen that.
+    pub fn purged_tier(&self, topic: TopicId, index: PartitionIndex) -> Option<Tier> {
+        self.history.lock().purged.get(&topic)?.tier(index)
+    }
+}
+
+/// Shows the waiting bytes of a partition in the status and in the metrics, as long as its leader's task lives.
+pub(super) struct WaitingBytes {
+    context: Arc<TierContext>,
+    key: (TopicId, i32, LeaderEpoch),
+    gauge: GaugePart,
+}
+
+impl WaitingBytes {
+    pub fn new(led: &LedPartition) -> WaitingBytes {
+        let gauge = GaugePart::of(&led.context.metrics.tier.waiting_bytes);
+        WaitingBytes {
+            context: led.context.clone(),
+            key: (led.prefix.topic_id, led.index.0, led.epoch),
+            gauge,
+        }
+    }
+
+    pub fn set(&mut self, bytes: u64) {
+        self.gauge.set(bytes as i64);
+        self.context.waiting.partitions.lock().insert(self.key, bytes);
+    }
+}
+
+impl Drop for WaitingBytes {
+    fn drop(&mut self) {
+        self.context.waiting.partitions.lock().remove(&self.key);
+    }
+}
