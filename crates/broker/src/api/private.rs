@@ -9,7 +9,6 @@ use norn_core::{
     mirror,
     nodes::{Answer, Command, DefaultFactor},
     share_state::SHARE_STATE_TOPIC,
-    tier,
     txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::{self, Duration};
@@ -37,7 +36,7 @@ enum AnyCommand {
     Nodes(Command),
     Acl(acl::Command),
     Mirror(mirror::api::Command),
-    Tier(tier::api::Command),
+    Tier(private_tier::TierCommand),
 }
 
 impl AnyCommand {
@@ -158,7 +157,7 @@ fn parse(body: &[u8]) -> Result<AnyCommand, String> {
     if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
         return Ok(AnyCommand::Acl(command));
     }
-    if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
+    if let Some(Some(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| private_tier::parse(body)) {
         return Ok(AnyCommand::Tier(command));
     }
     if let Some(command) = private_mirror::parse(body) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_core::{
     acl::Operation,
-    tier::api::{Answer, Command, Restore},
+    tier::api::{Answer, Command, ExtendedCommand, TopicRestore},
 };
 use serde_json::Value;
 
@@ -14,40 +14,89 @@ use super::{
 };
 use crate::tier::TierAdmin;
 
+pub(super) enum TierCommand {
+    Basic(Command),
+    Extended(ExtendedCommand),
+}
+
+pub(super) fn parse(body: &[u8]) -> Option<TierCommand> {
+    let basic = serde_json::from_slice(body).map(TierCommand::Basic);
+    basic.or_else(|_| serde_json::from_slice(body).map(TierCommand::Extended)).ok()
+}
+
 /// The operation on the cluster that the command needs.
-pub(super) fn operation(command: &Command) -> Operation {
+pub(super) fn operation(command: &TierCommand) -> Operation {
     match command {
-        Command::Folders { .. }
-        | Command::Describe { .. }
-        | Command::Claims { .. }
-        | Command::Status { .. } => Operation::Describe,
+        TierCommand::Basic(
+            Command::Folders { .. }
+            | Command::Describe { .. }
+            | Command::Claims { .. }
+            | Command::Status { .. },
+        )
+        | TierCommand::Extended(ExtendedCommand::Inspect { .. } | ExtendedCommand::Waiting { .. }) => {
+            Operation::Describe
+        }
         // A verification changes nothing, but downloads all records, for which a provider charges.
-        Command::Verify { .. } | Command::Restore(_) => Operation::Alter,
+        TierCommand::Basic(Command::Verify { .. } | Command::Restore(_)) | TierCommand::Extended(_) => {
+            Operation::Alter
+        }
     }
 }
 
-pub(super) async fn execute(command: Command, client: Arc<Client>, admin: Arc<TierAdmin>) -> Answer<Value> {
-    let change = match &command {
-        Command::Restore(asked) if !asked.is_dry_run => Some(change(&client, asked)),
-        _ => None,
+pub(super) async fn execute(
+    command: TierCommand,
+    client: Arc<Client>,
+    admin: Arc<TierAdmin>,
+) -> Answer<Value> {
+    let change = change(&client, &command);
+    let outcome = match command {
+        TierCommand::Basic(command) => admin.execute(command).await,
+        TierCommand::Extended(command) => admin.execute_extended(command).await,
     };
-    let outcome = admin.execute(command).await;
     match end_next(&mut change.into_iter(), outcome) {
         Ok(result) => Answer { error_code: 0, error: String::new(), result: Some(result) },
         Err(failure) => Answer { error_code: failure.code.code(), error: failure.message, result: None },
     }
 }
 
-fn change(client: &Arc<Client>, asked: &Restore) -> Change {
-    let name = word(&asked.name);
-    let cluster = word(&asked.source.cluster);
-    let id = asked.source.topic_id;
+fn change(client: &Arc<Client>, command: &TierCommand) -> Option<Change> {
+    let what = match command {
+        TierCommand::Basic(Command::Restore(asked)) => {
+            return restore(client, &TopicRestore::from(asked.clone()))
+        }
+        TierCommand::Extended(ExtendedCommand::Restore(asked)) => return restore(client, asked),
+        TierCommand::Extended(ExtendedCommand::RestoreGroups {}) => {
+            "set the offsets of groups in restored topics".to_owned()
+        }
+        TierCommand::Extended(ExtendedCommand::Purge { source }) => {
+            format!("purge the deleted records of topic {}", source.topic_id)
+        }
+        TierCommand::Extended(ExtendedCommand::Reclaim {}) => "reclaim the remote storage".to_owned(),
+        _ => return None,
+    };
+    Some(Change::new(client, what))
+}
+
+fn restore(client: &Arc<Client>, asked: &TopicRestore) -> Option<Change> {
+    let restore = &asked.restore;
+    if restore.is_dry_run {
+        return None;
+    }
+    let name = word(&restore.name);
+    let cluster = word(&restore.source.cluster);
+    let id = restore.source.topic_id;
     let mut change = Change::new(client, format_args!("restore topic {name} from {cluster}/{id}"));
-    if asked.takes_over {
+    if let Some(new_name) = &asked.new_name {
+        change.add(format_args!("name it {}", word(new_name)));
+    }
+    if restore.takes_over {
         change.add("take over its objects");
     }
-    for (name, value) in &asked.configs {
+    if asked.with_deleted {
+        change.add("include its deleted records");
+    }
+    for (name, value) in &restore.configs {
         change.add_setting("set", name, Some(value));
     }
-    change
+    Some(change)
 }

@@ -11,6 +11,7 @@ mod peer_protocol;
 mod recovery;
 mod shutdown;
 mod startup;
+mod tiers;
 
 pub use broker::Broker;
 pub use startup::{start, start_with_loggers};

@@ -61,7 +61,7 @@ use crate::{
     server,
     share::Shares,
     status::Board,
-    tier::{self, TierAdmin, TierContext},
+    tier::{self, TierContext},
     transactions::HangingTransactions,
 };
 
@@ -208,7 +208,7 @@ pub(super) struct Partitions {
     pub metrics: Arc<Metrics>,
     metadata_dir_stalls: DirStalls,
     suspected: Arc<tokio::sync::Notify>,
-    tier_admin: Arc<TierAdmin>,
+    pub tier_context: Arc<TierContext>,
 }
 
 /// Starts the partition manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
@@ -262,13 +262,15 @@ async fn start_partitions(
     let tiers =
         TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
     let tiers = Arc::new(tiers);
-    let tier_admin = Arc::new(TierAdmin::new(tiers.clone()));
-    let tier_task = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers)));
+    let tier_context = tiers.clone();
+    let tier_task = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers.clone())));
     let run = async move {
-        let _tier_task = tier_task;
         // The cleaners need no shutdown signal: a compaction pass ends with the task of its partition.
         let _cleaners = cleaner::start(setup, cleaners);
-        manager.run().await
+        let report = manager.run().await;
+        drop(tier_task);
+        tiers.release_lease().await;
+        report
     };
     let manager = Component::new("partition manager", stop, run);
     Partitions {
@@ -280,7 +282,7 @@ async fn start_partitions(
         metrics,
         metadata_dir_stalls,
         suspected,
-        tier_admin,
+        tier_context,
     }
 }
 
@@ -364,6 +366,9 @@ fn start_oversight(
     let metrics = ctx.metrics.clone();
     tasks.push(crate::mirror::copy::start(config, controller.clone(), tables.clone(), copying, metrics));
     tasks.push(mirrors::start(&ctx.mirrors));
+    if config.is_broker() {
+        tasks.push(task::spawn("tiered offsets of groups", ctx.tier_admin.groups.clone().run()));
+    }
     Oversight {
         table: partitions.table.clone(),
         board: ctx.board.clone(),
@@ -449,7 +454,7 @@ fn context(
         ),
         problems: Arc::new(problems),
         replicas: Arc::new(replicas),
-        tier_admin: partitions.tier_admin.clone(),
+        tier_admin: super::tiers::assemble(&config, partitions, &coordination.transactions.groups),
         mirrors: mirrors::assemble(&config, partitions, &coordination.transactions.groups),
         coordinators: coordination.transactions.groups.clone(),
         transactions: coordination.transactions,

@@ -31,6 +31,8 @@ pub(crate) enum TierWork {
     Copy(TopicId, i32),
     /// The local retention of a partition.
     Discard(TopicId, i32),
+    /// The snapshots of groups' offsets.
+    Groups,
 }
 
 #[derive(Debug)]

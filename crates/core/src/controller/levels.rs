@@ -74,6 +74,9 @@ impl Request {
         if let Request::Tier(request) = self {
             return request.level();
         }
+        if matches!(self, Request::RestoreDeleted { .. }) {
+            return FeatureLevel::GUARDED_STORE;
+        }
         if matches!(self, Request::RestoreTopic { .. }) {
             return FeatureLevel::TIERS_AND_MIRRORS;
         }

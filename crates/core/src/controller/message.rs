@@ -106,6 +106,7 @@ impl Request {
             | Request::ChangeNodes(_)
             | Request::ChangeMirrors(_)
             | Request::RestoreTopic { .. }
+            | Request::RestoreDeleted { .. }
             | Request::SetDirectories { .. } => return true,
             Request::Charged { request, .. } => return request.is_long(),
             Request::AlterQuotas { changes, .. } => changes.len(),
@@ -326,6 +327,14 @@ pub enum Request {
     },
     /// Changes nothing. Its answer proves that all earlier requests are committed.
     Barrier,
+    /// Like [`Request::RestoreTopic`], for a topic that takes the objects of the deleted topic `former`.
+    RestoreDeleted {
+        topic: CreatableTopic,
+        tiers: Vec<Tier>,
+        former: TopicId,
+        /// Whether the sender saw that deletion in the metadata, and not only in the store.
+        was_pending: bool,
+    },
 }
 
 /// The fields of a [`Request::AlterPartition`].

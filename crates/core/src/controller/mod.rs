@@ -30,6 +30,7 @@ mod sessions;
 mod tests;
 mod tiers;
 mod topics;
+mod undelete;
 mod users;
 
 use std::collections::VecDeque;
@@ -441,6 +442,9 @@ fn decide(
         Request::Tier(TierRequest::Reach(request)) => reach::decide(draft, sessions, request),
         Request::Tier(request) => tiers::decide(draft, request),
         Request::RestoreTopic { topic, tiers } => Ok(topics::restore_topic(config, draft, &topic, &tiers)),
+        Request::RestoreDeleted { topic, tiers, former, was_pending } => {
+            Ok(undelete::restore_deleted(config, draft, &topic, &tiers, former, was_pending))
+        }
         Request::ChangeMirrors(request) => mirrors::decide(config, draft, meter, request),
         Request::CreateAcls { acls } => acls::create(draft, acls),
         Request::DeleteAcls { acls } => acls::delete(draft, acls),

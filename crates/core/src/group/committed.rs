@@ -52,6 +52,12 @@ impl Coordinator {
         }
         (found, None)
     }
+
+    /// The text that the consumer has committed with an offset.
+    pub fn committed_metadata(&self, key: &CommittedKey) -> Arc<str> {
+        let value = self.offsets.get(&key.group, &key.topic, key.partition);
+        value.map(|value| value.metadata.clone()).unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

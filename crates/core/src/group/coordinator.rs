@@ -133,6 +133,9 @@ fn handle(groups: &mut Groups, event: Event, ctx: &mut StepContext) {
         }
         Event::Share(event) => share::step(groups, event, ctx),
         Event::CommitOffsets { slot, request } => ctx.commit_offsets(groups, slot, request),
+        Event::CopyOffsets { slot, request } if request.is_of_restore() => {
+            ctx.restore_offsets(groups, slot, &request)
+        }
         Event::CopyOffsets { slot, request } => ctx.copy_offsets(groups, slot, &request),
         Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
         Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, group_id),

@@ -59,7 +59,7 @@ pub enum Event {
         slot: Slot,
         request: CommitRequest,
     },
-    /// Stores the offsets that a mirror has copied. The response is the same as for a commit.
+    /// Stores the offsets that a mirror has copied, or that a restore brings back. The response is the same as for a commit.
     CopyOffsets {
         slot: Slot,
         request: CopyRequest,

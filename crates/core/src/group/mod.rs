@@ -35,6 +35,7 @@ mod read;
 mod rebalance;
 mod records;
 mod reload;
+mod restored;
 mod shapes;
 pub mod share;
 mod size;

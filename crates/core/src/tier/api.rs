@@ -2,11 +2,16 @@
 //!
 //! Each answer has a bounded size, so the client asks for one topic or one page after the other.
 
+mod extended;
+
 use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
+pub use self::extended::{
+    Entry, ExtendedCommand, RestoredGroups, TopicRestore, TopicState, Waiting, VERIFIED_AT_ONCE,
+};
 use super::StoredTopic;
 
 /// The most entries in one answer. A shorter page is the last.
@@ -36,7 +41,7 @@ pub enum Command {
 }
 
 /// The folder of a topic in the store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
     pub cluster: String,
     pub topic_id: TopicId,
@@ -76,7 +81,7 @@ pub struct Described {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Claims {
     pub names: Vec<String>,
-    /// The interval of the answering cluster.
+    /// The longest interval among these leases and the answering cluster.
     pub interval_ms: u64,
 }
 

@@ -1,41 +1,35 @@
 //! The topics in the store: `norn tier list`, and those that another command names.
 
-use norn_core::tier::api::{Command, Described, Source, PAGE};
+use norn_core::tier::api::{Command, Described, Entry, ExtendedCommand, Source, TopicState, PAGE};
 use norn_core::tier::StoredTopic;
 use norn_protocol::types::{parse_uuid, TopicId};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::{ask, outcome};
+use super::ask::{ask, ask_extended};
+use super::outcome;
 use crate::client::{Client, ClientError};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn, Meter};
 
-pub(super) struct Found {
-    pub source: Source,
-    pub topic: StoredTopic,
-    pub is_own: bool,
-}
-
 /// The topics of one cluster, sorted by name.
 pub(super) struct Catalog {
-    pub topics: Vec<Found>,
+    pub topics: Vec<Entry>,
     /// An error for each topic with a corrupt manifest.
     pub errors: Vec<String>,
 }
 
 impl Catalog {
-    async fn read(client: &mut Client, cluster: &str, is_brief: bool) -> Result<Catalog, ClientError> {
+    pub async fn read(client: &mut Client, cluster: &str, is_brief: bool) -> Result<Catalog, ClientError> {
         let mut topics = vec![];
         let mut errors = vec![];
         let mut meter = Meter::start();
         for id in folders(client, Some(cluster)).await?.iter().filter_map(|id| parse_uuid(id)) {
             let source = Source { cluster: cluster.to_owned(), topic_id: TopicId(id) };
-            match ask(client, None, &Command::Describe { source: source.clone(), is_brief }).await {
-                Ok(Described { topic: Some(topic), is_own }) => topics.push(Found { source, topic, is_own }),
-                Ok(_) => {}
+            match inspect(client, source, is_brief).await {
+                Ok(entry) => topics.extend(entry),
                 Err(error) if error.code() == Some(ErrorCode::CorruptMessage) => {
                     errors.push(error.to_string())
                 }
@@ -47,13 +41,10 @@ impl Catalog {
         Ok(Catalog { topics, errors })
     }
 
-    /// The topics with these names or ids, or all if none is named. Of each, only the name and the partitions are complete.
-    pub async fn select(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
+    /// All topics of a cluster, which must include the named ones. Their offsets and bytes are not complete.
+    pub async fn having(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
         let is_brief = true;
         let mut catalog = Catalog::read(client, cluster, is_brief).await?;
-        let is_called = |found: &Found, word: &String| {
-            found.topic.name == *word || found.source.topic_id.to_string() == *word
-        };
         let missing = |what: &str| {
             let text =
                 format!("the store has no {what} of cluster {cluster}: `norn tier list` shows what it has");
@@ -63,7 +54,6 @@ impl Catalog {
             for error in catalog.errors.drain(..) {
                 warn(&error);
             }
-            catalog.topics.retain(|topic| named.iter().any(|word| is_called(topic, word)));
         }
         match named.iter().find(|word| !catalog.topics.iter().any(|topic| is_called(topic, word))) {
             Some(word) => Err(missing(&format!("topic {word}"))),
@@ -71,6 +61,21 @@ impl Catalog {
             None => Ok(catalog),
         }
     }
+}
+
+/// Whether the word is the topic's name or its id.
+pub(super) fn is_called(entry: &Entry, word: &str) -> bool {
+    entry.topic.name == word || parse_uuid(word) == Some(entry.source.topic_id.0)
+}
+
+async fn inspect(client: &mut Client, source: Source, is_brief: bool) -> Result<Option<Entry>, ClientError> {
+    let command = ExtendedCommand::Inspect { source: source.clone(), is_brief };
+    if let Some(mut entries) = ask_extended::<Vec<Entry>>(client, None, &command).await? {
+        return Ok(entries.pop());
+    }
+    let command = Command::Describe { source: source.clone(), is_brief };
+    let Described { topic, is_own } = ask(client, None, &command).await?;
+    Ok(topic.map(|topic| Entry::new(source, topic, TopicState::Tiered, is_own)))
 }
 
 /// The ids of all clusters in the store, or with `cluster` the ids of its topics.
@@ -96,17 +101,30 @@ pub(super) async fn list(
         Some(cluster) => vec![cluster],
         None => folders(client, None).await?,
     };
-    let mut columns =
-        Columns::new(&["CLUSTER", "TOPIC", "TOPIC-ID", "OWN", "PARTITIONS", "OFFSETS", "BYTES", "WRITTEN"]);
+    let mut columns = Columns::new(&[
+        "CLUSTER",
+        "TOPIC",
+        "TOPIC-ID",
+        "OWN",
+        "PARTITIONS",
+        "OFFSETS",
+        "BYTES",
+        "WRITTEN",
+        "STATE",
+        "TAKEN-BY",
+    ]);
     let mut errors = vec![];
     for cluster in clusters {
         let is_brief = false;
         let catalog = Catalog::read(client, &cluster, is_brief).await?;
-        for Found { source, topic, is_own } in catalog.topics {
+        for Entry { source, topic, is_own, state, successor, .. } in catalog.topics {
             let StoredTopic { name, partitions, offsets, bytes, written_ms, .. } = topic;
             let id = source.topic_id.to_string();
-            let written = in_utc(written_ms);
-            columns.values(json!([cluster, name, id, is_own, partitions, offsets, bytes, written]));
+            let written = if partitions > 0 { in_utc(written_ms) } else { None };
+            let taken_by = successor.map(|successor| format!("{}/{}", successor.cluster, successor.topic_id));
+            columns.values(json!([
+                cluster, name, id, is_own, partitions, offsets, bytes, written, state, taken_by
+            ]));
         }
         errors.extend(catalog.errors);
     }

@@ -1,24 +1,23 @@
 //! `norn tier`: shows and checks what the object store holds, and restores topics from it. A broker reads the store for it.
 
+mod ask;
 mod catalog;
+mod choice;
+mod purge;
 mod restore;
 mod status;
 mod verify;
+mod waiting;
 
 use clap::Subcommand;
-use norn_core::acl::Operation;
-use norn_core::tier::api::{Answer, Command};
-use norn_env::clock::{self, Duration};
-use serde::de::DeserializeOwned;
+use norn_core::tier::api::ExtendedCommand;
+use serde_json::json;
 
-use crate::client::{Client, ClientError, Grant};
+use self::ask::{ask_extended, too_old};
+use crate::client::{Client, ClientError};
 use crate::columns::Format;
 use crate::failed::Failed;
 use crate::target::Bootstrap;
-
-/// How long a broker may take for a command that reads the store. It gives up earlier by itself.
-const STORE_TIMEOUT: Duration = Duration::from_secs(930);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TierCommand {
@@ -32,7 +31,7 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Show the offsets of tiered partitions, how far their copies lag, and why
+    /// Show the offsets of tiered partitions, how far their uploads lag, and what awaits deletion
     Status {
         /// [default: all tiered topics]
         topics: Vec<String>,
@@ -53,9 +52,18 @@ pub(crate) enum TierCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Create topics from what another cluster has left in the object store, with the same offsets
+    /// Bring back a deleted topic, or the topics of a lost cluster, with their groups' offsets
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
+    /// Remove deleted records and topics from the object store now; they can no longer be restored
+    Purge(purge::PurgeArgs),
+    /// Let this cluster change the object store again, after a take-over or a clone has stopped that
+    Reclaim {
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
 }
 
 pub(crate) async fn run(command: TierCommand) -> Result<String, Failed> {
@@ -68,43 +76,18 @@ pub(crate) async fn run(command: TierCommand) -> Result<String, Failed> {
             verify::run(&mut at.connect().await?, from.as_deref(), &topics, format).await
         }
         TierCommand::Restore(asked) => restore::run(&asked).await,
+        TierCommand::Purge(asked) => purge::run(&asked).await,
+        TierCommand::Reclaim { format, at } => reclaim(&mut at.connect().await?, format).await,
     }
 }
 
-/// Sends a command to this broker, or to any.
-async fn ask<T: DeserializeOwned>(
-    client: &mut Client,
-    broker: Option<i32>,
-    command: &Command,
-) -> Result<T, ClientError> {
-    let (what, operation, timeout) = match command {
-        Command::Status { .. } => {
-            ("read the state of tiered topics".to_owned(), Operation::Describe, STATUS_TIMEOUT)
-        }
-        Command::Verify { .. } => ("verify the store".to_owned(), Operation::Alter, STORE_TIMEOUT),
-        Command::Restore(asked) => (format!("restore topic {}", asked.name), Operation::Alter, STORE_TIMEOUT),
-        _ => ("read the store".to_owned(), Operation::Describe, STORE_TIMEOUT),
-    };
-    let connection = match broker {
-        Some(id) => client.broker(id).await?,
-        None => client.any().await?,
-    };
-    let address = connection.address().to_owned();
-    let advice = "is it a broker of Norn 0.4 or later, and does it still run?";
-    let unknown = || ClientError::NotAdmitted { address: address.clone(), advice };
-    let request = serde_json::to_vec(command).expect("a command has a form in JSON");
-    let response = match clock::timeout_at(clock::now() + timeout, connection.call_private(&request)).await {
-        Ok(Err(ClientError::Closed { .. })) => return Err(unknown()),
-        Ok(response) => response?,
-        Err(elapsed) => return Err(ClientError::Lost { address, source: elapsed.into() }),
-    };
-    let answer: Answer<T> = serde_json::from_slice(&response).map_err(|_| unknown())?;
-    Grant::cluster(operation).check(
-        || format!("could not {what}"),
-        answer.error_code,
-        Some(&answer.error),
-    )?;
-    answer.result.ok_or_else(unknown)
+async fn reclaim(client: &mut Client, format: Format) -> Result<String, Failed> {
+    let answer = ask_extended::<bool>(client, None, &ExtendedCommand::Reclaim {}).await?;
+    let is_owner = answer.ok_or_else(|| too_old("reclaim the store"))?;
+    let when =
+        if is_owner { "" } else { " once all other leases have fallen silent: see `norn cluster health`" };
+    let text = format!("This cluster owns its folder in the store{when}.\nTopics that were taken over stay with their new owners.\n");
+    Ok(format.either(|| json!({ "owner": is_owner }), || text))
 }
 
 /// The result of a command that has gone on after errors.

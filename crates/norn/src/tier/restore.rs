@@ -1,24 +1,36 @@
 //! `norn tier restore`: chooses the topics, makes sure that a cluster is gone before it is taken over, and restores each topic.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use norn_core::metadata::TIERED_SETTING;
-use norn_core::tier::api::{Claims, Command, Restore, Restored};
+use norn_core::tier::api::{
+    Claims, Command, Entry, ExtendedCommand, Restore, Restored, RestoredGroups, TopicRestore, TopicState,
+};
+use norn_core::tier::store_folder;
 use norn_env::clock::{self, Duration};
+use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use super::catalog::{Catalog, Found};
-use super::{ask, outcome};
-use crate::client::Client;
-use crate::columns::{Columns, Format};
+use super::ask::{ask, ask_extended, cluster_id, too_old};
+use super::catalog::Catalog;
+use super::{choice, outcome};
+use crate::client::{Client, ClientError};
+use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{note, printable, warn, Meter};
 use crate::target::Bootstrap;
 
 pub(super) const HELP: &str = "\
 The brokers need the old cluster's remote.log.storage.url. `norn tier list`
-shows that cluster's id.
+shows that cluster's id. Stop the topics' consumers first. Repeat the command
+if it was interrupted.
 
 Examples:
+  # A topic that was deleted within remote.log.delete.delay.ms
+  norn tier restore orders
+  # Records that were trimmed within that time, beside their topic
+  norn tier restore orders --with-deleted --as orders-before
   # A drill: the old cluster may go on running
   norn tier restore --from CLUSTER orders
   # All topics of a cluster that is lost
@@ -31,21 +43,28 @@ const CLAIMS_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Names or ids of topics [default: all]
+    /// Names or ids of topics [default: all of --from, except deleted ones and forks]
+    #[arg(required_unless_present = "from")]
     topics: Vec<String>,
-    /// Id of the cluster that wrote them
+    /// Id of the cluster that wrote them [default: this cluster]
     #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true)]
-    from: String,
-    /// Let retention and deletions remove the old cluster's objects; that cluster must never run again
+    from: Option<String>,
+    /// Own the old cluster's objects, and stop that cluster from changing the store; also after an earlier restore
     #[arg(long)]
     take_over: bool,
+    /// Give the one named topic another name
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Also bring back trimmed and expired records that still await their deletion
+    #[arg(long)]
+    with_deleted: bool,
     /// Replicas of each partition [default: as before, but at most one on each broker]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
     /// Replace a stored setting of the topics; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
     config: Vec<(String, String)>,
-    /// Check the store and the topics, but create none
+    /// Check the store and the topics, but write nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -63,17 +82,26 @@ fn setting(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
+    if asked.new_name.is_some() && asked.topics.len() != 1 {
+        return Err(Failed::because("--as needs exactly one topic"));
+    }
     let client = &mut asked.at.connect().await?;
-    let Catalog { mut topics, mut errors } = Catalog::select(client, &asked.from, &asked.topics).await?;
-    // A new cluster may have the id of the old one.
-    topics.retain(|topic| !topic.is_own);
+    let cluster = match &asked.from {
+        Some(cluster) => cluster.clone(),
+        None => cluster_id(client).await?,
+    };
+    let Catalog { topics: entries, mut errors } = Catalog::having(client, &cluster, &asked.topics).await?;
+    let topics = choose(asked, &entries, &mut errors);
     if topics.is_empty() && errors.is_empty() {
-        return Err(Failed::because("these topics are this cluster's own, or it is deleting them"));
+        return Err(Failed::because(
+            "these topics are this cluster's own: name a deleted one to bring it back",
+        ));
     }
     if asked.take_over && !asked.dry_run {
-        await_silence(client, &asked.from).await?;
+        await_silence(client, &cluster, &topics).await?;
     }
 
+    let mut has_topics = false;
     let mut columns = Columns::new(&["TOPIC", "PARTITIONS", "REPLICAS", "OFFSETS", "BYTES"]);
     let mut meter = Meter::start();
     for namesakes in topics.chunk_by(|one, other| one.topic.name == other.topic.name) {
@@ -88,8 +116,9 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
             continue;
         };
         meter.show(|| format!("restoring {name}"));
-        match ask(client, None, &command(asked, found)).await {
+        match restore(client, asked, found).await {
             Ok(Restored { topic: restored, warnings }) => {
+                has_topics = true;
                 for warning in &warnings {
                     warn(&format!("topic {name}: {warning}"));
                 }
@@ -101,8 +130,24 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
                     restored.bytes
                 ]));
             }
-            Err(error) => errors.push(error.to_string()),
+            Err(error) => {
+                // An earlier command may have ended between the topic and its offsets.
+                has_topics |= error.code() == Some(ErrorCode::TopicAlreadyExists);
+                errors.push(error.to_string());
+            }
         }
+    }
+
+    if has_topics && !asked.dry_run {
+        errors.extend(restore_groups(client).await);
+    }
+    if has_topics {
+        note(if topics.iter().all(|entry| entry.is_own) {
+            "A restore does not bring back the records that were not uploaded yet."
+        } else {
+            "A restore does not bring back users, ACLs, quotas, the settings of groups and brokers, topics without tiering, or the \
+             records that were not uploaded yet."
+        });
     }
     if asked.dry_run {
         note("This was a dry run: no topic was created.");
@@ -110,30 +155,91 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
     outcome(asked.format.table(&columns), errors)
 }
 
-fn command(asked: &RestoreArgs, found: &Found) -> Command {
-    Command::Restore(Restore {
-        source: found.source.clone(),
-        name: found.topic.name.clone(),
+fn choose<'a>(asked: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String>) -> Vec<&'a Entry> {
+    let choice = if asked.topics.is_empty() {
+        choice::all(entries, asked.take_over)
+    } else {
+        choice::named(entries, &asked.topics, asked.with_deleted)
+    };
+    for skipped in &choice.skipped {
+        if asked.topics.is_empty() && !choice.chosen.is_empty() {
+            warn(skipped);
+        } else {
+            errors.push(printable(skipped));
+        }
+    }
+    choice.chosen
+}
+
+async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Result<Restored, ClientError> {
+    let basic = Restore {
+        source: entry.source.clone(),
+        name: entry.topic.name.clone(),
         replication_factor: asked.replication_factor,
         configs: asked.config.iter().cloned().collect(),
         takes_over: asked.take_over,
         is_dry_run: asked.dry_run,
-    })
+    };
+    let mut extended = TopicRestore::from(basic.clone());
+    extended.new_name = asked.new_name.clone();
+    extended.with_deleted = asked.with_deleted;
+    extended.with_groups = true;
+    match ask_extended(client, None, &ExtendedCommand::Restore(extended)).await? {
+        Some(restored) => Ok(restored),
+        None if asked.new_name.is_some() || asked.with_deleted => {
+            Err(too_old("restore with --as or --with-deleted"))
+        }
+        None if entry.is_own => Err(too_old("restore this cluster's own topic")),
+        None => ask(client, None, &Command::Restore(basic)).await,
+    }
 }
 
-/// Fails if the cluster renews its lease on the store. Two owners would delete each other's objects.
-async fn await_silence(client: &mut Client, cluster: &str) -> Result<(), Failed> {
+/// Returns the errors.
+async fn restore_groups(client: &mut Client) -> Vec<String> {
+    let restored =
+        match ask_extended::<RestoredGroups>(client, None, &ExtendedCommand::RestoreGroups {}).await {
+            Ok(Some(restored)) => restored,
+            Ok(None) => {
+                warn("the offsets of groups do not come back, since the broker is of Norn 0.4");
+                return vec![];
+            }
+            Err(error) => return vec![error.to_string()],
+        };
+    for warning in &restored.warnings {
+        warn(warning);
+    }
+    note(&format!("Restored {} of {}.", count(restored.offsets, "offset"), count(restored.groups, "group")));
+    restored.errors.iter().map(|error| printable(error)).collect()
+}
+
+/// Fails if a cluster that has written these topics renews a lease. It would go on deleting until it notices the take-over.
+async fn await_silence(client: &mut Client, cluster: &str, topics: &[&Entry]) -> Result<(), Failed> {
+    let mut folders: BTreeSet<String> = BTreeSet::new();
+    for entry in topics {
+        let is_free = entry.successor.is_none() || entry.is_taken_here;
+        if is_free && !entry.is_own && entry.state != TopicState::Fork {
+            // Without a store id, each cluster with this cluster id counts.
+            folders.insert(entry.store.map(|store| store_folder(cluster, store)).unwrap_or_default());
+        }
+    }
+    if folders.is_empty() {
+        return Ok(());
+    }
+
     let command = Command::Claims { cluster: cluster.to_owned() };
     let cluster = printable(cluster);
     let first: Claims = ask(client, None, &command).await?;
+    let is_renewal = |name: &String| {
+        !first.names.contains(name) && folders.iter().any(|folder| name.starts_with(folder.as_str()))
+    };
     let began = clock::now();
     let silence = Duration::from_millis(first.interval_ms.saturating_mul(SILENT_INTERVALS));
     note(&format!("watching the store for {} s, to see that cluster {cluster} is gone", silence.as_secs()));
     while clock::now() - began < silence {
         clock::sleep(CLAIMS_PAUSE).await;
-        if ask::<Claims>(client, None, &command).await?.names != first.names {
+        if ask::<Claims>(client, None, &command).await?.names.iter().any(is_renewal) {
             return Err(Failed::because(format!(
-                "cluster {cluster} still runs and writes to the store: stop it for good, or restore without --take-over"
+                "cluster {cluster} still runs and writes to the store: stop it, or restore without --take-over"
             )));
         }
     }

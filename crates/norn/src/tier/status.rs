@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_core::tier::api::{Command, PartitionStatus, PAGE};
+use norn_core::tier::api::{Command, PartitionStatus, TopicState, Waiting, PAGE};
 use serde_json::json;
 
-use super::ask;
+use super::ask::ask;
+use super::waiting;
 use crate::client::{Client, ClientError};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
@@ -42,7 +43,19 @@ async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, Cl
 
 pub(super) async fn show(client: &mut Client, topics: &[String], format: Format) -> Result<String, Failed> {
     client.brokers().await?;
-    let partitions = select(client, topics).await?;
+    let waiting = waiting::read(client).await?.unwrap_or_default();
+    let (tiered, mut retired): (Vec<_>, Vec<_>) =
+        waiting.values().partition(|row| row.state == TopicState::Tiered);
+    // A name means the tiered topic, if there is one.
+    let is_named =
+        |row: &Waiting| topics.contains(&row.topic) && tiered.iter().all(|other| other.topic != row.topic);
+    retired.retain(|row| if topics.is_empty() { row.bytes > Some(0) } else { is_named(row) });
+    retired.sort_by(|one, other| one.topic.cmp(&other.topic));
+
+    let mut names = topics.to_vec();
+    names.retain(|name| retired.iter().all(|row| row.topic != *name));
+    let has_tiered = topics.is_empty() || !names.is_empty();
+    let partitions = if has_tiered { select(client, &names).await? } else { Partitions::new() };
     let mut led = Partitions::new();
     for leader in partitions.values().filter_map(|partition| partition.leader).collect::<BTreeSet<_>>() {
         match read(client, Some(leader.0)).await {
@@ -62,8 +75,12 @@ pub(super) async fn show(client: &mut Client, topics: &[String], format: Format)
         "LAG",
         "TIERED-BYTES",
         "ERROR",
+        "STATE",
+        "WAITING-BYTES",
     ]);
     for (key, listed) in partitions {
+        let waiting_bytes =
+            waiting.get(&(listed.source.topic_id, Some(listed.partition))).and_then(|row| row.bytes);
         let PartitionStatus {
             topic, partition, leader, start, tiered_end, tiered_bytes, local, error, ..
         } = led.remove(&key).unwrap_or(listed);
@@ -80,8 +97,14 @@ pub(super) async fn show(client: &mut Client, topics: &[String], format: Format)
             end,
             lag,
             tiered_bytes,
-            error
+            error,
+            TopicState::Tiered,
+            waiting_bytes
         ]));
+    }
+    for Waiting { topic, partition, leader, state, bytes, .. } in retired {
+        columns
+            .values(json!([topic, partition, leader, null, null, null, null, null, 0, null, state, bytes]));
     }
     Ok(format.table(&columns))
 }

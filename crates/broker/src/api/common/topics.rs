@@ -180,7 +180,7 @@ impl TopicCreator {
     }
 
     /// Prepares the internal topic for the state of share groups.
-    pub(in crate::api) async fn prepare_share_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
+    pub(crate) async fn prepare_share_topic(&self, deadline: Instant) -> Result<(), ErrorCode> {
         let image = self.controller.image();
         if let Some(topic) = image.topic_by_name(SHARE_STATE_TOPIC) {
             return self.add_settings(topic, &SHARE_STATE_SETTINGS, deadline).await;

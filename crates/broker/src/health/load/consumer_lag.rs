@@ -90,7 +90,7 @@ impl ConsumerLag {
                 is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);
             }
         };
-        let starts = share_offsets::read(&self.groups, &self.controller, OFFSETS_MAX, deadline);
+        let starts = share_offsets::read(self.groups.all(), &self.controller, OFFSETS_MAX, deadline);
         let ((), (starts, has_all_starts)) = join(commits, starts).await;
         let first_start = offsets.len();
         offsets.extend(starts);

@@ -18,6 +18,7 @@ use norn_log::dir::LogDir;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
+pub(crate) use self::share_offsets::read as read_share_offsets;
 use self::{
     consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, syncs::SyncMetrics,
     topics::TopicMetrics,

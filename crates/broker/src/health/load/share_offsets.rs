@@ -11,7 +11,7 @@ use norn_protocol::ErrorCode;
 
 use crate::{
     controller::Controller,
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    coordinator::{await_response, CoordinatorHandle},
     rpc::ShareRequests,
     share::state::ShareStates,
 };
@@ -23,15 +23,15 @@ const PARTITIONS_AT_ONCE: usize = 2000;
 
 /// Returns at most `most` start offsets, and whether those are all. Omits partitions whose leaders have not chosen a start
 /// offset yet.
-pub(super) async fn read(
-    groups: &Coordinators,
+pub(crate) async fn read(
+    coordinators: Vec<CoordinatorHandle>,
     controller: &Controller,
     most: usize,
     deadline: Instant,
 ) -> (Vec<Committed>, bool) {
     let mut requests = vec![];
     let mut is_complete = true;
-    for coordinator in groups.all() {
+    for coordinator in coordinators {
         is_complete &= list(&coordinator, &mut requests, most, deadline).await == Ok(true);
     }
     if requests.is_empty() {

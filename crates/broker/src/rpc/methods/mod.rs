@@ -11,6 +11,7 @@ mod mirrors;
 mod probe_store;
 mod read_producers;
 mod read_records;
+mod restore_offsets;
 mod share_state;
 mod store_standing;
 mod transactions;
@@ -21,8 +22,8 @@ use uuid::Uuid;
 
 pub(crate) use self::{
     await_leaders::*, change_members::*, drain_leaders::*, forward::*, high_watermarks::*, log_end::*,
-    mirrors::*, probe_store::*, read_producers::*, read_records::*, share_state::*, store_standing::*,
-    transactions::*, usage::*,
+    mirrors::*, probe_store::*, read_producers::*, read_records::*, restore_offsets::*, share_state::*,
+    store_standing::*, transactions::*, usage::*,
 };
 use super::services::Route;
 
@@ -41,6 +42,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::of::<StoreStandingRequest>(),
         Route::of::<ReadProducersRequest>(),
         Route::of::<ReadRecordsRequest>(),
+        Route::of::<RestoreOffsetsRequest>(),
         Route::of::<ShareCall>(),
         Route::of::<TxnCall>(),
         Route::of::<UsageRequest>(),

@@ -1,30 +1,79 @@
 //! Finds what a store holds, without the metadata of the clusters that wrote it. Those may be changing it meanwhile.
 
-use futures::future::try_join_all;
+use futures::future::try_join;
 use norn_core::{
     metadata::Image,
     tier::{
-        api::{Claims, Source, PAGE},
-        cluster_folder, cluster_of_folder, newest_manifest, store_folder, topic_folder, Claim, Manifest,
-        Prefix, StoredTopic,
+        api::{Claims, Entry, Source, TopicState, PAGE},
+        cluster_folder, cluster_of_folder, is_fork, newest_manifest,
+        restoring::{unfinished_name, Taken, TopicSurvey},
+        store_folder, topic_folder, Claim, Lease, LeaseState, Ledger, ObjectName, Prefix,
     },
 };
-use norn_protocol::types::{parse_uuid, TopicId};
+use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
+use uuid::Uuid;
 
-use crate::tier::{error::TierError, store::Store, TierContext};
+use super::{
+    concurrent::{self, PARTITIONS_AT_ONCE},
+    SUCCESSORS_MAX,
+};
+use crate::tier::{error::TierError, owner::holder, sealed, store::Store, TierContext};
 
-/// The partitions whose manifests one command reads at once.
-pub(super) const PARTITIONS_AT_ONCE: usize = 16;
 /// How often a folder is listed if its leader replaces the manifest just then.
 const LISTINGS_MAX: usize = 5;
+/// The names that show whether a folder is in use. The first few may be foreign.
+const NAMES_CHECKED: usize = 100;
+
+/// All that the store and this cluster's metadata say of a topic's folder.
+pub(super) struct Found {
+    pub source: Source,
+    /// Has no manifests if the successor has deleted them.
+    pub survey: TopicSurvey,
+    pub state: TopicState,
+    pub taken: Option<Taken>,
+    /// Whether this cluster has the topic, or has deleted it.
+    pub is_own: bool,
+    pub is_taken_here: bool,
+}
+
+impl From<Found> for Entry {
+    fn from(found: Found) -> Entry {
+        let mut entry = Entry::new(found.source, found.survey.topic, found.state, found.is_own);
+        entry.store = found.survey.store;
+        entry.successor = found.taken.map(|taken| taken.successor);
+        entry.is_taken_here = found.is_taken_here;
+        entry
+    }
+}
 
 pub(super) fn prefix_of(source: &Source, partition: i32) -> Prefix {
     Prefix { cluster: source.cluster.as_str().into(), topic_id: source.topic_id, partition }
 }
 
+/// The folder of a topic of this cluster.
+pub(super) fn own_source(context: &TierContext, topic_id: TopicId) -> Source {
+    Source { cluster: context.cluster.to_string(), topic_id }
+}
+
+/// Nil while the cluster has no store.
+pub(super) fn own_store(context: &TierContext) -> Uuid {
+    context.controller.image().tier_store().map(|store| store.id).unwrap_or_default()
+}
+
 /// Whether this cluster has the topic, or is deleting its objects.
-pub(super) fn is_own(image: &Image, topic: TopicId) -> bool {
-    image.topic(topic).is_some() || image.deleted_tiers().any(|deleted| deleted == topic)
+pub(super) fn is_known(image: &Image, topic: TopicId) -> bool {
+    image.topic(topic).is_some() || image.is_deleted_tier(topic)
+}
+
+/// The state of a topic that the metadata knows.
+pub(super) fn state_in(image: &Image, id: TopicId) -> Option<TopicState> {
+    match image.topic(id) {
+        Some(topic) if topic.is_tiered() => Some(TopicState::Tiered),
+        Some(_) => Some(TopicState::SwitchedOff),
+        None if !image.is_deleted_tier(id) => None,
+        None if image.tier_purged_ms(id).is_some() => Some(TopicState::Purged),
+        None => Some(TopicState::Deleted),
+    }
 }
 
 /// A page of the ids of all clusters, or of the topics of one.
@@ -48,39 +97,113 @@ pub(super) async fn folders(
     Ok(ids)
 }
 
-/// `None` if no partition has a manifest.
-pub(super) async fn describe(
-    store: &Store,
+/// `None` if no partition has a manifest, and nobody has taken the topic over.
+pub(super) async fn inspect(
+    context: &TierContext,
     source: &Source,
     is_brief: bool,
-) -> Result<Option<StoredTopic>, TierError> {
-    let folders =
-        store.objects.folders(&topic_folder(&source.cluster, source.topic_id), store.deadline()).await?;
-    let partitions: Vec<i32> = folders.iter().filter_map(|folder| folder.parse().ok()).collect();
-    let mut topic = StoredTopic::default();
-    let mut unreadable = None;
-    for some in partitions.chunks(if is_brief { 1 } else { PARTITIONS_AT_ONCE }) {
-        let reads: Vec<_> =
-            some.iter().map(|partition| newest(store, prefix_of(source, *partition))).collect();
-        match try_join_all(reads).await {
-            Ok(manifests) => {
-                for manifest in manifests.iter().flatten() {
-                    topic.add(manifest);
-                }
-            }
-            // Another partition knows the topic's name too.
-            Err(error) if is_brief && error.is_lost_object() => unreadable = Some(error),
-            Err(error) => return Err(error),
-        }
-        if is_brief && topic.manifests > 0 {
-            return Ok(Some(topic));
-        }
+) -> Result<Option<Found>, TierError> {
+    let store = &context.store;
+    let (mut survey, taken) = try_join(survey(store, source, is_brief), sealed::taken(store, source)).await?;
+    if survey.topic.manifests == 0 {
+        let Some(taken) = &taken else { return Ok(None) };
+        survey.topic.name = taken.name.clone();
     }
-    unreadable.map_or(Ok((topic.manifests > 0).then_some(topic)), Err)
+
+    let image = context.controller.catch_up().await;
+    let known = state_in(&image, source.topic_id);
+    let state = if taken.is_some() {
+        TopicState::Taken
+    } else if let Some(state) = known {
+        state
+    } else if is_fork(source.topic_id) {
+        TopicState::Fork
+    } else if survey.is_deleted {
+        TopicState::Deleted
+    } else if !survey.was_led && is_unfinished(store, source).await? {
+        TopicState::Unfinished
+    } else {
+        TopicState::Tiered
+    };
+
+    let own = own_store(context);
+    let is_taken_here = taken.as_ref().is_some_and(|taken| taken.store == own);
+    // The metadata forgets a deletion at a start from a backup, and after an interrupted restore.
+    let was_deleted_here = survey.store == Some(own) && (survey.is_deleted || is_taken_here);
+    let is_own = known.is_some() || was_deleted_here;
+    Ok(Some(Found { source: source.clone(), survey, state, taken, is_own, is_taken_here }))
 }
 
-/// The newest manifest of a partition.
-pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manifest>, TierError> {
+async fn is_unfinished(store: &Store, source: &Source) -> Result<bool, TierError> {
+    let name = unfinished_name(&source.cluster, source.topic_id);
+    Ok(sealed::read(store, &name, sealed::MARK_BYTES_MAX, |_| Ok(())).await?.is_some())
+}
+
+/// Whether the topic's folder has any of Norn's objects. A directory may outlast its files.
+pub(in crate::tier) async fn has_objects(store: &Store, source: &Source) -> Result<bool, TierError> {
+    let folder = topic_folder(&source.cluster, source.topic_id);
+    let listed = store.objects.list(&folder, None, NAMES_CHECKED, store.deadline()).await?;
+    Ok(listed.iter().any(|object| ObjectName::parse(&object.name).is_some()))
+}
+
+/// Passes over the successors that were taken over themselves, and have no objects left.
+pub(super) async fn listed_successor(store: &Store, mut successor: Source) -> Result<Source, TierError> {
+    for _ in 0..SUCCESSORS_MAX {
+        if has_objects(store, &successor).await? {
+            break;
+        }
+        let Some(taken) = sealed::taken(store, &successor).await? else { break };
+        successor = taken.successor;
+    }
+    Ok(successor)
+}
+
+/// The partitions that have a folder.
+pub(super) async fn partitions(store: &Store, source: &Source) -> Result<Vec<i32>, TierError> {
+    let parent = topic_folder(&source.cluster, source.topic_id);
+    let folders = store.objects.folders(&parent, store.deadline()).await?;
+    Ok(folders.iter().filter_map(|folder| folder.parse().ok()).collect())
+}
+
+async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicSurvey, TierError> {
+    let mut partitions = partitions(store, source).await?;
+    let mut survey = TopicSurvey::default();
+    if is_brief && !partitions.is_empty() {
+        match newest(store, prefix_of(source, partitions[0])).await {
+            Ok(Some(ledger)) => {
+                survey.add(&ledger);
+                return Ok(survey);
+            }
+            Ok(None) => {
+                partitions.swap_remove(0);
+            }
+            Err(error) if error.is_lost_object() => {}
+            Err(error) => return Err(error),
+        }
+    }
+
+    let read = |partition: i32| async move {
+        match newest(store, prefix_of(source, partition)).await {
+            // Another partition knows the topic's name too.
+            Err(error) if is_brief && error.is_lost_object() => Ok(Err(error)),
+            other => other.map(Ok),
+        }
+    };
+    let mut unreadable = None;
+    let add = |read: Result<Option<Ledger>, TierError>| match read {
+        Ok(Some(ledger)) => survey.add(&ledger),
+        Ok(None) => {}
+        Err(error) => unreadable = Some(error),
+    };
+    concurrent::run(partitions, PARTITIONS_AT_ONCE, read, add).await?;
+    match unreadable {
+        Some(error) if survey.topic.manifests == 0 => Err(error),
+        _ => Ok(survey),
+    }
+}
+
+/// The newest ledger of a partition.
+pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Ledger>, TierError> {
     let mut outcome = Ok(None);
     for _ in 0..LISTINGS_MAX {
         let names = store.list(&prefix.folder()).await?;
@@ -88,7 +211,7 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manif
             None if names.is_empty() => return Ok(None),
             // A listing is no snapshot, and may miss both the old manifest and the new one.
             None => Ok(None),
-            Some(id) => match store.manifest(&prefix, id).await {
+            Some(id) => match store.ledger(&prefix, id).await {
                 Err(error) if error.is_lost_object() => Err(error),
                 read => return read.map(Some),
             },
@@ -97,28 +220,56 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manif
     outcome
 }
 
-/// The claims of all clusters with this id, except those of this one.
-pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
-    let store = &context.store;
-    let parent = cluster_folder(cluster);
-    let children = store.objects.folders(&parent, store.deadline()).await?;
-    let mut names = vec![];
-    for child in children {
-        let folder = format!("{parent}/{child}");
-        if parse_uuid(&child).is_none() {
-            let listed = store.objects.list(&folder, None, PAGE, store.deadline()).await?;
-            names.extend(
-                listed.into_iter().map(|object| object.name).filter(|name| Claim::of_name(name).is_some()),
-            );
-            names.truncate(PAGE);
+/// The committed ledger of a partition of this cluster, if it has one.
+pub(super) async fn committed(context: &TierContext, prefix: Prefix) -> Result<Option<Ledger>, TierError> {
+    let index = PartitionIndex(prefix.partition);
+    let manifest = || context.controller.image().topic(prefix.topic_id)?.tier(index)?.manifest;
+    while let Some(id) = manifest() {
+        match context.store.ledger(&prefix, id).await {
+            Err(error) if error.is_lost_object() => {
+                context.controller.catch_up().await;
+                if manifest() == Some(id) {
+                    return Err(error);
+                }
+            }
+            read => return read.map(Some),
         }
     }
+    Ok(None)
+}
 
-    // A copy from a backup shares its folder with its original, whose claims are higher than any that this metadata has.
-    let image = context.controller.current_image(store.deadline()).await?;
-    if let Some(own) = image.tier_store() {
-        let folder = store_folder(&context.cluster, own.id);
-        names.retain(|name: &String| !name.starts_with(&folder) || Claim::of_name(name) > Some(own.claim));
+/// The store ids of all clusters with this cluster id.
+pub(super) async fn stores(store: &Store, cluster: &str) -> Result<Vec<Uuid>, TierError> {
+    let children = store.objects.folders(&cluster_folder(cluster), store.deadline()).await?;
+    Ok(children.iter().filter_map(|child| Uuid::try_parse(child.strip_prefix("store-")?).ok()).collect())
+}
+
+/// The leases of all clusters with this id, except those of this one.
+pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
+    let store = &context.store;
+    let mut names = vec![];
+    for id in stores(store, cluster).await? {
+        let listed = store.list(&store_folder(cluster, id)).await?;
+        names.extend(listed.into_iter().filter(|name| Claim::of_name(name).is_some()));
+        names.truncate(PAGE);
     }
-    Ok(Claims { names, interval_ms: context.settings.task_interval.as_millis() as u64 })
+
+    let image = context.controller.current_image(store.deadline()).await?;
+    names.retain(|name: &String| !is_own_lease(context, &image, name));
+    let intervals = names.iter().filter_map(|name| Lease::of_name(name)).map(|lease| lease.interval);
+    let interval = intervals.fold(context.settings.task_interval, Ord::max);
+    Ok(Claims { names, interval_ms: interval.as_millis() as u64 })
+}
+
+/// A clone shares its folder with its original, and perhaps its claim. Only the processes differ.
+fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
+    let Some(own) = image.tier_store() else { return false };
+    if !name.starts_with(&store_folder(&context.cluster, own.id)) || Claim::of_name(name) > Some(own.claim) {
+        return false;
+    }
+    let Some(lease) = Lease::of_name(name) else { return true };
+    // A fenced registration may be from before the cloning. Its process is then active in the original.
+    image.brokers().any(|broker| {
+        holder(broker.incarnation) == lease.holder && (!broker.fenced || lease.state != LeaseState::Held)
+    })
 }

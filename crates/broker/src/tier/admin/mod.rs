@@ -1,15 +1,27 @@
 //! Executes the commands of `norn tier`. Brokers do this work, so that only they need the store's credentials.
+//!
+//! A `restore` looks its source up in the `catalog`, puts a `fence` before the old cluster, and ends in the `creation` of a topic
+//! or in a `late` take-over. The offsets of `groups` follow once all topics are there.
 
 mod catalog;
+mod concurrent;
+mod creation;
+mod fence;
+mod groups;
+mod late;
+mod purge;
 mod restore;
+mod revival;
 mod status;
 mod verify;
 
-use std::sync::Arc;
+use std::{future::Future, sync::Arc};
 
 use norn_core::{
     controller::Failure,
-    tier::api::{Command, Described},
+    tier::api::{
+        Command, Described, Entry, ExtendedCommand, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE,
+    },
 };
 use norn_env::{
     budget::Budget,
@@ -18,59 +30,127 @@ use norn_env::{
 use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
-use super::{error::TierError, TierContext};
+pub(super) use self::catalog::has_objects;
+use super::{error::TierError, TierContext, TierGroups};
 
 /// How long a command may take. The longest is the restore of a topic with thousands of partitions.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
-/// The commands that use the store at once. Each holds some manifests, or one object.
+/// How long other nodes may take for each step.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long a reclaim waits to report that the cluster is the owner again.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most take-overs in a row that a command follows.
+const SUCCESSORS_MAX: usize = 256;
+/// The commands that use the store at once. Each holds some manifests or objects.
 const COMMANDS_AT_ONCE: u64 = 2;
 
 pub(crate) struct TierAdmin {
-    context: Arc<TierContext>,
+    pub groups: Arc<TierGroups>,
     permits: Budget,
 }
 
 impl TierAdmin {
-    pub fn new(context: Arc<TierContext>) -> TierAdmin {
-        TierAdmin { context, permits: Budget::new("tier commands", COMMANDS_AT_ONCE) }
+    pub fn new(groups: TierGroups) -> TierAdmin {
+        TierAdmin { groups: Arc::new(groups), permits: Budget::new("tier commands", COMMANDS_AT_ONCE) }
     }
 
     /// Returns the result that [`Command`] names.
     pub async fn execute(&self, command: Command) -> Result<Value, Failure> {
-        let outcome =
-            clock::timeout_at(clock::now() + COMMAND_TIMEOUT, Box::pin(self.dispatch(command))).await;
-        outcome.unwrap_or_else(|_| {
+        let uses_store = !matches!(command, Command::Status { .. });
+        self.limited(uses_store, Box::pin(self.dispatch(command))).await
+    }
+
+    /// Returns the result that [`ExtendedCommand`] names.
+    pub async fn execute_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
+        let uses_store = !matches!(command, ExtendedCommand::Waiting { .. });
+        self.limited(uses_store, Box::pin(self.dispatch_extended(command))).await
+    }
+
+    async fn limited(
+        &self,
+        uses_store: bool,
+        work: impl Future<Output = Result<Value, Failure>>,
+    ) -> Result<Value, Failure> {
+        let permitted = async {
+            // The status is needed most while the store hangs.
+            let _permit = if uses_store { Some(self.permits.acquire(1).await) } else { None };
+            work.await
+        };
+        clock::timeout_at(clock::now() + COMMAND_TIMEOUT, permitted).await.unwrap_or_else(|_| {
             let message = format!("the remote storage has taken more than {} s", COMMAND_TIMEOUT.as_secs());
             Err(Failure { code: ErrorCode::RequestTimedOut, message })
         })
     }
 
     async fn dispatch(&self, command: Command) -> Result<Value, Failure> {
-        let context = &*self.context;
-        // The status is needed most while the store hangs.
-        let _permit = match command {
-            Command::Status { .. } => None,
-            _ => Some(self.permits.acquire(1).await),
-        };
+        let context = &*self.groups.context;
         Ok(match command {
             Command::Status { is_led, after } => json!(status::page(context, is_led, after).await),
             Command::Folders { cluster, after } => {
                 json!(catalog::folders(&context.store, cluster, after).await?)
             }
-            Command::Describe { source, is_brief } => {
-                let topic = catalog::describe(&context.store, &source, is_brief).await?;
-                json!(Described {
-                    topic,
-                    is_own: catalog::is_own(&context.controller.image(), source.topic_id)
-                })
-            }
+            Command::Describe { source, is_brief } => json!(describe(context, &source, is_brief).await?),
             Command::Claims { cluster } => json!(catalog::claims(context, &cluster).await?),
             Command::Verify { source, partition, from } => {
-                json!(verify::from_offset(context, &catalog::prefix_of(&source, partition), from).await?)
+                json!(verify::from_offset(context, catalog::prefix_of(&source, partition), from).await?)
             }
-            Command::Restore(asked) => json!(restore::restore(context, &asked).await?),
+            Command::Restore(asked) => json!(restore::restore(context, &TopicRestore::from(asked)).await?),
         })
     }
+
+    async fn dispatch_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
+        let context = &*self.groups.context;
+        Ok(match command {
+            ExtendedCommand::Inspect { source, is_brief } => {
+                json!(entries(context, &source, is_brief).await?)
+            }
+            ExtendedCommand::Waiting { is_led, after } => {
+                json!(status::waiting(context, is_led, after).await)
+            }
+            ExtendedCommand::Verify { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
+                json!(verify::partitions(context, &source, &partitions).await?)
+            }
+            ExtendedCommand::Restore(asked) => json!(restore::restore(context, &asked).await?),
+            ExtendedCommand::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
+            ExtendedCommand::Purge { source } => json!(purge::purge(context, &source).await?),
+            ExtendedCommand::Reclaim {} => json!(reclaim(context).await?),
+            _ => return Err(refusal(format!("one command verifies at most {VERIFIED_AT_ONCE} partitions"))),
+        })
+    }
+}
+
+/// A client without states restores each folder that is not the cluster's own. So it sees no other that must be named.
+async fn describe(context: &TierContext, source: &Source, is_brief: bool) -> Result<Described, TierError> {
+    let found = catalog::inspect(context, source, is_brief).await?;
+    let is_own = catalog::is_known(&context.controller.image(), source.topic_id);
+    let shown = found.filter(|found| is_own || matches!(found.state, TopicState::Tiered | TopicState::Taken));
+    let topic = shown.map(|found| found.survey.topic).filter(|topic| topic.manifests > 0);
+    Ok(Described { topic, is_own })
+}
+
+async fn entries(context: &TierContext, source: &Source, is_brief: bool) -> Result<Vec<Entry>, TierError> {
+    let Some(found) = catalog::inspect(context, source, is_brief).await? else { return Ok(vec![]) };
+    // The record of a take-over outlasts the objects.
+    if found.survey.topic.manifests == 0 && !has_objects(&context.store, source).await? {
+        return Ok(vec![]);
+    }
+    let mut entry = Entry::from(found);
+    if let Some(successor) = entry.successor.take() {
+        entry.successor = Some(catalog::listed_successor(&context.store, successor).await?);
+    }
+    Ok(vec![entry])
+}
+
+async fn reclaim(context: &TierContext) -> Result<bool, Failure> {
+    if context.controller.catch_up().await.tier_store().is_none() {
+        return Err(refusal("this cluster has never used a remote storage".to_owned()));
+    }
+    context.reclaim().await?;
+    Ok(context.await_owner(clock::now() + RECLAIM_TIMEOUT).await.is_ok())
+}
+
+fn refusal(message: String) -> Failure {
+    Failure { code: ErrorCode::PolicyViolation, message }
 }
 
 impl From<TierError> for Failure {

@@ -1,80 +1,244 @@
-//! Restores a topic from the store: a manifest for each partition goes into a new folder, and then one entry of the metadata creates
-//! the topic with its tiers. No record is copied, and nothing in the old folder changes.
+//! Decides what a restore is: a drill, a take-over, the return of a deleted topic, or the repetition of one of these. Nothing is
+//! written to a topic's folder before all checks have passed, and a dry run ends there.
 
-use futures::future::join_all;
+use std::sync::Arc;
+
 use norn_core::{
-    controller::{CreatableTopic, Failure, Request, Response},
-    metadata::{Tier, TIERED_SETTING},
+    controller::{CreatableTopic, Failure, Request},
+    metadata::{FeatureLevel, Image, Topic, TIERED_SETTING},
     tier::{
-        api::{Restore, Restored},
-        topic_folder, Prefix, StoredTopic,
+        api::{Restored, Source, TopicRestore, TopicState},
+        is_fork,
+        restoring::TopicSurvey,
     },
 };
-use norn_env::{
-    clock::{self, Duration},
-    rand,
-};
+use norn_env::{clock, rand};
 use norn_protocol::{types::TopicId, ErrorCode};
-use tracing::warn;
 use uuid::Uuid;
 
-use super::catalog::{self, PARTITIONS_AT_ONCE};
-use crate::{
-    controller::RequestError,
-    tier::{
-        error::TierError,
-        probe::{put_while_mounted, while_mounted},
-        probe_store, TierContext,
-    },
+use super::{
+    catalog::{self, Found},
+    creation::{request, Creation},
+    fence, late, refusal, CLUSTER_TIMEOUT, SUCCESSORS_MAX,
 };
+use crate::tier::{error::TierError, probe_store, sealed, TierContext};
 
-/// How long other nodes may take for each step.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(25);
+pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Result<Restored, Failure> {
+    let found = catalog::inspect(context, &asked.restore.source, false).await?;
+    let found = found.filter(|found| found.survey.topic.name == asked.restore.name);
+    let found = found.ok_or_else(|| no_such_topic(context))?;
+    let image = prepare(context, asked).await?;
 
-pub(super) async fn restore(context: &TierContext, asked: &Restore) -> Result<Restored, Failure> {
-    let found = catalog::describe(&context.store, &asked.source, false).await?;
-    let mut stored = found.filter(|stored| stored.name == asked.name).ok_or_else(|| {
-        let message = format!("{} has no such topic", context.store.objects.location());
-        Failure { code: ErrorCode::UnknownTopicId, message }
-    })?;
-    probe_store(&context.controller, clock::now() + CLUSTER_TIMEOUT).await?;
-    if context.controller.image().tier_store().is_some_and(|store| store.is_superseded) {
-        return Err(TierError::Superseded(context.store.objects.location().to_owned()).into());
+    let mut warnings = vec![];
+    let existing = image.topic_by_name(asked.name());
+    let found =
+        follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
+    let owns = check_source(context, &image, asked, &found).await?;
+    if let Some(existing) = existing {
+        return repeat(context, asked, &found, existing, owns).await;
+    }
+    if found.survey.topic.manifests == 0 {
+        return Err(no_such_topic(context));
     }
 
-    let warnings = adapt(context, asked, &mut stored);
-    let id = TopicId(Uuid::from_bytes(rand::uuid_bytes()));
+    warnings.extend(source_warnings(asked, &found, owns));
+    let mut fitted = found.survey.clone();
+    warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own)?);
+    let obstacle = obstacle_to_groups(context, asked, &found);
+    if let Some(obstacle) = obstacle {
+        warnings.push(format!("the offsets of its groups do not come back, since {obstacle}"));
+    }
+
+    let mut stored = fitted.topic;
     let topic = CreatableTopic {
         name: stored.name.clone(),
-        id,
+        id: new_id(&found),
         partitions: stored.partitions,
         replication_factor: stored.replication_factor,
         assignments: vec![],
         configs: stored.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
     };
-    let validation =
-        Request::CreateTopics { topics: vec![topic.clone()], validate_only: true, protect_internal: true };
-    request(context, validation).await??;
-    if !asked.is_dry_run {
-        let created = match put_manifests(context, asked, &topic).await {
-            // Without a decision the manifests must stay, since the topic may yet be created.
-            Ok(tiers) => request(context, Request::RestoreTopic { topic, tiers }).await?,
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = created {
-            if let Err(error) = remove_manifests(context, id).await {
-                warn!(topic_id = %id, "a failed restore may have left manifests in the remote storage: {error}");
-            }
-            return Err(failure);
-        }
-        context.partitions.wait_until_usable(&[id], clock::now() + CLUSTER_TIMEOUT).await;
+    validate(context, &image, topic.clone()).await?;
+    if asked.restore.is_dry_run {
+        return Ok(Restored { topic: stored, warnings });
     }
+
+    let creation = Creation {
+        context,
+        found: &found,
+        topic,
+        configs: &stored.configs,
+        owns,
+        was_pending: image.is_deleted_tier(found.source.topic_id),
+        with_deleted: asked.with_deleted,
+        with_groups: obstacle.is_none(),
+    };
+    let tiers = Box::pin(creation.run()).await?;
+    stored.offsets = tiers.iter().map(|tier| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
+    stored.bytes = tiers.iter().map(|tier| tier.bytes).fold(0, u64::saturating_add);
     Ok(Restored { topic: stored, warnings })
 }
 
-/// Fits the topic to this cluster and to the command. Returns what the operator may not expect.
-fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec<String> {
-    let image = context.controller.image();
+fn no_such_topic(context: &TierContext) -> Failure {
+    let message = format!("{} has no such topic", context.store.objects.location());
+    Failure { code: ErrorCode::UnknownTopicId, message }
+}
+
+/// Makes sure that this cluster can have the topic, and returns its current metadata.
+async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Image>, Failure> {
+    if !asked.restore.is_dry_run {
+        probe_store(&context.controller, clock::now() + CLUSTER_TIMEOUT).await?;
+        context.await_owner(clock::now() + CLUSTER_TIMEOUT).await?;
+    } else if !context.settings.is_enabled {
+        return Err(refusal("this broker has remote.log.storage.system.enable=false".to_owned()));
+    }
+
+    let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
+    image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "A restore")?;
+    if asked.with_deleted {
+        image.require_level(FeatureLevel::GUARDED_STORE, "--with-deleted")?;
+    }
+    if image.tier_store().is_some_and(|store| store.is_superseded) {
+        return Err(TierError::Superseded(context.store.objects.location().to_owned()).into());
+    }
+    Ok(image)
+}
+
+/// The folder whose manifests now describe the records. A successor deletes those of the topic that it has taken over.
+///
+/// The result is taken only if its successor is `existing`, or was never created.
+async fn follow_successors(
+    context: &TierContext,
+    asked: &TopicRestore,
+    mut found: Found,
+    existing: Option<TopicId>,
+    warnings: &mut Vec<String>,
+) -> Result<Found, Failure> {
+    for _ in 0..SUCCESSORS_MAX {
+        let Some(taken) = found.taken.clone() else { return Ok(found) };
+        let Source { cluster, topic_id } = &taken.successor;
+        if existing == Some(*topic_id) {
+            return Ok(found);
+        }
+        if asked.restore.takes_over && !found.is_taken_here {
+            return Err(fence::already_taken(&found.source, &taken));
+        }
+
+        let next = catalog::inspect(context, &taken.successor, false).await?;
+        let next = next.filter(|next| next.state != TopicState::Unfinished);
+        let was_created = next.is_some() || catalog::is_known(&context.controller.image(), *topic_id);
+        let is_last = next.as_ref().is_none_or(|next| next.taken.is_none());
+        if found.is_taken_here && was_created && is_last {
+            return Err(refusal(format!(
+                "this cluster has restored it already, with the id {topic_id}: `norn tier list` shows that topic"
+            )));
+        }
+        let Some(next) = next else { return Ok(found) };
+        if is_last {
+            warnings.push(format!("it was taken over, so it is restored as cluster {cluster} has it"));
+        }
+        found = next;
+    }
+    Err(refusal(format!("it was taken over many times: restore it with --from={}", found.source.cluster)))
+}
+
+/// Fails if the folder must not be restored in this way. Returns whether the new topic owns its objects.
+async fn check_source(
+    context: &TierContext,
+    image: &Image,
+    asked: &TopicRestore,
+    found: &Found,
+) -> Result<bool, Failure> {
+    let id = found.source.topic_id;
+    if image.topic(id).is_some() {
+        if asked.new_name.is_none() {
+            let advice = "restore its stored records beside it with --as NAME";
+            return Err(refusal(format!("it is this cluster's own, and exists: {advice}")));
+        }
+        return Ok(false);
+    }
+    if image.tier_purged_ms(id).is_some() {
+        return Err(refusal(
+            "its objects are being deleted, since it was purged or remote.log.delete.delay.ms has passed"
+                .to_owned(),
+        ));
+    }
+    if found.is_own {
+        image.require_level(FeatureLevel::GUARDED_STORE, "The restore of a deleted topic")?;
+    }
+
+    // The objects of a fork belong to the topic from which it has forked.
+    let is_ownable = found.state != TopicState::Fork && (found.taken.is_none() || found.is_taken_here);
+    let owns = is_ownable && (found.is_own || asked.restore.takes_over);
+    if found.state == TopicState::Unfinished && !is_whole(context, found).await? {
+        return Err(refusal("an interrupted restore has left it: restore the original topic".to_owned()));
+    }
+    match found.survey.owned.iter().find(|origin| catalog::is_known(image, **origin)) {
+        Some(origin) if owns => Err(refusal(format!(
+            "it has records of topic {origin}, which this cluster uses or is deleting: delete that topic first"
+        ))),
+        _ => Ok(owns),
+    }
+}
+
+/// Whether an unfinished restore has done all that comes before the creation of its topic, which may then have existed.
+async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierError> {
+    let survey = &found.survey;
+    if survey.topic.manifests < survey.topic.partitions {
+        return Ok(false);
+    }
+    let Some(parent) = survey.parent.as_ref().filter(|parent| survey.owned.contains(&parent.topic_id)) else {
+        return Ok(true);
+    };
+    Ok(sealed::taken(&context.store, parent).await?.is_some_and(|taken| taken.successor == found.source))
+}
+
+/// Handles a name that a topic has. Only a topic that was restored from this very folder can change, by taking that over.
+async fn repeat(
+    context: &TierContext,
+    asked: &TopicRestore,
+    found: &Found,
+    existing: &Topic,
+    owns: bool,
+) -> Result<Restored, Failure> {
+    let name = &existing.name;
+    let exists = |message| Failure { code: ErrorCode::TopicAlreadyExists, message };
+    let is_successor = found.taken.as_ref().is_some_and(|taken| taken.successor.topic_id == existing.id);
+    if !is_successor && !late::descends(context, existing.id, &found.source).await? {
+        return Err(exists(format!(
+            "another topic {name} exists, and a restore overwrites nothing. Restore this one beside it with --as NAME. Or, if a \
+             client has created that topic, stop the clients, delete it, and repeat the command"
+        )));
+    }
+    // The purger of this cluster may be deleting the source, and only the creation of a topic cancels that.
+    if !is_successor && (!owns || found.is_own) {
+        return Err(exists(format!("it is restored already, as topic {name}")));
+    }
+
+    let mut warnings = vec!["it was restored before, and keeps its records and settings".to_owned()];
+    if owns && !found.is_own {
+        warnings.extend(Box::pin(late::take_over(context, found, existing, asked.restore.is_dry_run)).await?);
+    }
+    let mut topic = found.survey.topic.clone();
+    topic.name = name.to_string();
+    topic.partitions = existing.partition_count();
+    topic.replication_factor = existing.replication_factor() as i16;
+    topic.offsets =
+        existing.tiers().map(|(_, tier)| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
+    topic.bytes = existing.tiers().map(|(_, tier)| tier.bytes).fold(0, u64::saturating_add);
+    Ok(Restored { topic, warnings })
+}
+
+/// A take-over that was interrupted goes on with its id, which the controller gives to one topic at most.
+fn new_id(found: &Found) -> TopicId {
+    match &found.taken {
+        Some(taken) if found.is_taken_here => taken.successor.topic_id,
+        _ => TopicId(Uuid::from_bytes(rand::uuid_bytes())),
+    }
+}
+
+fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool) -> Vec<String> {
+    let topic = &found.survey.topic;
     let mut warnings = vec![];
     if topic.manifests < topic.partitions {
         let missing = topic.partitions - topic.manifests;
@@ -83,94 +247,75 @@ fn adapt(context: &TierContext, asked: &Restore, topic: &mut StoredTopic) -> Vec
         ));
     }
 
-    if asked.takes_over {
+    let is_deleted = matches!(found.state, TopicState::Deleted | TopicState::SwitchedOff);
+    if owns {
         for cluster in &topic.reads_from {
             warnings.push(format!(
-                "it was restored without --take-over before, so its records in cluster {cluster} are not taken over: only that cluster deletes them"
+                "it was restored without --take-over before, so its records in cluster {cluster} are not taken over: only that \
+                 cluster deletes them"
             ));
         }
-    }
-
-    let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
-    if asked.replication_factor.is_none() && brokers < topic.replication_factor {
-        warnings.push(format!(
-            "it had {} replicas, but this cluster has brokers for only {brokers}",
-            topic.replication_factor
-        ));
-    }
-    topic.replication_factor = asked.replication_factor.unwrap_or(topic.replication_factor.min(brokers));
-
-    // Throttles name the brokers of the old cluster.
-    topic.configs.retain(|name, _| !name.ends_with(".replication.throttled.replicas"));
-    topic.configs.extend(asked.configs.clone());
-    topic.configs.insert(TIERED_SETTING.to_owned(), "true".to_owned());
-    let defaults = context.effective_config.broker_layers(&image);
-    let lifted = topic.lift_retention(&defaults);
-    if !lifted.is_empty() {
-        let values: Vec<_> = lifted.iter().map(|name| format!("{name}={}", topic.configs[*name])).collect();
-        warnings.push(format!(
-            "it gets {}, since the old cluster's defaults are unknown. `norn topic config {} --unset {}` applies this cluster's",
-            values.join(", "), topic.name, lifted.join(" --unset ")
-        ));
-    }
-    for (name, former) in topic.resolve_conflicts(&defaults, &asked.configs) {
-        warnings.push(format!(
-            "it gets {name}={}, since {former} conflicts with its other settings in this cluster",
-            topic.configs[name]
-        ));
+    } else if found.state == TopicState::Fork {
+        let until = "until `norn tier purge` deletes that";
+        warnings.push(format!("it reads the objects of a fork {until}"));
+    } else if is_deleted || asked.with_deleted {
+        let advice = "copy their records out before remote.log.delete.delay.ms has passed";
+        warnings.push(format!("it reads objects that await deletion, and does not own them: {advice}"));
+    } else if found.is_own {
+        warnings
+            .push(format!("it reads the objects of topic {}, and loses those that this deletes", topic.name));
     }
     warnings
 }
 
-/// The inner result is the controller's decision on the topic.
-async fn request(context: &TierContext, request: Request) -> Result<Result<(), Failure>, RequestError> {
-    match context.controller.request(request, clock::now() + CLUSTER_TIMEOUT).await? {
-        Response::Topics(topics) => Ok(topics.into_iter().try_for_each(|topic| topic.map(drop))),
-        other => Err(RequestError::unexpected(&other)),
-    }
-}
-
-async fn put_manifests(
+/// Fits the topic to this cluster and to the command. Returns what the operator may not expect.
+fn fit(
     context: &TierContext,
-    asked: &Restore,
-    topic: &CreatableTopic,
-) -> Result<Vec<Tier>, Failure> {
-    let mut tiers = vec![];
-    for first in (0..topic.partitions).step_by(PARTITIONS_AT_ONCE) {
-        let some = (first..topic.partitions).take(PARTITIONS_AT_ONCE);
-        let puts: Vec<_> = some.map(|partition| put_manifest(context, asked, topic.id, partition)).collect();
-        // All puts end before a failure removes their manifests.
-        for tier in join_all(puts).await {
-            tiers.push(tier?);
-        }
+    image: &Image,
+    asked: &TopicRestore,
+    survey: &mut TopicSurvey,
+    is_home: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = vec![];
+    let former = survey.topic.replication_factor;
+    let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
+    if asked.restore.replication_factor.is_none() && brokers < former {
+        warnings.push(format!("it had {former} replicas, but this cluster has brokers for only {brokers}"));
     }
-    Ok(tiers)
+    survey.topic.replication_factor = asked.restore.replication_factor.unwrap_or(former.min(brokers));
+
+    let here = context.effective_config.broker_layers(image);
+    warnings.extend(survey.fit(asked, &here, is_home));
+    let checked = survey.check(&here, clock::wall_ms());
+    if checked.map_err(|error| Failure { code: ErrorCode::InvalidConfig, message: error.to_string() })? {
+        warnings.push(
+            "its oldest records expire at once, unless it is restored with --config retention.ms=-1"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
 }
 
-async fn put_manifest(
-    context: &TierContext,
-    asked: &Restore,
-    topic_id: TopicId,
-    partition: i32,
-) -> Result<Tier, Failure> {
-    let newest = catalog::newest(&context.store, catalog::prefix_of(&asked.source, partition));
-    let Some(old) = while_mounted(context, newest).await? else {
-        return Ok(Tier::default());
-    };
-    let new =
-        old.restored(Prefix { cluster: context.cluster.clone(), topic_id, partition }, asked.takes_over);
-    let image = context.controller.image();
-    if let Some(origin) = new.origins.iter().find(|origin| catalog::is_own(&image, origin.prefix.topic_id)) {
-        let message =
-            format!("it has records in {}, which this cluster uses or is deleting", origin.prefix.folder());
-        return Err(Failure { code: ErrorCode::InvalidRequest, message });
+fn obstacle_to_groups(context: &TierContext, asked: &TopicRestore, found: &Found) -> Option<&'static str> {
+    if is_fork(found.source.topic_id) {
+        Some("it is a fork")
+    } else if found.survey.store.is_none() {
+        Some("its cluster was below feature level 7")
+    } else if !context.is_guarded() {
+        Some("this cluster is below feature level 7")
+    } else if !asked.with_groups {
+        Some("this `norn` is older than the broker")
+    } else {
+        None
     }
-    put_while_mounted(context, &new.prefix.manifest(new.id), vec![new.encode()]).await?;
-    Ok(Tier::of(&new))
 }
 
-/// Empties the folder of a topic that was not created. A purge would also empty the folders that the manifests take over.
-async fn remove_manifests(context: &TierContext, topic: TopicId) -> Result<(), TierError> {
-    let names = context.store.list(&topic_folder(&context.cluster, topic)).await?;
-    context.store.delete(&names).await
+async fn validate(context: &TierContext, image: &Image, mut topic: CreatableTopic) -> Result<(), Failure> {
+    // The controller tiers no topic without a store, and a dry run puts no marker.
+    if image.tier_store().is_none() {
+        topic.configs.retain(|(name, _)| name != TIERED_SETTING);
+    }
+    let validation =
+        Request::CreateTopics { topics: vec![topic], validate_only: true, protect_internal: true };
+    request(context, validation).await?
 }

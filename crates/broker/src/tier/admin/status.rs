@@ -1,12 +1,15 @@
-//! The offsets and errors of tiered partitions. This needs no store.
+//! The offsets and errors of tiered partitions, and the bytes that await their deletion. This needs no store.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::{
     metadata::Topic,
-    tier::api::{PartitionStatus, Source, PAGE},
+    tier::api::{PartitionStatus, Source, TopicState, Waiting, PAGE},
 };
 use norn_env::task;
-use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 
+use super::catalog;
 use crate::tier::TierContext;
 
 /// The partitions that follow `after`, by the names of their topics.
@@ -51,4 +54,48 @@ fn status(
         local: view.as_ref().map(|view| (view.log.start.max(start), view.high_watermark)),
         error: view.and_then(|_| context.board.tier_error(topic.id, index.0)),
     }
+}
+
+/// What awaits its deletion in the partitions and the deleted topics that follow `after`.
+pub(super) async fn waiting(
+    context: &TierContext,
+    is_led: bool,
+    after: Option<(TopicId, Option<i32>)>,
+) -> Vec<Waiting> {
+    let image = context.controller.catch_up().await;
+    task::compute(true, || {
+        let mut ids: BTreeSet<_> = image.deleted_tiers().collect();
+        ids.extend(image.topics().filter(|topic| topic.uses_store()).map(|topic| topic.id));
+        let deleted: BTreeMap<_, _> =
+            context.waiting.of_deleted().into_iter().map(|(id, name, bytes)| (id, (name, bytes))).collect();
+
+        let rows_of = |id: &TopicId| {
+            let state = catalog::state_in(&image, *id).unwrap_or(TopicState::Unknown);
+            if let Some(topic) = image.topic(*id) {
+                return waiting_partitions(context, topic, state);
+            }
+            let (name, bytes) = deleted.get(id).cloned().unzip();
+            let mut row = Waiting::new(*id, name.unwrap_or_default(), state);
+            row.bytes = bytes;
+            vec![row]
+        };
+        let first = after.map_or(TopicId::NONE, |(topic, _)| topic);
+        let rows = ids.range(first..).flat_map(rows_of);
+        rows.filter(|row| Some(row.key()) > after && (!is_led || row.bytes.is_some())).take(PAGE).collect()
+    })
+}
+
+fn waiting_partitions(context: &TierContext, topic: &Topic, state: TopicState) -> Vec<Waiting> {
+    let mut rows = vec![];
+    for (index, tier) in topic.tiers().filter(|(_, tier)| topic.is_tiered() || tier.is_trimmed) {
+        let mut row = Waiting::new(topic.id, topic.name.to_string(), state);
+        row.partition = Some(index.0);
+        row.leader = topic.partition(index).and_then(|partition| partition.leader);
+        row.is_trimmed = tier.is_trimmed;
+        if row.leader == Some(context.controller.node()) {
+            row.bytes = context.waiting.of_partition(topic.id, index.0);
+        }
+        rows.push(row);
+    }
+    rows
 }

@@ -2,7 +2,11 @@
 
 use std::ops::Range;
 
-use norn_core::tier::{api::Verified, verify_object, Manifest, ObjectEntry, Prefix};
+use futures::future::try_join_all;
+use norn_core::tier::{
+    api::{Source, Verified},
+    is_fork, verify_object, Manifest, ObjectEntry, Prefix,
+};
 use norn_env::{
     clock::{self, Duration},
     objects::StoreErrorKind,
@@ -16,15 +20,38 @@ use crate::tier::{error::TierError, TierContext};
 /// A command ends after this time or `PROBLEMS_MAX` problems. Its client then shows its progress, and other commands get the permit.
 const STEP: Duration = Duration::from_secs(5);
 const PROBLEMS_MAX: usize = 100;
+/// How often in a row an object's replacement may itself be replaced while it is read.
+const REPLACEMENTS_MAX: usize = 4;
+
+/// An object that fails to provide some offsets.
+struct Problem {
+    object: ObjectEntry,
+    offsets: Range<Offset>,
+    cause: String,
+}
+
+pub(super) async fn partitions(
+    context: &TierContext,
+    source: &Source,
+    partitions: &[(i32, Offset)],
+) -> Result<Vec<Verified>, TierError> {
+    let mut steps = vec![];
+    for (partition, from) in partitions {
+        steps.push(from_offset(context, catalog::prefix_of(source, *partition), *from));
+    }
+    try_join_all(steps).await
+}
 
 pub(super) async fn from_offset(
     context: &TierContext,
-    prefix: &Prefix,
+    prefix: Prefix,
     from: Offset,
 ) -> Result<Verified, TierError> {
     let mut verified = Verified::default();
-    let manifest = match current_manifest(context, prefix).await {
+    let manifest = match current_manifest(context, &prefix).await {
         Ok(Some(manifest)) => manifest,
+        // A fork has only the partitions in which the clones differ.
+        Ok(None) if is_fork(prefix.topic_id) => return Ok(verified),
         Ok(None) => {
             return Ok(Verified {
                 problems: vec![format!("{} has no manifest", prefix.folder())],
@@ -36,14 +63,11 @@ pub(super) async fn from_offset(
         }
         Err(error) => return Err(error),
     };
+
     let ends_at = clock::now() + STEP;
     let mut problems = vec![];
     for entry in manifest.objects_from(from) {
-        let name = manifest.name_of(entry);
-        // The bytes may have changed on their way.
-        if check(context, &name, entry).await?.is_some() {
-            problems.extend(check(context, &name, entry).await?);
-        }
+        problems.extend(check_twice(context, &manifest, entry).await?);
         verified.objects += 1;
         verified.bytes += entry.bytes;
         if clock::now() >= ends_at || problems.len() >= PROBLEMS_MAX {
@@ -51,56 +75,121 @@ pub(super) async fn from_offset(
             break;
         }
     }
-    if !problems.is_empty() {
-        // Retention may have deleted the objects since.
-        let start = current_manifest(context, prefix).await?.map_or(manifest.start, |now| now.start);
-        let kept = problems.into_iter().filter(|(offsets, _)| offsets.end > start);
-        verified.problems.extend(kept.map(|(offsets, cause)| {
-            format!("offsets {} to {}: {cause}", offsets.start, offsets.end.plus(-1))
-        }));
+    for Problem { offsets, cause, .. } in confirm(context, &manifest, problems).await? {
+        verified.problems.push(format!("offsets {} to {}: {cause}", offsets.start, offsets.end.plus(-1)));
     }
     Ok(verified)
 }
 
-/// For a topic of this cluster, the manifest that consumers need. For any other, the one that a restore would take.
-async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Option<Manifest>, TierError> {
-    let committed =
-        || context.controller.image().topic(prefix.topic_id)?.tier(PartitionIndex(prefix.partition));
-    context.controller.catch_up().await;
-    while let Some(tier) = committed() {
-        let Some(id) = tier.manifest else { return Ok(Some(Manifest::new(prefix.clone(), tier.start))) };
-        match context.store.manifest(prefix, id).await {
-            Ok(mut manifest) => {
-                manifest.trim(tier.start);
-                return Ok(Some(manifest));
-            }
-            Err(error) if error.is_lost_object() && committed() != Some(tier) => {}
-            Err(error) => return Err(error),
+/// The problems that readers have. Retention may have deleted an object since, or a merge or a repair may have replaced it.
+async fn confirm(
+    context: &TierContext,
+    manifest: &Manifest,
+    mut suspected: Vec<Problem>,
+) -> Result<Vec<Problem>, TierError> {
+    let mut confirmed = vec![];
+    for _ in 0..REPLACEMENTS_MAX {
+        if suspected.is_empty() {
+            break;
+        }
+        let newer = newer_manifests(context, manifest).await?;
+        let start = newer.first().filter(|own| own.prefix == manifest.prefix).unwrap_or(manifest).start;
+        suspected.retain(|problem| problem.offsets.end > start);
+
+        let mut replacements: Vec<(&Manifest, ObjectEntry)> = vec![];
+        for problem in std::mem::take(&mut suspected) {
+            let Some(replacing) = newer.iter().find(|newer| replaces(newer, manifest, &problem, start))
+            else {
+                confirmed.push(problem);
+                continue;
+            };
+            replacements
+                .extend(replacing.replacement_of(&problem.object).iter().map(|object| (replacing, *object)));
+        }
+        replacements.dedup_by_key(|(_, object)| object.id);
+        for (replacing, object) in replacements {
+            suspected.extend(check_twice(context, replacing, &object).await?);
         }
     }
-    catalog::newest(&context.store, prefix.clone()).await
+    confirmed.extend(suspected);
+    Ok(confirmed)
 }
 
-/// The offsets that the object fails to provide, and why. An error means that the store has failed.
-async fn check(
+/// The partition's present manifest, and those of the origins whose objects another topic maintains.
+async fn newer_manifests(context: &TierContext, manifest: &Manifest) -> Result<Vec<Manifest>, TierError> {
+    let mut newer = vec![];
+    newer.extend(current_manifest(context, &manifest.prefix).await?);
+    for origin in &manifest.origins {
+        if origin.is_owned {
+            continue;
+        }
+        match catalog::newest(&context.store, origin.prefix.clone()).await {
+            Err(error) if error.is_lost_object() => {}
+            read => newer.extend(read?.map(|ledger| ledger.manifest)),
+        }
+    }
+    Ok(newer)
+}
+
+/// Whether other objects of `newer` have the problem's records from `start` on.
+fn replaces(newer: &Manifest, verified: &Manifest, problem: &Problem, start: Offset) -> bool {
+    let first = problem.offsets.start.max(start).max(verified.start);
+    let Some(listed) = verified.object_at(first) else { return false };
+    // An origin has other records at the offsets that a later folder has added.
+    let is_source = |prefix: &Prefix| prefix == verified.prefix_of(listed);
+    let has_history =
+        is_source(&newer.prefix) || newer.origins.iter().any(|origin| is_source(&origin.prefix));
+    let last = listed.next.plus(-1);
+    let is_covered = newer.object_at(first).is_some() && newer.object_at(last).is_some();
+    let is_same = has_history && is_covered && newer.epoch_at(last) == verified.epoch_at(last);
+    is_same && !newer.replacement_of(&problem.object).is_empty()
+}
+
+/// For a tiered topic of this cluster, the manifest that consumers need. For any other, the one that a restore would take.
+async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Option<Manifest>, TierError> {
+    let image = context.controller.catch_up().await;
+    let topic = image.topic(prefix.topic_id).filter(|topic| topic.is_tiered());
+    let Some(tier) = topic.and_then(|topic| topic.tier(PartitionIndex(prefix.partition))) else {
+        return Ok(catalog::newest(&context.store, prefix.clone()).await?.map(|ledger| ledger.manifest));
+    };
+    let ledger = catalog::committed(context, prefix.clone()).await?;
+    let mut manifest =
+        ledger.map_or_else(|| Manifest::new(prefix.clone(), tier.start), |ledger| ledger.manifest);
+    manifest.trim(tier.start);
+    Ok(Some(manifest))
+}
+
+/// The bytes may have changed on their way.
+async fn check_twice(
     context: &TierContext,
-    name: &str,
+    manifest: &Manifest,
     entry: &ObjectEntry,
-) -> Result<Option<(Range<Offset>, String)>, TierError> {
-    let store = &context.store;
+) -> Result<Option<Problem>, TierError> {
+    let name = manifest.name_of(entry);
+    if check(context, &name, entry).await?.is_none() {
+        return Ok(None);
+    }
+    check(context, &name, entry).await
+}
+
+/// An error means that the store has failed.
+async fn check(context: &TierContext, name: &str, entry: &ObjectEntry) -> Result<Option<Problem>, TierError> {
+    let objects = &context.store.objects;
+    let problem = |offsets, cause| Problem { object: *entry, offsets, cause };
     let offsets = entry.first..entry.next;
-    let _memory = context.buffer.acquire(entry.object_bytes().min(context.buffer.limit()) as usize).await;
-    let object = match store.objects.get_whole(name, entry.object_bytes(), store.deadline()).await {
+    let len = entry.object_bytes();
+    let _memory = context.buffer.acquire(len.min(context.buffer.limit()) as usize).await;
+    let object = match objects.get(name, 0..len, objects.deadline_for(len)).await {
         Err(error) if matches!(error.kind(), StoreErrorKind::NotFound | StoreErrorKind::Length) => {
-            return Ok(Some((offsets, error.to_string())))
+            return Ok(Some(problem(offsets, error.to_string())))
         }
         read => read?,
     };
     Ok(match task::compute(true, || verify_object(&object, entry)) {
-        Ok(footer) => footer
-            .lost(entry)
-            .pop()
-            .map(|lost| (lost, "no replica had them when they were copied".to_owned())),
-        Err(cause) => Some((offsets, format!("{name} is corrupt: {cause}"))),
+        Ok(footer) => {
+            let lost = footer.lost(entry).pop();
+            lost.map(|lost| problem(lost, "no replica had them when they were copied".to_owned()))
+        }
+        Err(cause) => Some(problem(offsets, format!("{name} is corrupt: {cause}"))),
     })
 }

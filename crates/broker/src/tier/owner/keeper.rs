@@ -173,6 +173,8 @@ impl Keeper {
 
         // In an old image, the cluster's own epochs, claims and brokers can seem foreign. It only suffices to go on as the owner.
         if self.tenure.is_none() && current.is_err() {
+            // The wait for the controller spaces these checks.
+            self.checks_at_once = 0;
             return Ok(Next::AtOnce);
         }
         let step = self.watch.step(listing, &facts, listed_at);
@@ -364,6 +366,6 @@ impl Keeper {
 }
 
 /// The number of a process in its leases.
-fn holder(incarnation: Uuid) -> u64 {
+pub(in crate::tier) fn holder(incarnation: Uuid) -> u64 {
     incarnation.as_u64_pair().1
 }

@@ -14,7 +14,7 @@ use norn_env::{clock, select, task};
 use uuid::Uuid;
 
 use self::keeper::{Keeper, Next};
-pub(super) use self::standing::Standing;
+pub(super) use self::{keeper::holder, standing::Standing};
 use super::{claims::Checker, error::TierError, reporter::Reporter, TierContext};
 use crate::status::TierWork;
 

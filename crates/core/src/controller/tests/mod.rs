@@ -26,6 +26,7 @@ mod retries;
 mod sessions;
 mod tiers;
 mod topics;
+mod undelete;
 mod users;
 
 use std::collections::BTreeMap;

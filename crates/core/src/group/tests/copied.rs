@@ -86,6 +86,23 @@ fn a_copy_has_no_epoch_and_outlasts_an_outage_until_its_mirror_is_deleted() {
     assert!(world.pending.is_empty(), "a promoted topic takes no copy");
 }
 
+#[test]
+fn a_restored_offset_replaces_no_commit_and_none_that_is_under_way() {
+    let restore = |offset| Event::CopyOffsets {
+        slot: Slot(0),
+        request: CopyRequest::of_restore("g".into(), topics(offset)),
+    };
+    for (first, expected) in [(restore(3), 3), (commit(), LOCAL)] {
+        let mut world = world();
+        world.step(first);
+        for _ in 0..2 {
+            world.step(restore(5));
+            world.drain();
+            assert_eq!(stored(&world).map(|(offset, _)| offset), Some(expected));
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn no_copy_replaces_a_later_one_or_a_local_commit(ops in prop::collection::vec((0..12_u8, 0..8_u64), 0..30)) {

@@ -1,0 +1,37 @@
+//! Connects the commands of tiered storage with the group coordinators.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use super::startup::Partitions;
+use crate::{
+    api::TopicCreator,
+    config::Config,
+    coordinator::Coordinators,
+    tier::{TierAdmin, TierGroups},
+};
+
+pub(super) fn assemble(
+    config: &Config,
+    partitions: &Partitions,
+    coordinators: &Arc<Coordinators>,
+) -> Arc<TierAdmin> {
+    let Partitions { service, board, tier_context, .. } = partitions;
+    let creator =
+        TopicCreator::new(service.controller.clone(), service.tables.clone(), config, board.clone());
+    let for_offsets = Arc::new(creator);
+    let for_shares = for_offsets.clone();
+    Arc::new(TierAdmin::new(TierGroups {
+        context: tier_context.clone(),
+        coordinators: coordinators.clone(),
+        create_offsets_topic: Box::new(move |deadline| {
+            let creator = for_offsets.clone();
+            async move { creator.create_offsets_topic(deadline).await }.boxed()
+        }),
+        create_share_topic: Box::new(move |deadline| {
+            let creator = for_shares.clone();
+            async move { creator.prepare_share_topic(deadline).await }.boxed()
+        }),
+    }))
+}

@@ -1,0 +1,42 @@
+//! Takes the offsets that a group had in a restored topic to its coordinator. From feature level 7 on.
+
+use crate::rpc::Method;
+
+impl Method for RestoreOffsetsRequest {
+    const PATH: &str = "/norn.Broker/RestoreOffsets";
+    type Response = RestoreOffsetsResponse;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RestoreOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: String,
+    /// Whether the offsets are the start offsets of a share group.
+    #[prost(bool, tag = "2")]
+    pub is_share: bool,
+    /// The id of the restored topic.
+    #[prost(bytes = "vec", tag = "3")]
+    pub topic: Vec<u8>,
+    #[prost(message, repeated, tag = "4")]
+    pub offsets: Vec<RestoredOffset>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RestoredOffset {
+    #[prost(int32, tag = "1")]
+    pub partition: i32,
+    #[prost(int64, tag = "2")]
+    pub offset: i64,
+    #[prost(string, tag = "3")]
+    pub metadata: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RestoreOffsetsResponse {
+    /// The number of offsets that the group has got.
+    #[prost(uint32, tag = "1")]
+    pub set: u32,
+    /// Kafka's error code for one that it has not.
+    #[prost(int32, tag = "2")]
+    pub code: i32,
+}

@@ -1,0 +1,211 @@
+//! Creates a restored topic: a manifest for each partition goes into a new folder, and then one entry of the metadata creates the
+//! topic with its tiers. The records stay where they are.
+
+use bytes::Bytes;
+use norn_core::{
+    controller::{CreatableTopic, Failure, Request, Response},
+    metadata::{ConfigMap, Tier},
+    tier::{
+        restoring::{receipts_folder, unfinished_name, Receipt},
+        topic_folder, Annex, ObjectName, Prefix,
+    },
+};
+use norn_env::{clock, rand};
+use tracing::warn;
+
+use super::{
+    catalog::{self, Found},
+    concurrent::{self, PARTITIONS_AT_ONCE},
+    fence, refusal, revival, CLUSTER_TIMEOUT,
+};
+use crate::{
+    controller::RequestError,
+    tier::{
+        probe::{put_while_mounted, while_mounted},
+        producers::prepare_restore,
+        TierContext,
+    },
+};
+
+/// One attempt to create a topic. Several may have the same topic id, so the nonces of their objects tell them apart.
+#[derive(Clone, Copy)]
+struct Attempt(u64);
+
+impl Attempt {
+    /// The lowest bits of a nonce count the objects of a partition.
+    const COUNTER_BITS: u32 = 16;
+
+    /// The time comes first, so that a later attempt has the newer manifests.
+    fn new() -> Attempt {
+        let seconds = clock::wall_ms().unsigned_abs() / 1000;
+        Attempt((seconds << 32) | (rand::below(1 << 16) << Self::COUNTER_BITS))
+    }
+
+    fn has_put(self, object: &ObjectName) -> bool {
+        (object.id.nonce ^ self.0) >> Self::COUNTER_BITS == 0
+    }
+}
+
+/// A restore that has passed its checks.
+pub(super) struct Creation<'a> {
+    pub context: &'a TierContext,
+    pub found: &'a Found,
+    pub topic: CreatableTopic,
+    pub configs: &'a ConfigMap,
+    /// Whether the topic takes the objects over.
+    pub owns: bool,
+    /// Whether the metadata has the source among its deleted topics.
+    pub was_pending: bool,
+    pub with_deleted: bool,
+    pub with_groups: bool,
+}
+
+impl Creation<'_> {
+    /// Returns the tiers of the new topic.
+    pub async fn run(&self) -> Result<Vec<Tier>, Failure> {
+        let context = self.context;
+        let topic_id = self.topic.id;
+        let attempt = Attempt::new();
+        let created = match self.put_all(attempt).await {
+            // Without a decision everything must stay, since the topic may yet be created.
+            Ok(tiers) => request(context, self.request(tiers.clone())).await?.map(|()| tiers),
+            Err(failure) => Err(failure),
+        };
+
+        let tidied = if created.is_ok() { self.complete().await } else { self.abandon(attempt).await };
+        if let Err(error) = tidied {
+            warn!(%topic_id, "a restore may have left objects in the remote storage: {error}");
+        }
+        if created.is_ok() {
+            context.partitions.wait_until_usable(&[topic_id], clock::now() + CLUSTER_TIMEOUT).await;
+        }
+        created
+    }
+
+    fn request(&self, tiers: Vec<Tier>) -> Request {
+        let topic = self.topic.clone();
+        if self.owns && self.found.is_own {
+            let former = self.found.source.topic_id;
+            Request::RestoreDeleted { topic, tiers, former, was_pending: self.was_pending }
+        } else {
+            Request::RestoreTopic { topic, tiers }
+        }
+    }
+
+    async fn put_all(&self, attempt: Attempt) -> Result<Vec<Tier>, Failure> {
+        let context = self.context;
+        // The manifests are read again behind the fence, so that they are the old cluster's last.
+        if self.owns {
+            fence::take(context, self.found, self.topic.id).await?;
+            fence::close(context, self.found).await?;
+        }
+        let text = Bytes::from(format!("topic {}\n", self.topic.name));
+        put_while_mounted(context, &unfinished_name(&context.cluster, self.topic.id), vec![text]).await?;
+
+        let partitions: Vec<i32> = (0..self.topic.partitions).collect();
+        let mut tiers = vec![Tier::default(); partitions.len()];
+        let put = |partition: i32| async move {
+            self.put_manifest(partition, attempt).await.map(|tier| (partition, tier))
+        };
+        let note = |(partition, tier): (i32, Tier)| tiers[partition as usize] = tier;
+        concurrent::run(partitions, PARTITIONS_AT_ONCE, put, note).await?;
+        let manifests = tiers.iter().filter(|tier| tier.manifest.is_some()).count();
+        if manifests < self.found.survey.topic.manifests as usize {
+            return Err(refusal(
+                "its manifests are being deleted: `norn tier list` shows its state".to_owned(),
+            ));
+        }
+
+        if self.with_groups {
+            let ends = tiers.iter().map(|tier| tier.end).collect();
+            let store = self.found.survey.store.unwrap_or_default();
+            let receipt = Receipt::new(self.found.source.clone(), store, clock::wall_ms(), ends);
+            put_while_mounted(context, &self.receipt_name(), vec![receipt.encode()]).await?;
+        }
+        Ok(tiers)
+    }
+
+    fn receipt_name(&self) -> String {
+        format!(
+            "{}/{}",
+            receipts_folder(&self.context.cluster, catalog::own_store(self.context)),
+            self.topic.id
+        )
+    }
+
+    async fn put_manifest(&self, partition: i32, attempt: Attempt) -> Result<Tier, Failure> {
+        let context = self.context;
+        let newest = catalog::newest(&context.store, catalog::prefix_of(&self.found.source, partition));
+        let Some(old) = while_mounted(context, newest).await? else { return Ok(Tier::default()) };
+        if old.manifest.partitions > self.topic.partitions {
+            return Err(refusal("it has just got more partitions: repeat the command".to_owned()));
+        }
+
+        let prefix = Prefix { cluster: context.cluster.clone(), topic_id: self.topic.id, partition };
+        let mut new = old.restored(prefix, self.owns);
+        drop(old);
+        new.manifest.id.nonce = attempt.0;
+        new.manifest.written_ms = clock::wall_ms();
+        new.manifest.topic = self.topic.name.clone();
+        new.manifest.partitions = self.topic.partitions;
+        new.manifest.replication_factor = self.topic.replication_factor;
+        new.manifest.configs = self.configs.clone();
+        if self.with_deleted {
+            Box::pin(revival::revive(context, &mut new)).await?;
+        }
+
+        if context.is_guarded() {
+            new.annex.store = Some(catalog::own_store(context));
+            new.annex.dropped.retain(|dropped| new.manifest.owns(&dropped.object));
+            prepare_restore(context, &mut new).await?;
+        } else {
+            new.annex = Annex::default();
+        }
+        context.confirm_owner().await?;
+        put_while_mounted(context, &new.manifest.prefix.manifest(new.manifest.id), vec![new.encode()])
+            .await?;
+        Ok(Tier::of(&new.manifest))
+    }
+
+    async fn complete(&self) -> Result<(), Failure> {
+        let context = self.context;
+        context.note_change();
+        context.store.delete(&[unfinished_name(&context.cluster, self.topic.id)]).await?;
+        if self.owns {
+            // Another attempt may have failed meanwhile, and withdrawn the take-over.
+            fence::take(context, self.found, self.topic.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes what this attempt has put. The folder stays marked as unfinished, since a put that has failed may still arrive.
+    async fn abandon(&self, attempt: Attempt) -> Result<(), Failure> {
+        let context = self.context;
+        let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
+        // Another attempt may have succeeded.
+        let is_created = catalog::is_known(&image, self.topic.id);
+        if self.owns && !is_created {
+            fence::withdraw(context, &self.found.source, self.topic.id).await?;
+        }
+
+        // A purge would also empty the folders that the manifests take over.
+        let mut names = context.store.list(&topic_folder(&context.cluster, self.topic.id)).await?;
+        names.retain(|name| ObjectName::parse(name).is_some_and(|object| attempt.has_put(&object)));
+        context.store.delete(&names).await?;
+        if self.with_groups && !is_created {
+            context.store.delete(&[self.receipt_name()]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The inner result is the controller's decision on the topic.
+pub(super) async fn request(
+    context: &TierContext,
+    request: Request,
+) -> Result<Result<(), Failure>, RequestError> {
+    match context.controller.request(request, clock::now() + CLUSTER_TIMEOUT).await? {
+        Response::Topics(topics) => Ok(topics.into_iter().try_for_each(|topic| topic.map(drop))),
+        other => Err(RequestError::unexpected(&other)),
+    }
+}

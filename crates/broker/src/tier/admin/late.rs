@@ -1,0 +1,175 @@
+//! Turns a restore into a take-over later. Each partition gets a manifest that owns its source, which is put and committed beside
+//! the leader. The controller accepts only one of two manifests with the same base, and the loser begins again.
+
+use norn_core::{
+    controller::Failure,
+    metadata::{Tier, Topic},
+    tier::{api::Source, restoring::LateTakeOver, Annex, Ledger, Prefix, TierChange, TierCommit, Uploads},
+};
+use norn_env::{clock, rand};
+use norn_protocol::types::{PartitionIndex, TopicId};
+
+use super::{
+    catalog::{self, Found},
+    concurrent::{self, PARTITIONS_AT_ONCE},
+    fence, refusal,
+};
+use crate::tier::{
+    error::TierError,
+    probe::{put_while_mounted, while_mounted},
+    TierContext,
+};
+
+/// How often the leader may be quicker.
+const COMMITS_MAX: usize = 10;
+
+/// What is left to do for one partition.
+enum Step {
+    Nothing,
+    /// The source's objects stay without an owner.
+    Leave,
+    /// The ledger still has the id of its base.
+    Commit(Box<Ledger>),
+}
+
+/// Whether a topic of this cluster was restored from this folder.
+pub(super) async fn descends(
+    context: &TierContext,
+    topic: TopicId,
+    source: &Source,
+) -> Result<bool, TierError> {
+    let partitions = catalog::partitions(&context.store, source).await?;
+    let Some(partition) = partitions.into_iter().min() else { return Ok(false) };
+    reads_from(context, topic, &catalog::prefix_of(source, partition)).await
+}
+
+/// Whether the partition with the same index in a topic of this cluster has that folder among its origins.
+pub(super) async fn reads_from(
+    context: &TierContext,
+    topic: TopicId,
+    folder: &Prefix,
+) -> Result<bool, TierError> {
+    let own = catalog::prefix_of(&catalog::own_source(context, topic), folder.partition);
+    let ledger = catalog::committed(context, own).await?;
+    Ok(ledger.is_some_and(|ledger| ledger.manifest.origins.iter().any(|origin| origin.prefix == *folder)))
+}
+
+/// Returns a warning, if the take-over is not complete.
+pub(super) async fn take_over(
+    context: &TierContext,
+    found: &Found,
+    topic: &Topic,
+    is_dry_run: bool,
+) -> Result<Option<String>, Failure> {
+    let source = &found.source;
+    let id = topic.id;
+    let partitions = catalog::partitions(&context.store, source).await?;
+    let mut left = 0;
+    let mut has_work = !found.is_taken_here;
+    let note = |step: Step| match step {
+        Step::Nothing => {}
+        Step::Leave => left += 1,
+        Step::Commit(_) => has_work = true,
+    };
+    let check = |partition: i32| next_step(context, source, id, partition);
+    concurrent::run(partitions.clone(), PARTITIONS_AT_ONCE, check, note).await?;
+
+    // After a failure the topic stays taken, since some of its partitions may own their source.
+    if has_work && !is_dry_run {
+        fence::take(context, found, id).await?;
+        fence::close(context, found).await?;
+        let adopt = |partition: i32| adopt(context, source, id, partition);
+        concurrent::run(partitions, PARTITIONS_AT_ONCE, adopt, |()| {}).await?;
+    }
+    if left == 0 {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "{left} of its partitions no longer read the old cluster's objects, which may have later records and therefore stay"
+    )))
+}
+
+async fn next_step(
+    context: &TierContext,
+    source: &Source,
+    topic: TopicId,
+    partition: i32,
+) -> Result<Step, Failure> {
+    let folder = catalog::prefix_of(source, partition);
+    let own = catalog::prefix_of(&catalog::own_source(context, topic), partition);
+    let own = while_mounted(context, catalog::committed(context, own)).await?;
+    let origins = own.as_ref().map(|ledger| ledger.manifest.origins.as_slice()).unwrap_or_default();
+    if origins.iter().any(|origin| origin.prefix == folder && origin.is_owned) {
+        return Ok(Step::Nothing);
+    }
+    // A drill of a drill has objects of two topics, and a take-over covers one.
+    let is_direct =
+        origins.iter().find(|origin| !origin.is_owned).is_some_and(|origin| origin.prefix == folder);
+
+    let Some(theirs) = while_mounted(context, catalog::newest(&context.store, folder)).await? else {
+        return Ok(Step::Leave);
+    };
+    let decision = match own {
+        Some(own) if is_direct => own.taking_over(&theirs, clock::wall_ms()),
+        _ if theirs.manifest.objects.is_empty() => return Ok(Step::Nothing),
+        _ => LateTakeOver::Diverged,
+    };
+    match decision {
+        LateTakeOver::Owns(next) => Ok(Step::Commit(next)),
+        LateTakeOver::Leaves => Ok(Step::Leave),
+        _ => Err(refusal(format!(
+            "partition {partition} of the old cluster has other records since the restore, which a take-over would delete: take it \
+             over beside this topic with --as NAME, or delete this topic and repeat the command"
+        ))),
+    }
+}
+
+async fn adopt(
+    context: &TierContext,
+    source: &Source,
+    topic: TopicId,
+    partition: i32,
+) -> Result<(), Failure> {
+    for _ in 0..COMMITS_MAX {
+        let Step::Commit(next) = next_step(context, source, topic, partition).await? else { return Ok(()) };
+        if !commit(context, *next).await? {
+            context.tick().await;
+        }
+    }
+    Err(refusal(format!("partition {partition} has no leader, or keeps changing: repeat the command")))
+}
+
+/// Returns whether the ledger is known to be committed.
+async fn commit(context: &TierContext, mut next: Ledger) -> Result<bool, TierError> {
+    let prefix = next.manifest.prefix.clone();
+    let index = PartitionIndex(prefix.partition);
+    let current = || {
+        let image = context.controller.image();
+        let topic = image.topic(prefix.topic_id)?;
+        Some((topic.tier(index)?, topic.partition(index)?.leader_epoch))
+    };
+    let Some((tier, leader_epoch)) = current() else { return Ok(false) };
+    if tier.manifest != Some(next.manifest.id) || tier.end < next.manifest.end {
+        return Ok(false);
+    }
+
+    let mut uploads = Uploads::new(leader_epoch);
+    uploads.follow(&tier, tier.start);
+    let id = uploads.next_id(rand::u64());
+    next.manifest.id = id;
+    next.manifest.written_ms = clock::wall_ms();
+    if !context.is_guarded() {
+        next.annex = Annex::default();
+    }
+    context.confirm_owner().await?;
+    put_while_mounted(context, &prefix.manifest(id), vec![next.encode()]).await?;
+
+    // The leader then puts a manifest of its own, which outranks any that it has put meanwhile.
+    let written = Tier { is_trimmed: true, ..Tier::of(&next.manifest) };
+    let change = TierChange::Manifest { base: tier.manifest, written };
+    let generation = tier.generation;
+    let commit = TierCommit { topic: prefix.topic_id, partition: index, leader_epoch, generation, change };
+    context.controller.commit_tier(commit).await;
+    context.note_change();
+    Ok(current().is_some_and(|(tier, _)| tier.manifest == Some(id)))
+}

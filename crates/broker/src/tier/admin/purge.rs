@@ -1,0 +1,178 @@
+//! Ends the delay of deletions. Leaders and the purger then delete the objects, and the client repeats the command until they have.
+
+use norn_core::{
+    controller::{Failure, TierRequest},
+    metadata::{FeatureLevel, Image},
+    tier::{
+        api::{Source, TopicState},
+        restoring::unfinished_name,
+        topic_folder, ObjectName,
+    },
+};
+use norn_env::clock;
+use norn_protocol::types::{PartitionIndex, TopicId};
+
+use super::{
+    catalog::{self, Found},
+    concurrent::{self, PARTITIONS_AT_ONCE},
+    fence, late, refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
+};
+use crate::tier::{error::TierError, probe::while_mounted, retired::RetiredFolder, sealed, TierContext};
+
+/// Returns whether the topic has left the store.
+pub(super) async fn purge(context: &TierContext, source: &Source) -> Result<bool, Failure> {
+    let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
+    image.require_level(FeatureLevel::GUARDED_STORE, "A purge")?;
+    if image.tier_store().is_none() {
+        return Err(foreign());
+    }
+    context.await_owner(clock::now() + CLUSTER_TIMEOUT).await?;
+    if !context.may_delete() {
+        return Err(TierError::Unfenced(context.store.objects.location().to_owned()).into());
+    }
+
+    let topic = source.topic_id;
+    if !catalog::is_known(&image, topic) {
+        return purge_unknown(context, &image, source).await;
+    }
+    if *source.cluster != *context.cluster {
+        return Err(foreign());
+    }
+    let is_tiered = image.topic(topic).is_some_and(|topic| topic.is_tiered());
+    if context.is_taken(topic) || (!is_tiered && sealed::taken(&context.store, source).await?.is_some()) {
+        return Err(taken());
+    }
+
+    context.request(TierRequest::Purge { topic, before_ms: clock::wall_ms() }).await?;
+    Ok(!is_tiered && is_emptied(context, source).await?)
+}
+
+/// Whether the folder has no objects, or only those of forks.
+async fn is_emptied(context: &TierContext, source: &Source) -> Result<bool, TierError> {
+    for partition in while_mounted(context, catalog::partitions(&context.store, source)).await? {
+        let folder = RetiredFolder::read(context, catalog::prefix_of(source, partition)).await?;
+        let has_forks = folder.ledger().is_some_and(|ledger| !ledger.forks().is_empty());
+        let is_purged = folder.is_empty() || (has_forks && folder.bytes() == 0);
+        if !is_purged {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn foreign() -> Failure {
+    refusal("it is not this cluster's: only the owner of a topic purges it".to_owned())
+}
+
+fn taken() -> Failure {
+    let advice = "complete that restore if it was interrupted, and purge that topic";
+    refusal(format!("its objects belong to a topic that was restored from it: {advice}"))
+}
+
+/// Purges a folder that the metadata does not have.
+async fn purge_unknown(context: &TierContext, image: &Image, source: &Source) -> Result<bool, Failure> {
+    let Some(found) = while_mounted(context, catalog::inspect(context, source, false)).await? else {
+        return Ok(true);
+    };
+    let is_written_here =
+        *source.cluster == *context.cluster && found.survey.store == Some(catalog::own_store(context));
+    let is_inherited_fork =
+        found.state == TopicState::Fork && !is_written_here && owns_parent(context, &found).await?;
+    match found.state {
+        TopicState::Taken => Err(taken()),
+        // The leaders delete the fork's objects once they miss its manifests.
+        _ if is_inherited_fork => {
+            check_unread(context, image, &found).await?;
+            remove_folder(context, source).await?;
+            Ok(true)
+        }
+        _ if !is_written_here => Err(foreign()),
+        TopicState::Unfinished => remove_unfinished(context, &found).await.map(|()| true),
+        TopicState::Fork | TopicState::Deleted => {
+            check_unread(context, image, &found).await?;
+            let topic = source.topic_id;
+            context.request(TierRequest::Deleted(topic)).await?;
+            context.request(TierRequest::Purge { topic, before_ms: clock::wall_ms() }).await?;
+            Ok(false)
+        }
+        _ => {
+            let advice = "restore it with --take-over, and then delete it";
+            Err(refusal(format!("this cluster does not know it, and nobody has deleted it: {advice}")))
+        }
+    }
+}
+
+/// Whether this cluster is the last to have taken over the topic from which a fork has forked.
+async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierError> {
+    let Some(mut topic) = fork.survey.parent.clone() else { return Ok(false) };
+    let mut is_own = false;
+    for _ in 0..SUCCESSORS_MAX {
+        let Some(taken) = sealed::taken(&context.store, &topic).await? else { return Ok(is_own) };
+        is_own = taken.store == catalog::own_store(context);
+        topic = taken.successor;
+    }
+    Ok(false)
+}
+
+/// Fails if a topic of this cluster needs objects that the purge would delete.
+async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
+    let origin = found.survey.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
+    let user = origin.or(reader_of(context, image, &found.source).await?);
+    match user.and_then(|id| image.topic(id)) {
+        Some(topic) => Err(refusal(format!("topic {} reads its objects: delete that first", topic.name))),
+        None => Ok(()),
+    }
+}
+
+/// A topic of this cluster that was restored from the folder.
+async fn reader_of(
+    context: &TierContext,
+    image: &Image,
+    source: &Source,
+) -> Result<Option<TopicId>, TierError> {
+    let partitions = catalog::partitions(&context.store, source).await?;
+    let Some(partition) = partitions.into_iter().min() else { return Ok(None) };
+    let folder = &catalog::prefix_of(source, partition);
+    let mut topics = vec![];
+    for topic in image.topics() {
+        if topic.tier(PartitionIndex(partition)).is_some_and(|tier| tier.has_records()) {
+            topics.push(topic.id);
+        }
+    }
+
+    let mut reader = None;
+    let check = |topic: TopicId| async move {
+        late::reads_from(context, topic, folder).await.map(|reads| reads.then_some(topic))
+    };
+    concurrent::run(topics, PARTITIONS_AT_ONCE, check, |found| reader = reader.or(found)).await?;
+    Ok(reader)
+}
+
+/// Gives an interrupted restore up. The purger would also empty the folders that its manifests take over.
+async fn remove_unfinished(context: &TierContext, found: &Found) -> Result<(), Failure> {
+    let age_ms = clock::wall_ms().saturating_sub(found.survey.topic.written_ms);
+    if age_ms < COMMAND_TIMEOUT.as_millis() as i64 {
+        let minutes = COMMAND_TIMEOUT.as_secs() / 60;
+        return Err(refusal(format!("its restore may still run: repeat the command in {minutes} minutes")));
+    }
+
+    let Source { cluster, topic_id } = &found.source;
+    if let Some(parent) = &found.survey.parent {
+        // Only a topic that has existed deletes the manifests of its source, and its own are then the only ones.
+        let original = catalog::inspect(context, parent, false).await?;
+        let manifests = original.map_or(0, |original| original.survey.topic.manifests);
+        if found.survey.owned.contains(&parent.topic_id) && manifests < found.survey.topic.manifests {
+            return Err(refusal("no other manifests list its records: restore it by its id".to_owned()));
+        }
+        fence::withdraw(context, parent, *topic_id).await?;
+    }
+    remove_folder(context, &found.source).await?;
+    Ok(context.store.delete(&[unfinished_name(cluster, *topic_id)]).await?)
+}
+
+async fn remove_folder(context: &TierContext, source: &Source) -> Result<(), TierError> {
+    let mut names = context.store.list(&topic_folder(&source.cluster, source.topic_id)).await?;
+    names.retain(|name| ObjectName::parse(name).is_some());
+    context.confirm_owner().await?;
+    while_mounted(context, context.store.delete(&names)).await
+}

@@ -1,0 +1,34 @@
+//! The offsets of groups in tiered topics. The `writer` keeps what the `reader` gets from this broker's coordinators in the store,
+//! and a restore gives it back through the `setter`. [`norn_core::tier::groups`] has the rules.
+
+mod reader;
+mod setter;
+mod writer;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use norn_env::clock::Instant;
+use norn_protocol::ErrorCode;
+
+use super::TierContext;
+use crate::{coordinator::Coordinators, rpc::RestoreOffsetsRequest};
+
+/// Creates an internal topic by a deadline, unless it exists.
+type CreateTopic = Box<dyn Fn(Instant) -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
+
+/// What tiered storage needs of the group coordinators.
+pub(crate) struct TierGroups {
+    pub context: Arc<TierContext>,
+    pub coordinators: Arc<Coordinators>,
+    pub create_offsets_topic: CreateTopic,
+    pub create_share_topic: CreateTopic,
+}
+
+impl TierGroups {
+    /// Stores offsets and answers the calls of restores, until the future is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let _service = self.context.controller.calls().serve::<RestoreOffsetsRequest>(self.clone());
+        writer::run(&self).await;
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads what a snapshot has: the offsets of one coordinator, and the high watermarks of all tiered topics.
+
+use std::sync::Arc;
+
+use norn_core::{
+    group::{CommittedKey, Coordinator},
+    metadata::{Image, Topic},
+    tier::groups::{Ends, OffsetSnapshot, StoredOffset, SNAPSHOT_BYTES_MAX},
+};
+use norn_env::clock::{self, Duration};
+use norn_protocol::{types::TopicId, ErrorCode};
+
+use crate::{
+    coordinator::{await_response, CoordinatorHandle},
+    health::read_share_offsets,
+    partition::readable_offsets,
+    tier::TierContext,
+};
+
+/// How long a coordinator or the leaders may take for one answer.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The offsets that a coordinator reads at once, in about a millisecond.
+pub(super) const OFFSETS_AT_ONCE: usize = 1000;
+const OFFSET_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2;
+const SHARE_OFFSETS_MAX: usize = 100_000;
+
+/// The offsets of one coordinator. The snapshot has no time and no ends yet.
+#[derive(Default)]
+pub(super) struct Reading {
+    pub snapshot: OffsetSnapshot,
+    bytes: u64,
+}
+
+impl Reading {
+    /// Whether offsets were left out for their size.
+    pub fn is_full(&self) -> bool {
+        self.bytes > OFFSET_BYTES_MAX
+    }
+
+    fn add(&mut self, stored: StoredOffset) {
+        self.bytes += stored.bytes();
+        if self.is_full() {
+            self.snapshot.is_partial = true;
+        } else {
+            self.snapshot.offsets.push(stored);
+        }
+    }
+}
+
+/// Reads the offsets in the tiered topics of `image`.
+pub(super) async fn offsets(
+    context: &TierContext,
+    coordinator: CoordinatorHandle,
+    image: &Arc<Image>,
+) -> Result<Reading, ErrorCode> {
+    let mut reading = Reading::default();
+    let mut after: Option<CommittedKey> = None;
+    loop {
+        let deadline = clock::now() + STEP_TIMEOUT;
+        let image = image.clone();
+        let read = move |state: &Coordinator| {
+            let (part, last) = state.committed(after.as_ref(), OFFSETS_AT_ONCE, &*image);
+            let mut offsets = vec![];
+            for committed in part.into_iter().filter(|committed| is_tiered(&image, committed.topic_id)) {
+                let metadata = state.committed_metadata(&committed.key);
+                offsets.push(StoredOffset::committed(committed, metadata));
+            }
+            (offsets, last)
+        };
+        let response = coordinator.query(deadline, read).await?;
+        let (offsets, last) = await_response(response, deadline).await??;
+        for stored in offsets {
+            reading.add(stored);
+        }
+        if last.is_none() || reading.is_full() {
+            break;
+        }
+        after = last;
+    }
+
+    let deadline = clock::now() + STEP_TIMEOUT;
+    let (starts, is_complete) =
+        read_share_offsets(vec![coordinator], &context.controller, SHARE_OFFSETS_MAX, deadline).await;
+    reading.snapshot.is_partial |= !is_complete;
+    for start in starts.into_iter().filter(|start| is_tiered(image, start.topic_id)) {
+        reading.add(StoredOffset::of_share_group(start));
+    }
+    Ok(reading)
+}
+
+fn is_tiered(image: &Image, topic: TopicId) -> bool {
+    image.topic(topic).is_some_and(|topic| topic.is_tiered())
+}
+
+/// The tiered ends of all tiered topics.
+pub(super) fn tiered_ends(image: &Image) -> Ends {
+    let tiered = image.topics().filter(|topic| topic.is_tiered());
+    tiered.map(|topic| (topic.id, topic.tiers().map(|(_, tier)| tier.end).collect())).collect()
+}
+
+/// The high watermarks of the topics among `tiers` that are still tiered, and whether all leaders have answered. The tiered end
+/// stands in for a missing one.
+pub(super) async fn high_watermarks(context: &TierContext, image: &Image, tiers: &Ends) -> (Ends, bool) {
+    let mut ends = tiered_ends(image);
+    ends.retain(|topic, _| tiers.contains_key(topic));
+    let mut led = vec![];
+    for (id, offsets) in &mut ends {
+        let topic: &Topic = image.topic(*id).expect("the ends are from this image");
+        let (config, _) = context.settings_of(image, topic);
+        if config.copies {
+            let partitions = topic.partitions().filter(|(_, partition)| partition.leader.is_some());
+            led.extend(partitions.map(|(index, _)| (*id, index)));
+        } else {
+            offsets.clear();
+        }
+    }
+
+    let readable = readable_offsets(&context.controller, &led, clock::now() + STEP_TIMEOUT).await;
+    for ((topic, index), range) in &readable {
+        if let Some(end) = ends.get_mut(topic).and_then(|offsets| offsets.get_mut(index.0 as usize)) {
+            *end = range.end;
+        }
+    }
+    (ends, readable.len() == led.len())
+}

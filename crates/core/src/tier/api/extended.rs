@@ -1,0 +1,146 @@
+//! The commands that a broker of Norn 0.4 does not understand. Where a [`Command`](super::Command) does a part of the same, the
+//! client falls back to that.
+
+use norn_protocol::types::{NodeId, Offset, TopicId};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::{Restore, Source};
+use crate::tier::StoredTopic;
+
+/// The most partitions in one [`ExtendedCommand::Verify`].
+pub const VERIFIED_AT_ONCE: usize = 16;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "command", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum ExtendedCommand {
+    /// Answered with a list of one [`Entry`], or of none if the folder has no topic. With `is_brief`, one manifest is read.
+    #[serde(rename = "tier_inspect")]
+    Inspect { source: Source, is_brief: bool },
+    /// A page of [`Waiting`]. With `is_led`, it has only the rows whose bytes the broker knows.
+    #[serde(rename = "tier_waiting")]
+    Waiting { is_led: bool, after: Option<(TopicId, Option<i32>)> },
+    /// Reads some objects of each partition from its offset on. Answered with a [`Verified`](super::Verified) for each.
+    #[serde(rename = "tier_verify_partitions")]
+    Verify { source: Source, partitions: Vec<(i32, Offset)> },
+    /// Answered with [`Restored`](super::Restored).
+    #[serde(rename = "tier_restore_topic")]
+    Restore(TopicRestore),
+    /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
+    #[serde(rename = "tier_restore_groups")]
+    RestoreGroups {},
+    /// Ends the delay of all that the topic has deleted so far. The answer says whether the topic has left the store.
+    #[serde(rename = "tier_purge")]
+    Purge { source: Source },
+    /// Opens this cluster's folder again. The answer says whether the cluster is the owner already.
+    #[serde(rename = "tier_reclaim")]
+    Reclaim {},
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TopicRestore {
+    pub restore: Restore,
+    pub new_name: Option<String>,
+    /// Whether the records come back that retention or a trim has deleted, and that the store still has.
+    pub with_deleted: bool,
+    /// Whether [`ExtendedCommand::RestoreGroups`] follows.
+    pub with_groups: bool,
+}
+
+impl From<Restore> for TopicRestore {
+    fn from(restore: Restore) -> TopicRestore {
+        TopicRestore { restore, new_name: None, with_deleted: false, with_groups: false }
+    }
+}
+
+impl TopicRestore {
+    /// The name that the topic gets.
+    pub fn name(&self) -> &str {
+        self.new_name.as_deref().unwrap_or(&self.restore.name)
+    }
+}
+
+/// What has become of the topic in a folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum TopicState {
+    Tiered,
+    /// The topic exists, but is no longer tiered. Other clusters see it as deleted.
+    SwitchedOff,
+    Deleted,
+    /// The topic is deleted, and the delay has ended.
+    Purged,
+    /// A restored topic owns its objects.
+    Taken,
+    /// Records that a clone of the cluster has acknowledged, and that are not part of the topic.
+    Fork,
+    /// The manifests of a restore that is not known to have created its topic.
+    Unfinished,
+    /// A state that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A topic in the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Entry {
+    pub source: Source,
+    pub topic: StoredTopic,
+    pub state: TopicState,
+    /// Whether the answering cluster has this topic, or has deleted it.
+    pub is_own: bool,
+    /// The store id of the cluster that wrote it, from feature level 7 on.
+    pub store: Option<Uuid>,
+    /// The topic that has taken it over.
+    pub successor: Option<Source>,
+    /// Whether the answering cluster has begun that take-over.
+    pub is_taken_here: bool,
+}
+
+impl Entry {
+    pub fn new(source: Source, topic: StoredTopic, state: TopicState, is_own: bool) -> Entry {
+        Entry { source, topic, state, is_own, store: None, successor: None, is_taken_here: false }
+    }
+}
+
+/// What awaits its deletion in one partition, or in a whole deleted topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Waiting {
+    pub topic_id: TopicId,
+    /// Empty for a deleted topic, unless the broker knows its bytes.
+    pub topic: String,
+    pub partition: Option<i32>,
+    pub leader: Option<NodeId>,
+    pub state: TopicState,
+    pub bytes: Option<u64>,
+    /// Whether the manifest still lists deleted records, which `bytes` does not count yet.
+    pub is_trimmed: bool,
+}
+
+impl Waiting {
+    pub fn new(topic_id: TopicId, topic: String, state: TopicState) -> Waiting {
+        Waiting { topic_id, topic, partition: None, leader: None, state, bytes: None, is_trimmed: false }
+    }
+
+    /// Pages are sorted by this.
+    pub fn key(&self) -> (TopicId, Option<i32>) {
+        (self.topic_id, self.partition)
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RestoredGroups {
+    /// The number of groups that have got an offset.
+    pub groups: usize,
+    pub offsets: usize,
+    pub warnings: Vec<String>,
+    /// The groups whose offsets are not set. The next command tries them again.
+    pub errors: Vec<String>,
+}

@@ -1,0 +1,119 @@
+//! Sends the commands of `norn tier` to brokers, which may be of Norn 0.4.
+
+use kafka_protocol::messages::MetadataRequest;
+use norn_core::acl::Operation;
+use norn_core::tier::api::{Answer, Command, ExtendedCommand};
+use norn_env::clock::{self, Duration};
+use norn_protocol::ErrorCode;
+use serde::{de::DeserializeOwned, Serialize};
+
+use crate::client::{Client, ClientError, Grant};
+
+/// How long a broker may take for a command that reads the store. It gives up earlier by itself.
+const STORE_TIMEOUT: Duration = Duration::from_secs(930);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
+/// How each release begins its answer to a command of a later one.
+const NOT_UNDERSTOOD: &str = "this broker does not understand the command";
+
+/// What a command is for, what it needs of the ACLs, and how long it may take.
+struct Purpose {
+    what: String,
+    operation: Operation,
+    timeout: Duration,
+}
+
+impl Purpose {
+    fn status() -> Purpose {
+        Purpose {
+            what: "read the state of tiered topics".to_owned(),
+            timeout: STATUS_TIMEOUT,
+            ..Purpose::read()
+        }
+    }
+
+    fn read() -> Purpose {
+        Purpose { what: "read the store".to_owned(), operation: Operation::Describe, timeout: STORE_TIMEOUT }
+    }
+
+    fn alter(what: &str) -> Purpose {
+        Purpose { what: what.to_owned(), operation: Operation::Alter, timeout: STORE_TIMEOUT }
+    }
+}
+
+/// Sends a command to this broker, or to any.
+pub(super) async fn ask<T: DeserializeOwned>(
+    client: &mut Client,
+    broker: Option<i32>,
+    command: &Command,
+) -> Result<T, ClientError> {
+    let purpose = match command {
+        Command::Status { .. } => Purpose::status(),
+        Command::Verify { .. } => Purpose::alter("verify the store"),
+        Command::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.name)),
+        _ => Purpose::read(),
+    };
+    send(client, broker, command, purpose).await
+}
+
+/// Like [`ask`], but returns `None` if the broker is too old for the command.
+pub(super) async fn ask_extended<T: DeserializeOwned>(
+    client: &mut Client,
+    broker: Option<i32>,
+    command: &ExtendedCommand,
+) -> Result<Option<T>, ClientError> {
+    let purpose = match command {
+        ExtendedCommand::Waiting { .. } => Purpose::status(),
+        ExtendedCommand::Verify { .. } => Purpose::alter("verify the store"),
+        ExtendedCommand::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.restore.name)),
+        ExtendedCommand::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
+        ExtendedCommand::Purge { source } => Purpose::alter(&format!("purge topic {}", source.topic_id)),
+        ExtendedCommand::Reclaim {} => Purpose::alter("reclaim the store"),
+        _ => Purpose::read(),
+    };
+    match send(client, broker, command, purpose).await {
+        Err(ClientError::Rejected { message: Some(text), .. }) if text.starts_with(NOT_UNDERSTOOD) => {
+            Ok(None)
+        }
+        answered => answered.map(Some),
+    }
+}
+
+/// The error for a command that has no fallback.
+pub(super) fn too_old(what: &str) -> ClientError {
+    let message = Some("that needs brokers of a later release than Norn 0.4".to_owned());
+    ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
+}
+
+pub(super) async fn cluster_id(client: &mut Client) -> Result<String, ClientError> {
+    let response = client.metadata(&MetadataRequest::default().with_topics(Some(vec![]))).await?;
+    Ok(response.cluster_id.as_deref().unwrap_or_default().to_owned())
+}
+
+async fn send<T: DeserializeOwned>(
+    client: &mut Client,
+    broker: Option<i32>,
+    command: &impl Serialize,
+    purpose: Purpose,
+) -> Result<T, ClientError> {
+    let Purpose { what, operation, timeout } = purpose;
+    let connection = match broker {
+        Some(id) => client.broker(id).await?,
+        None => client.any().await?,
+    };
+    let address = connection.address().to_owned();
+    let advice = "is it a broker of Norn 0.4 or later, and does it still run?";
+    let unknown = || ClientError::NotAdmitted { address: address.clone(), advice };
+    let request = serde_json::to_vec(command).expect("a command has a form in JSON");
+    let response = match clock::timeout_at(clock::now() + timeout, connection.call_private(&request)).await {
+        Ok(Err(ClientError::Closed { .. })) => return Err(unknown()),
+        Ok(response) => response?,
+        Err(elapsed) => return Err(ClientError::Lost { address, source: elapsed.into() }),
+    };
+    let answer: Answer<T> = serde_json::from_slice(&response).map_err(|_| unknown())?;
+    Grant::cluster(operation).check(
+        || format!("could not {what}"),
+        answer.error_code,
+        Some(&answer.error),
+    )?;
+    answer.result.ok_or_else(unknown)
+}

@@ -1,0 +1,180 @@
+//! `norn tier purge`: ends the delay of deletions, and waits until the objects are gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
+use norn_core::tier::api::{ExtendedCommand, Source, TopicState, Waiting};
+use norn_env::clock::{self, Duration};
+use norn_protocol::types::TopicId;
+use serde_json::json;
+
+use super::ask::{ask_extended, cluster_id, too_old};
+use super::catalog::Catalog;
+use super::outcome;
+use super::waiting::{self, WaitingRows};
+use crate::client::{Client, ClientError};
+use crate::columns::{count, Columns, Format};
+use crate::failed::Failed;
+use crate::output::{printable, Meter};
+use crate::target::Bootstrap;
+
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+/// Each repetition is an entry of the metadata and a line of the audit log.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub(crate) struct PurgeArgs {
+    /// Names or ids of topics; a name also means the deleted topics that had it
+    #[arg(required_unless_present = "all")]
+    topics: Vec<String>,
+    /// All topics of this cluster, also deleted ones, but no fork
+    #[arg(long, conflicts_with = "topics")]
+    all: bool,
+    /// For a fork of a topic that this cluster has taken over: the id of the fork's cluster
+    #[arg(long, value_name = "CLUSTER", allow_hyphen_values = true, conflicts_with = "all")]
+    from: Option<String>,
+    /// How long to wait for the deletions
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    timeout: u32,
+    #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
+    at: Bootstrap,
+}
+
+/// A topic whose purge is under way.
+struct Target {
+    name: String,
+    state: TopicState,
+    /// What waited at the start, as far as that was known.
+    bytes: u64,
+    /// The partitions of a tiered topic that have not yet been without waiting objects. Retention may always add further ones.
+    partitions: BTreeSet<i32>,
+}
+
+type Targets = BTreeMap<TopicId, Target>;
+
+pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
+    let client = &mut asked.at.connect().await?;
+    let cluster = match &asked.from {
+        Some(cluster) => cluster.clone(),
+        None => cluster_id(client).await?,
+    };
+    let mut targets = targets(client, &cluster, &asked.topics).await?;
+
+    let deadline = clock::now() + Duration::from_secs(asked.timeout.into());
+    let mut columns = Columns::new(&["TOPIC", "TOPIC-ID", "STATE", "BYTES"]);
+    let mut errors = vec![];
+    let mut meter = Meter::start();
+    let mut pause = PAUSE_MIN;
+    // Records get their time of deletion from their leader's clock, and only with its next manifest. So the request is repeated.
+    while !targets.is_empty() {
+        let gone = request(client, &cluster, &mut targets, &mut errors).await;
+        clock::sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+
+        let rows = read(client).await?;
+        for (id, mut target) in std::mem::take(&mut targets) {
+            if gone.contains(&id) || target.is_done(id, &rows) {
+                columns.values(json!([target.name, id.to_string(), target.state, target.bytes]));
+            } else if clock::now() < deadline {
+                targets.insert(id, target);
+            } else {
+                let name = printable(&target.name);
+                let advice =
+                    "the brokers go on, and `norn tier status` and `norn cluster health` show their problems";
+                errors.push(format!("topic {name} ({id}) still has objects to delete: {advice}"));
+            }
+        }
+        meter.show(|| format!("waiting for {}", count(targets.len(), "topic")));
+    }
+    outcome(asked.format.table(&columns), errors)
+}
+
+async fn read(client: &mut Client) -> Result<WaitingRows, ClientError> {
+    waiting::read(client).await?.ok_or_else(|| too_old("purge"))
+}
+
+/// The topics with these names or ids, or all if none is named.
+async fn targets(client: &mut Client, cluster: &str, named: &[String]) -> Result<Targets, Failed> {
+    let mut targets = Targets::new();
+    for row in read(client).await?.into_values() {
+        let target = targets.entry(row.topic_id).or_insert_with(|| Target::new(row.topic.clone(), row.state));
+        target.bytes += row.bytes.unwrap_or(0);
+        target.partitions.extend(row.partition);
+    }
+    if named.is_empty() {
+        return Ok(targets);
+    }
+
+    let is_called =
+        |id: &TopicId, target: &Target, word: &String| target.name == *word || id.to_string() == *word;
+    let missing = |targets: &Targets| {
+        named.iter().find(|word| !targets.iter().any(|(id, target)| is_called(id, target, word)))
+    };
+    // Only the store has forks, and the name of a topic that was deleted just now.
+    if missing(&targets).is_some() || targets.values().any(|target| target.name.is_empty()) {
+        let is_brief = true;
+        for entry in Catalog::read(client, cluster, is_brief).await?.topics {
+            let id = entry.source.topic_id;
+            if let Some(target) = targets.get_mut(&id) {
+                target.name = entry.topic.name;
+            } else if named.contains(&id.to_string()) || (entry.is_own && entry.state == TopicState::Deleted)
+            {
+                targets.insert(id, Target::new(entry.topic.name, entry.state));
+            }
+        }
+    }
+    if let Some(word) = missing(&targets) {
+        let word = printable(word);
+        return Err(Failed::because(format!(
+            "this cluster has no topic {word} in the store: `norn tier list` shows what it has"
+        )));
+    }
+    targets.retain(|id, target| named.iter().any(|word| is_called(id, target, word)));
+    Ok(targets)
+}
+
+/// Returns the topics that have left the store, and drops those for which the request fails.
+async fn request(
+    client: &mut Client,
+    cluster: &str,
+    targets: &mut Targets,
+    errors: &mut Vec<String>,
+) -> BTreeSet<TopicId> {
+    let mut gone = BTreeSet::new();
+    for (topic_id, target) in std::mem::take(targets) {
+        let command = ExtendedCommand::Purge { source: Source { cluster: cluster.to_owned(), topic_id } };
+        let answer = ask_extended::<bool>(client, None, &command).await;
+        match answer.and_then(|answer| answer.ok_or_else(|| too_old("purge"))) {
+            Ok(is_gone) => {
+                if is_gone {
+                    gone.insert(topic_id);
+                }
+                targets.insert(topic_id, target);
+            }
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    gone
+}
+
+impl Target {
+    fn new(name: String, state: TopicState) -> Target {
+        Target { name, state, bytes: 0, partitions: BTreeSet::new() }
+    }
+
+    fn is_done(&mut self, id: TopicId, rows: &WaitingRows) -> bool {
+        if self.partitions.is_empty() {
+            return !rows.contains_key(&(id, None));
+        }
+        // A topic that was deleted or switched off since the command began keeps its delay.
+        let state = self.state;
+        let waits = |row: &Waiting| {
+            let is_asked = row.state == state || row.state == TopicState::Tiered;
+            is_asked && (row.bytes != Some(0) || row.is_trimmed)
+        };
+        self.partitions.retain(|partition| rows.get(&(id, Some(*partition))).is_some_and(waits));
+        self.partitions.is_empty()
+    }
+}

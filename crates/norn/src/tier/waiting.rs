@@ -1,0 +1,41 @@
+//! The bytes that await their deletion. Each leader knows those of its partitions, and one broker those of the deleted topics.
+
+use std::collections::BTreeMap;
+
+use norn_core::tier::api::{ExtendedCommand, Waiting, PAGE};
+use norn_protocol::types::TopicId;
+
+use super::ask::ask_extended;
+use crate::client::{Client, ClientError};
+
+pub(super) type WaitingRows = BTreeMap<(TopicId, Option<i32>), Waiting>;
+
+/// `None` if the broker is of Norn 0.4. A row lacks its bytes if the broker that knows them does not answer.
+pub(super) async fn read(client: &mut Client) -> Result<Option<WaitingRows>, ClientError> {
+    let Some(mut rows) = read_from(client, None).await? else { return Ok(None) };
+    if rows.values().any(|row| row.bytes.is_none()) {
+        for broker in client.brokers().await? {
+            if let Ok(Some(known)) = read_from(client, Some(broker)).await {
+                rows.extend(known);
+            }
+        }
+    }
+    Ok(Some(rows))
+}
+
+/// The rows whose bytes this broker knows, or all rows.
+async fn read_from(client: &mut Client, broker: Option<i32>) -> Result<Option<WaitingRows>, ClientError> {
+    let mut rows = WaitingRows::new();
+    loop {
+        let command =
+            ExtendedCommand::Waiting { is_led: broker.is_some(), after: rows.keys().next_back().copied() };
+        let Some(page) = ask_extended::<Vec<Waiting>>(client, broker, &command).await? else {
+            return Ok(None);
+        };
+        let is_last = page.len() < PAGE;
+        rows.extend(page.into_iter().map(|row| (row.key(), row)));
+        if is_last {
+            return Ok(Some(rows));
+        }
+    }
+}
