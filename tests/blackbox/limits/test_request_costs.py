@@ -167,6 +167,8 @@ def test_the_commands_of_tiered_storage_have_short_answers(server, length):
         ("tier_status", {"is_led": False, "after": [name, 2**31 - 1]}),
         ("tier_describe", {"source": source, "is_brief": False}),
         ("tier_verify", {"source": source, "partition": -1, "from": 2**63 - 1}),
+        ("tier_inspect", {"source": source, "is_brief": True}),
+        ("tier_purge", {"source": source}),
         ("tier_restore", {"source": source, "name": "", "configs": {}, "takes_over": True, "is_dry_run": False}),
     ]:
         answer = server.admin.command(command, **fields)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from broker import wait_until_healthy
 from commands import numbers
-from tiered import EARLIEST_LOCAL, Directory, TieredCluster
+from tiered import EARLIEST_LOCAL, KEPT_LOCALLY, TASK_INTERVAL, Directory, TieredCluster
 from waiting import wait_for
 
 
@@ -39,6 +39,8 @@ def test_status_and_list_show_the_partitions_of_all_leaders(cluster):
     found, status = listed(cluster, "shown"), cluster.cli.json("tier", "status", "shown")
     assert (found["cluster"], found["own"], found["partitions"], found["offsets"]) == (cluster.id, True, 3, 30)
     assert found["bytes"] == sum(it["tieredBytes"] for it in status) > 0
+    assert {row["state"] for row in (found, *status)} == {"tiered"}
+    wait_for(lambda: [row["waitingBytes"] for row in cluster.cli.json("tier", "status", "shown")] == [0, 0, 0])
     assert found["topicId"] in cluster.cli.done("tier", "list")
     cluster.cli.create("plain")
     assert "remote.storage.enable" in cluster.cli.failed("tier", "status", "plain")
@@ -49,6 +51,8 @@ def test_verify_names_each_object_that_is_corrupt_short_or_missing(cluster):
     for value in numbers(4):
         cluster.cli.write("checked", [f"value-{value}"])
         cluster.wait_until_copied("checked")
+    # The leader would otherwise repair the objects from its disk.
+    cluster.wait_until_only_tiered("checked")
     assert [(it["objects"], it["problems"]) for it in cluster.cli.json("tier", "verify", "checked")] == [(4, 0)]
     flipped, short, missing, intact = sorted(cluster.store.path.glob(f"*/{listed(cluster, 'checked')['topicId']}/0/*.records"))
     flipped.write_bytes(flipped.read_bytes().replace(b"value", b"valve"))
@@ -61,6 +65,41 @@ def test_verify_names_each_object_that_is_corrupt_short_or_missing(cluster):
         manifest.unlink(missing_ok=True)
     assert ".manifest" in cluster.cli.failed("tier", "verify", "checked")
     cluster.cli.done("topic", "delete", "checked")
+
+
+def test_verify_follows_an_object_that_the_original_of_a_drill_has_replaced(tmp_path, store):
+    sweeping = {"internal.remote.log.sweep.interval.ms": 200}
+    with TieredCluster(1, tmp_path / "live", store, **sweeping) as live, TieredCluster(1, tmp_path / "drill", store) as drill:
+        live.create("t", **KEPT_LOCALLY)
+        live.upload("t", "record")
+        drill.cli.done("tier", "restore", "--from", live.id)
+        [lost] = store.path.glob(f"{live.id}/*/0/*.records")
+        lost.unlink()
+        wait_for(lambda: live.cli.run("tier", "verify").returncode == 0)
+        drill.cli.done("tier", "verify")
+
+        live.kill()
+        for replacement in lost.parent.glob("*.records"):
+            replacement.unlink()
+        assert "t-0: offsets 0 to 0" in drill.cli.failed("tier", "verify")
+
+
+@pytest.mark.full
+def test_the_commands_of_the_first_release_with_tiers_work_against_its_broker(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store, internal__feature__level__max=6) as old:
+        old.create("t")
+        old.upload("t", "record")
+    released = TieredCluster(1, tmp_path / "released", store, **{TASK_INTERVAL: 200})
+    released.nodes[0].binary = os.environ["NORN_TEST_TIERED_BINARY"]
+    del released.nodes[0].settings["remote.log.delete.delay.ms"]
+    with released:
+        cli = released.cli
+        assert listed(released, "t")["offsets"] == 1
+        assert "later release" in cli.failed("tier", "restore", "--from", old.id, "t", "--as", "other")
+        cli.done("tier", "restore", "--from", old.id, "--take-over")
+        assert [row["objects"] for row in cli.json("tier", "verify")] == [1]
+        assert [(row["tieredEnd"], row["waitingBytes"]) for row in cli.json("tier", "status")] == [(1, None)]
+        assert "later release" in cli.failed("tier", "purge", "t")
 
 
 def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothing(cluster):

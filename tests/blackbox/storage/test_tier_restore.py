@@ -1,19 +1,22 @@
 """`norn tier restore` brings topics back from the store alone, and harms no cluster that still runs."""
 
 import shutil
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from acl_server import Connection
 from broker import norn, wait_until_healthy
+from bucket import KEY
 from commands import numbers
 from confluent_kafka import Producer
-from tiered import EARLIEST, LATEST, TieredCluster
+from tiered import EARLIEST, LATEST, TASK_INTERVAL, TieredCluster
 from waiting import wait_for
 
 NOT_LEADER = 6
 # A take-over watches the store for five times this time.
-BRIEF = {"remote.log.manager.task.interval.ms": 250}
+BRIEF = {TASK_INTERVAL: 250}
 
 
 def content(cluster, topic):
@@ -188,7 +191,7 @@ def test_no_default_of_the_new_cluster_stops_a_restore(tmp_path, store):
     topics = {
         "plain": ({}, "cleanup.policy=delete"),
         "paused": (paused, "local.retention.ms=-2"),
-        "week": ({**paused, "local.retention.ms": 604_800_000}, "local.retention.ms=-2"),
+        "week": ({**paused, "local.retention.ms": 604_800_000}, "local.retention.bytes=-2"),
         "short": ({"retention.ms": 3_600_000}, "local.retention.ms=-2"),
         "small": ({"retention.bytes": 1_000_000}, "local.retention.bytes=-2"),
         "async": ({"flush.mode": "async"}, "flush.mode=sync"),
@@ -220,12 +223,16 @@ def test_no_default_of_the_new_cluster_stops_a_restore(tmp_path, store):
         assert new.cli.values("plain") == numbers(10)
 
 
-def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store):
-    with TieredCluster(1, tmp_path / "old", store) as old:
+@pytest.mark.parametrize("level", [6, 7])
+def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store, level):
+    with TieredCluster(1, tmp_path / "old", store, internal__feature__level__max=level) as old:
         old.create("t")
         append(old, "t", numbers(10))
     with TieredCluster(1, tmp_path / "new", store) as new:
-        new.cli.done("tier", "restore", "--from", old.id)
+        restored = new.cli.run("tier", "restore", "--from", old.id)
+        assert restored.returncode == 0, restored.stderr
+        assert ("defaults are unknown" in restored.stderr) == (level == 6)
+        new.stop()
     # The broker that restores cannot know the settings with which a later leader was started.
     new.nodes[0].settings["log.retention.bytes"] = "1"
     with new:
@@ -259,3 +266,116 @@ def test_a_topic_that_is_restored_twice_owns_only_the_objects_since_its_last_dri
         wait_for(lambda: records_in(store) - foreign == records_in(store, cluster.id))
         cluster.cli.done("topic", "delete", *topics)
         wait_for(lambda: {path for folder in folders.values() for path in store.objects(folder)} == foreign)
+
+
+def lost_cluster(directory, store, *topics):
+    """A killed node. Each of its topics has its own name as its record."""
+    with TieredCluster(1, directory, store) as old:
+        for topic in topics:
+            old.create(topic)
+            append(old, topic, [topic])
+    return old
+
+
+def states(cluster, of):
+    return sorted((row["topic"], row["state"]) for row in cluster.cli.json("tier", "list", "--from", of.id))
+
+
+def test_a_dry_run_writes_nothing(tmp_path, bucket):
+    old = lost_cluster(tmp_path / "old", bucket, "t")
+    with TieredCluster(1, tmp_path / "new", bucket, **{KEY: "new"}) as new:
+        restore = ["tier", "restore", "--from", old.id, "--take-over", "--dry-run"]
+        assert [(row["topic"], row["offsets"]) for row in new.cli.json(*restore)] == [("t", 1)]
+        assert "cleanup.policy" in new.cli.failed(*restore, "--config", "cleanup.policy=compact")
+    assert bucket.changes_by("new") == []
+
+
+def test_two_clusters_take_different_topics_and_a_taken_one_can_still_be_drilled(tmp_path, store):
+    old = lost_cluster(tmp_path / "old", store, "a", "b")
+    restore = ["tier", "restore", "--from", old.id]
+    # The first one has the old id, so its leases lie beside the old cluster's.
+    with TieredCluster(1, tmp_path / "one", store, cluster__id=old.id, **BRIEF) as one:
+        ids = {row["topic"]: row["topicId"] for row in one.cli.json("tier", "list")}
+        one.cli.done(*restore, "a", "--take-over")
+        wait_for(lambda: not manifests_in(store, f"{old.id}/{ids['a']}"))
+        assert states(one, old) == [("a", "taken"), ("a", "tiered"), ("b", "tiered")]
+
+        with TieredCluster(1, tmp_path / "other", store, **BRIEF) as other:
+            other.cli.done(*restore, "b", "--take-over")
+            assert "was taken over by" in norn(*restore, "--take-over", *other.cli.flags, "--", ids["a"]).stderr
+            drill = norn(*restore, *other.cli.flags, "--", ids["a"])
+            assert drill.returncode == 0, drill.stderr
+            assert [other.cli.values(topic) for topic in "ab"] == [["a"], ["b"]]
+        assert len(list(store.path.glob(f"{old.id}/store-*/closed"))) == 1
+        append(one, "a", ["later"])
+
+
+def test_a_cluster_with_the_old_id_does_not_call_its_restored_records_unknown(tmp_path, store):
+    old = lost_cluster(tmp_path / "old", store, "taken", "drilled", "left")
+    with TieredCluster(1, tmp_path / "new", store, cluster__id=old.id, **BRIEF) as new:
+        new.cli.done("tier", "restore", "--from", old.id, "taken", "--take-over")
+        new.cli.done("tier", "restore", "--from", old.id, "drilled")
+        new.stop()
+    with new:
+        assert wait_for(lambda: new.nodes[0].metric("norn_tier_unknown_topics")) == 1
+        assert ("taken", "taken") in states(new, old)
+
+
+def test_a_take_over_waits_for_the_interval_of_the_old_cluster(tmp_path, store):
+    slow = {"remote.log.copy.interval.ms": 3000, TASK_INTERVAL: 3000}
+    with TieredCluster(1, tmp_path / "live", store, **slow) as live, TieredCluster(1, tmp_path / "new", store, **BRIEF) as new:
+        live.create("t")
+        wait_for(lambda: states(new, live) and list(store.path.glob(f"{live.id}/store-*/claim-*-3000-*")))
+        error = new.cli.failed("tier", "restore", "--from", live.id, "--take-over")
+        assert "for 15 s" in error and "still runs" in error
+
+
+def test_a_failed_take_over_is_withdrawn_and_an_interrupted_one_goes_on(tmp_path, bucket):
+    with TieredCluster(1, tmp_path / "old", bucket) as old:
+        old.create("t", 2)
+        for partition in range(2):
+            append(old, "t", [str(partition)], partition)
+    restore = ["tier", "restore", "--from", old.id, "--take-over"]
+
+    def is_second_manifest(request):
+        return request.kind == "PUT" and "/1/" in request.name and request.name.endswith(".manifest")
+
+    with TieredCluster(1, tmp_path / "new", bucket, **BRIEF) as new:
+        bucket.fault = lambda request: 403 if is_second_manifest(request) else None
+        assert ".manifest" in new.cli.failed(*restore)
+        assert (states(new, old), states(new, new)) == ([("t", "tiered")], [])
+
+        bucket.fault = lambda request: bucket.stall() if is_second_manifest(request) else None
+        with new.cli.running(*restore, stderr=subprocess.DEVNULL):
+            wait_for(lambda: states(new, new) == [("t", "unfinished")])
+            new.kill()
+    bucket.fault = lambda _: None
+
+    with new:
+        assert "interrupted restore" in new.cli.failed("tier", "restore", "t")
+        for _ in range(2):
+            assert [(row["topic"], row["offsets"]) for row in new.cli.json(*restore)] == [("t", 2)]
+        assert (states(new, old), states(new, new)) == ([("t", "taken")], [("t", "tiered")])
+        assert new.cli.values("t") == numbers(2)
+
+
+def test_a_drill_becomes_a_take_over_unless_that_would_delete_later_records(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store) as old, TieredCluster(1, tmp_path / "new", store, **BRIEF) as new:
+        restore = ["tier", "restore", "--from", old.id]
+        for topic in ("quiet", "busy"):
+            old.create(topic)
+            append(old, topic, ["old"])
+        new.cli.done(*restore)
+        append(old, "busy", ["beyond"])
+        old.kill()
+        append(new, "quiet", ["new"])
+
+        assert "--as NAME" in new.cli.failed(*restore, "--take-over")
+        assert states(new, old) == [("busy", "tiered"), ("quiet", "taken")]
+        append(new, "quiet", ["owned"])
+        assert new.cli.values("quiet") == ["old", "new", "owned"]
+        new.cli.done("topic", "delete", "quiet")
+        wait_for(lambda: states(new, old) == [("busy", "tiered")])
+
+        new.cli.done(*restore, "--take-over", "busy", "--as", "whole")
+        assert new.cli.values("whole") == ["old", "beyond"]

@@ -1,0 +1,142 @@
+"""Deleted topics and records wait in the store: `norn tier restore` brings them back, and `norn tier purge` ends the wait."""
+
+import pytest
+from commands import numbers
+from tiered import KEPT_LOCALLY, SWITCH_OFF, TASK_INTERVAL, TieredCluster
+from waiting import wait_for
+
+DELAYED = {"remote.log.delete.delay.ms": 86_400_000, TASK_INTERVAL: 200, "internal.remote.log.sweep.interval.ms": 500}
+
+
+@pytest.fixture
+def cluster(tmp_path, bucket):
+    with TieredCluster(1, tmp_path / "node", bucket, **DELAYED) as running:
+        yield running
+
+
+def waiting(cluster):
+    """The states of the topics with bytes that await their deletion."""
+    return {row["topic"]: row["state"] for row in cluster.cli.json("tier", "status") if row["waitingBytes"]}
+
+
+def test_a_deleted_topic_comes_back_each_time_until_it_is_purged(cluster, bucket):
+    cli = cluster.cli
+    cluster.create("t", max__message__bytes=77_777)
+    settings = cli.done("topic", "config", "t")
+    for count in (1, 2, 3):
+        cluster.upload("t", str(count - 1))
+        cli.done("topic", "delete", "t")
+        assert [row["offsets"] for row in cli.json("tier", "restore", "t")] == [count]
+        assert cli.values("t") == numbers(count)
+    assert cli.done("topic", "config", "t") == settings
+
+    cli.done("tier", "purge", "--all")
+    cli.done("tier", "verify")
+    assert not bucket.names("/closed")
+
+    cli.done("topic", "delete", "t")
+    wait_for(lambda: waiting(cluster) == {"t": "deleted"})
+    assert [row["bytes"] > 0 for row in cli.json("tier", "purge", "t")] == [True]
+    assert not bucket.names(".records")
+    assert "no topic t" in cli.failed("tier", "restore", "t")
+    cluster.nodes[0].wait_for_log('change="purge the deleted records of topic')
+
+
+def test_a_name_means_the_last_deletion_also_if_earlier_restores_have_left_nothing(cluster):
+    cluster.create("t")
+    cluster.upload("t", "only")
+    for _ in range(3):
+        cluster.cli.done("topic", "delete", "t")
+        cluster.cli.done("tier", "restore", "t")
+        wait_for(lambda: all(row["state"] == "tiered" or row["partitions"] == 0 for row in cluster.cli.json("tier", "list")))
+    assert "was restored before" in cluster.cli.run("tier", "restore", "t").stderr
+    assert cluster.cli.values("t") == ["only"]
+
+
+def test_a_topic_comes_back_before_it_has_tombstones_but_not_once_its_purge_has_begun(cluster, bucket):
+    cli = cluster.cli
+    cluster.create("t")
+    cluster.upload("t", "kept")
+    [row] = cli.json("tier", "list")
+    bucket.fault = lambda request: 403 if request.kind == "PUT" and f"{row['topicId']}/0/" in request.name else None
+    cli.done("topic", "delete", "t")
+    cli.done("tier", "restore", "t")
+    assert cli.values("t") == ["kept"]
+
+    bucket.fault = lambda request: 403 if request.kind == "DELETE" and "/0/" in request.name else None
+    cli.done("topic", "delete", "t")
+    assert "still has objects" in cli.failed("tier", "purge", "t", "--timeout", 0)
+    assert "being deleted" in cli.failed("tier", "restore", "t")
+
+
+def test_a_topic_that_a_client_has_created_meanwhile_is_not_overwritten(cluster):
+    cli = cluster.cli
+    cluster.create("t")
+    cluster.upload("t", "former")
+    cli.done("topic", "delete", "t")
+    cli.create("t")
+    cli.write("t", ["present"])
+
+    assert "--as NAME" in cli.failed("tier", "restore", "t")
+    assert [row["state"] for row in cli.json("tier", "list")] == ["deleted"]
+    cli.done("tier", "restore", "t", "--as", "former")
+    assert (cli.values("t"), cli.values("former")) == (["present"], ["former"])
+
+
+def test_another_cluster_restores_a_deleted_topic_only_if_it_is_named(cluster, tmp_path, bucket):
+    for topic in ("kept", "gone"):
+        cluster.create(topic)
+        cluster.upload(topic, topic)
+    cluster.cli.done("topic", "delete", "gone")
+    with TieredCluster(1, tmp_path / "other", bucket) as other:
+        restore = ["tier", "restore", "--from", cluster.id]
+        wait_for(lambda: [row["state"] for row in other.cli.json("tier", "list")] == ["deleted", "tiered"])
+        assert [row["topic"] for row in other.cli.json(*restore)] == ["kept"]
+        assert "await deletion" in other.cli.run(*restore, "gone").stderr
+        assert other.cli.values("gone") == ["gone"]
+
+
+def test_trimmed_records_come_back_beside_their_topic_across_those_that_were_never_uploaded(cluster, bucket):
+    cli = cluster.cli
+    cluster.create("t", **KEPT_LOCALLY)
+    cluster.upload("t", "trimmed")
+    cli.done("topic", "config", "t", "remote.log.copy.disable=true")
+    cli.write("t", ["only local"])
+    cli.done("topic", "trim", "t", "--before", "end")
+    cli.done("topic", "config", "t", "remote.log.copy.disable=false")
+    cluster.upload("t", "later")
+    wait_for(lambda: waiting(cluster) == {"t": "tiered"})
+
+    assert "await deletion" in cli.run("tier", "restore", "t", "--with-deleted", "--as", "before").stderr
+    assert [(record.offset(), record.value()) for record in cli.read("before")] == [(0, b"trimmed"), (2, b"later")]
+    cli.done("topic", "delete", "before")
+    cli.done("tier", "purge", "before")
+    assert bucket.has_record("trimmed")
+
+    cli.done("tier", "purge", "t")
+    assert not bucket.has_record("trimmed")
+    cli.done("tier", "verify")
+
+
+def test_the_records_of_a_switched_off_topic_come_back_beside_it(cluster, bucket):
+    cli = cluster.cli
+    cluster.create("t")
+    cluster.upload("t", "tiered")
+    cluster.wait_until_only_tiered("t")
+    cli.done("topic", "config", "t", *SWITCH_OFF)
+    wait_for(lambda: waiting(cluster) == {"t": "switched-off"})
+
+    assert "--as NAME" in cli.failed("tier", "restore", "t")
+    assert "await deletion" in cli.run("tier", "restore", "t", "--as", "before").stderr
+    assert cli.values("before") == ["tiered"]
+    cli.done("tier", "purge", "t")
+    assert not bucket.has_record("tiered")
+
+
+@pytest.mark.parametrize(("level", "conditions", "cause"), [(6, "checked", "feature level"), (7, "ignored", "no conditional puts")])
+def test_a_purge_says_why_it_cannot_delete(tmp_path, bucket, level, conditions, cause):
+    bucket.conditions = conditions
+    with TieredCluster(1, tmp_path, bucket, internal__feature__level__max=level) as cluster:
+        cluster.create("t")
+        assert cause in cluster.cli.failed("tier", "purge", "t")
+        assert "no topic other" in cluster.cli.failed("tier", "purge", "other")
