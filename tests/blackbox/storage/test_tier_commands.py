@@ -46,25 +46,26 @@ def test_status_and_list_show_the_partitions_of_all_leaders(cluster):
     assert "remote.storage.enable" in cluster.cli.failed("tier", "status", "plain")
 
 
-def test_verify_names_each_object_that_is_corrupt_short_or_missing(cluster):
-    cluster.create("checked")
-    for value in numbers(4):
-        cluster.cli.write("checked", [f"value-{value}"])
-        cluster.wait_until_copied("checked")
-    # The leader would otherwise repair the objects from its disk.
-    cluster.wait_until_only_tiered("checked")
-    assert [(it["objects"], it["problems"]) for it in cluster.cli.json("tier", "verify", "checked")] == [(4, 0)]
-    flipped, short, missing, intact = sorted(cluster.store.path.glob(f"*/{listed(cluster, 'checked')['topicId']}/0/*.records"))
-    flipped.write_bytes(flipped.read_bytes().replace(b"value", b"valve"))
-    short.write_bytes(short.read_bytes()[:-1])
-    missing.unlink()
-    errors = cluster.cli.failed("tier", "verify", "checked")
-    assert [path.name in errors for path in (flipped, short, missing, intact)] == [True, True, True, False]
-    assert "checked-0: offsets 2 to 2" in errors
-    for manifest in intact.parent.glob("*.manifest"):
-        manifest.unlink(missing_ok=True)
-    assert ".manifest" in cluster.cli.failed("tier", "verify", "checked")
-    cluster.cli.done("topic", "delete", "checked")
+def test_verify_names_each_object_that_is_corrupt_short_or_missing(tmp_path, bucket):
+    with TieredCluster(1, tmp_path, bucket) as cluster:
+        cluster.create("checked")
+        for value in numbers(4):
+            cluster.upload("checked", f"value-{value}")
+        cluster.wait_until_only_tiered("checked")
+        # The leader could otherwise repair an object, or rebuild the manifest.
+        bucket.fault = lambda request: 403 if request.kind == "PUT" and "/0/" in request.name else None
+        assert [(it["objects"], it["problems"]) for it in cluster.cli.json("tier", "verify", "checked")] == [(4, 0)]
+
+        flipped, short, missing, intact = bucket.names(".records")
+        bucket.contents[flipped] = bucket.contents[flipped].replace(b"value", b"valve")
+        bucket.contents[short] = bucket.contents[short][:-1]
+        del bucket.contents[missing]
+        errors = cluster.cli.failed("tier", "verify", "checked")
+        assert [name in errors for name in (flipped, short, missing, intact)] == [True, True, True, False]
+        assert "checked-0: offsets 2 to 2" in errors
+        for manifest in bucket.names(".manifest"):
+            bucket.contents.pop(manifest, None)
+        assert ".manifest" in cluster.cli.failed("tier", "verify", "checked")
 
 
 def test_verify_follows_an_object_that_the_original_of_a_drill_has_replaced(tmp_path, store):

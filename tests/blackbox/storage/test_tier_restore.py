@@ -240,6 +240,23 @@ def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, st
         assert new.cli.values("t") == [*numbers(10), "later"]
 
 
+def test_records_that_are_older_than_their_former_retention_do_not_expire(tmp_path, bucket):
+    with TieredCluster(1, tmp_path / "old", bucket) as old, TieredCluster(1, tmp_path / "new", bucket, **BRIEF, **{KEY: "new"}) as new:
+        old.create("t", 2)
+        append(old, "t", ["aged"])
+        # The record stays in the store as after the loss of its cluster, while the other partition stores the setting.
+        bucket.fault = lambda request: 403 if request.key != "new" and "/0/" in request.name else None
+        old.cli.done("topic", "config", "t", "retention.ms=1000")
+        restore = ["tier", "restore", "--from", old.id, "--take-over"]
+        wait_for(lambda: "expire at once" in new.cli.run(*restore, "--dry-run").stderr)
+        old.kill()
+
+        assert "retention.ms of --config" in new.cli.run(*restore, "--dry-run", "--config", "retention.ms=1000").stderr
+        assert "`norn topic config t retention.ms=1000`" in new.cli.run(*restore).stderr
+        append(new, "t", ["later"])
+        assert new.cli.values("t") == ["aged", "later"]
+
+
 def test_a_topic_that_is_restored_twice_owns_only_the_objects_since_its_last_drill(tmp_path, store):
     # The letters of a name tell the kinds of its two restores: drill or take-over.
     topics, clusters, folders = ["dd", "dt", "td", "tt"], [], {}
@@ -377,5 +394,9 @@ def test_a_drill_becomes_a_take_over_unless_that_would_delete_later_records(tmp_
         new.cli.done("topic", "delete", "quiet")
         wait_for(lambda: states(new, old) == [("busy", "tiered")])
 
-        new.cli.done(*restore, "--take-over", "busy", "--as", "whole")
+        beside = [*restore, "busy", "--as", "whole"]
+        assert "topic busy reads its objects" in new.cli.failed(*beside, "--take-over")
+        new.cli.done(*beside)
+        new.cli.done("topic", "delete", "busy")
+        new.cli.done(*beside, "--take-over")
         assert new.cli.values("whole") == ["old", "beyond"]

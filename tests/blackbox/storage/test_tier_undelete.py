@@ -107,7 +107,7 @@ def test_trimmed_records_come_back_beside_their_topic_across_those_that_were_nev
     cluster.upload("t", "later")
     wait_for(lambda: waiting(cluster) == {"t": "tiered"})
 
-    assert "await deletion" in cli.run("tier", "restore", "t", "--with-deleted", "--as", "before").stderr
+    cli.done("tier", "restore", "t", "--with-deleted", "--as", "before")
     assert [(record.offset(), record.value()) for record in cli.read("before")] == [(0, b"trimmed"), (2, b"later")]
     cli.done("topic", "delete", "before")
     cli.done("tier", "purge", "before")
@@ -127,10 +127,26 @@ def test_the_records_of_a_switched_off_topic_come_back_beside_it(cluster, bucket
     wait_for(lambda: waiting(cluster) == {"t": "switched-off"})
 
     assert "--as NAME" in cli.failed("tier", "restore", "t")
-    assert "await deletion" in cli.run("tier", "restore", "t", "--as", "before").stderr
-    assert cli.values("before") == ["tiered"]
+    cli.done("tier", "restore", "t", "--as", "before")
     cli.done("tier", "purge", "t")
+    cli.done("tier", "verify", "before")
+    assert cli.values("before") == ["tiered"]
+    cli.done("topic", "delete", "before")
+    cli.done("tier", "purge", "before")
     assert not bucket.has_record("tiered")
+
+
+def test_a_topic_that_is_restored_beside_its_source_outlives_it(cluster):
+    cli = cluster.cli
+    cluster.create("t")
+    cluster.upload("t", "trimmed")
+    cli.done("topic", "trim", "t", "--before", "end")
+    cluster.upload("t", "later")
+    cli.done("tier", "restore", "t", "--with-deleted", "--as", "whole")
+    cli.done("topic", "delete", "t")
+    cli.done("tier", "purge", "t")
+    cli.done("tier", "verify", "whole")
+    assert cli.values("whole") == ["trimmed", "later"]
 
 
 @pytest.mark.parametrize(("level", "conditions", "cause"), [(6, "checked", "feature level"), (7, "ignored", "no conditional puts")])

@@ -1,5 +1,5 @@
 //! Creates a restored topic: a manifest for each partition goes into a new folder, and then one entry of the metadata creates the
-//! topic with its tiers. The records stay where they are.
+//! topic with its tiers. The records stay where they are, and only a topic beside its source gets copies.
 
 use bytes::Bytes;
 use norn_core::{
@@ -54,6 +54,8 @@ pub(super) struct Creation<'a> {
     pub configs: &'a ConfigMap,
     /// Whether the topic takes the objects over.
     pub owns: bool,
+    /// Whether the topic gets copies of the objects.
+    pub copies: bool,
     /// Whether the metadata has the source among its deleted topics.
     pub was_pending: bool,
     pub with_deleted: bool,
@@ -162,8 +164,14 @@ impl Creation<'_> {
             new.annex = Annex::default();
         }
         context.confirm_owner().await?;
-        put_while_mounted(context, &new.manifest.prefix.manifest(new.manifest.id), vec![new.encode()])
-            .await?;
+        let name = new.manifest.prefix.manifest(new.manifest.id);
+        put_while_mounted(context, &name, vec![new.encode()]).await?;
+        // The copies come after a manifest, without which a purge would not find those of an interrupted restore.
+        if self.copies {
+            Box::pin(revival::copy(context, &mut new.manifest)).await?;
+            context.confirm_owner().await?;
+            put_while_mounted(context, &name, vec![new.encode()]).await?;
+        }
         Ok(Tier::of(&new.manifest))
     }
 

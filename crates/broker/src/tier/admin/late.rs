@@ -118,8 +118,8 @@ async fn next_step(
         LateTakeOver::Owns(next) => Ok(Step::Commit(next)),
         LateTakeOver::Leaves => Ok(Step::Leave),
         _ => Err(refusal(format!(
-            "partition {partition} of the old cluster has other records since the restore, which a take-over would delete: take it \
-             over beside this topic with --as NAME, or delete this topic and repeat the command"
+            "partition {partition} of the old cluster has other records since the restore, which a take-over would delete: restore \
+             it beside this topic with --as NAME and without --take-over, or delete this topic and repeat the command"
         ))),
     }
 }

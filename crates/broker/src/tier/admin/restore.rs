@@ -34,6 +34,9 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
     let found =
         follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
     let owns = check_source(context, &image, asked, &found).await?;
+    if owns && !found.is_own && !found.is_taken_here {
+        check_no_drill(context, &image, asked, &found).await?;
+    }
     if let Some(existing) = existing {
         return repeat(context, asked, &found, existing, owns).await;
     }
@@ -41,9 +44,15 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
         return Err(no_such_topic(context));
     }
 
-    warnings.extend(source_warnings(asked, &found, owns));
     let mut fitted = found.survey.clone();
     warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own)?);
+    // The source goes on deleting its objects, whoever else reads them.
+    let needs_copies = context.is_guarded() && image.topic(found.source.topic_id).is_some();
+    let copies = needs_copies && fitted.is_copyable();
+    if needs_copies && !copies {
+        warnings.push("it is too large to get copies of its objects".to_owned());
+    }
+    warnings.extend(source_warnings(asked, &found, owns, copies));
     let obstacle = obstacle_to_groups(context, asked, &found);
     if let Some(obstacle) = obstacle {
         warnings.push(format!("the offsets of its groups do not come back, since {obstacle}"));
@@ -69,6 +78,7 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
         topic,
         configs: &stored.configs,
         owns,
+        copies,
         was_pending: image.is_deleted_tier(found.source.topic_id),
         with_deleted: asked.with_deleted,
         with_groups: obstacle.is_none(),
@@ -181,6 +191,24 @@ async fn check_source(
     }
 }
 
+/// Fails if a take-over under another name would own the objects that the topic with the former name reads.
+async fn check_no_drill(
+    context: &TierContext,
+    image: &Image,
+    asked: &TopicRestore,
+    found: &Found,
+) -> Result<(), Failure> {
+    let name = found.survey.topic.name.as_str();
+    let Some(drill) = image.topic_by_name(name) else { return Ok(()) };
+    if name != asked.name() && late::descends(context, drill.id, &found.source).await? {
+        return Err(refusal(format!(
+            "topic {name} reads its objects, and would lose those that their new owner deletes: leave out --take-over, or \
+             delete that topic first"
+        )));
+    }
+    Ok(())
+}
+
 /// Whether an unfinished restore has done all that comes before the creation of its topic, which may then have existed.
 async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierError> {
     let survey = &found.survey;
@@ -237,7 +265,7 @@ fn new_id(found: &Found) -> TopicId {
     }
 }
 
-fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool) -> Vec<String> {
+fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool) -> Vec<String> {
     let topic = &found.survey.topic;
     let mut warnings = vec![];
     if topic.manifests < topic.partitions {
@@ -245,6 +273,9 @@ fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool) -> Vec<Strin
         warnings.push(format!(
             "{missing} of its partitions have no manifest in the store, and begin empty at offset 0"
         ));
+    }
+    if copies {
+        return warnings;
     }
 
     let is_deleted = matches!(found.state, TopicState::Deleted | TopicState::SwitchedOff);
@@ -285,13 +316,11 @@ fn fit(
     survey.topic.replication_factor = asked.restore.replication_factor.unwrap_or(former.min(brokers));
 
     let here = context.effective_config.broker_layers(image);
-    warnings.extend(survey.fit(asked, &here, is_home));
-    let checked = survey.check(&here, clock::wall_ms());
+    let now_ms = clock::wall_ms();
+    warnings.extend(survey.fit(asked, &here, is_home, now_ms));
+    let checked = survey.check(&here, now_ms);
     if checked.map_err(|error| Failure { code: ErrorCode::InvalidConfig, message: error.to_string() })? {
-        warnings.push(
-            "its oldest records expire at once, unless it is restored with --config retention.ms=-1"
-                .to_owned(),
-        );
+        warnings.push("its oldest records expire at once, by the retention.ms of --config".to_owned());
     }
     Ok(warnings)
 }

@@ -1,4 +1,4 @@
-//! `--with-deleted`: makes the objects that await their deletion part of a restored partition.
+//! Saves records from their deletion: lists deleted objects in a restored partition, and copies those that it cannot own.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -7,13 +7,14 @@ use norn_core::{
     producer::Aborted,
     tier::{merge_objects, BuiltObject, Ledger, Manifest, ObjectBuilder, ObjectEntry, ObjectId},
 };
-use norn_env::task;
+use norn_env::{objects::StoreErrorKind, task};
 use norn_protocol::{
     batch::empty_batch,
     types::{LeaderEpoch, Offset},
+    ErrorCode,
 };
+use tracing::warn;
 
-use super::refusal;
 use crate::tier::{
     error::TierError,
     probe::{put_while_mounted, while_mounted},
@@ -35,7 +36,7 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
         let len = revival.object.map_or(1, |object| object.object_bytes());
         let _memory = context.buffer.acquire(len.min(context.buffer.limit()) as usize).await;
         let built = match revival.object {
-            Some(object) => head(context, manifest, object, revival.offsets, id).await?,
+            Some(object) => rebuild(context, manifest, object, revival.offsets, id).await?,
             None => gap(context, manifest, revival.offsets, id),
         };
         put_while_mounted(context, &manifest.prefix.records(id), built.parts).await?;
@@ -43,6 +44,35 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
         id.nonce += 1;
     }
     ledger.revive(objects);
+    Ok(())
+}
+
+/// Replaces the objects of other folders by copies in the restored partition's own.
+pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Result<(), Failure> {
+    let mut objects = manifest.objects.clone();
+    let mut id = ObjectId { sequence: 0, ..manifest.id };
+    // `revive` has used the first ids.
+    id.nonce += objects.iter().filter(|object| object.origin == 0).count() as u64;
+    for object in &mut objects {
+        if object.origin == 0 {
+            continue;
+        }
+        let _memory =
+            context.buffer.acquire(object.object_bytes().min(context.buffer.limit()) as usize).await;
+        match rebuild(context, manifest, *object, object.first..object.next, id).await {
+            Ok(built) => {
+                put_while_mounted(context, &manifest.prefix.records(id), built.parts).await?;
+                *object = built.entry;
+                id.nonce += 1;
+            }
+            // One lost object must not keep the others back. Readers report it, or find its replacement.
+            Err(failure) if failure.code == ErrorCode::CorruptMessage => {
+                warn!(topic_id = %manifest.prefix.topic_id, "a restore could not copy an object: {}", failure.message);
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    manifest.objects = objects;
     Ok(())
 }
 
@@ -60,8 +90,8 @@ async fn forget_missing(context: &TierContext, ledger: &mut Ledger) -> Result<()
     Ok(())
 }
 
-/// The first part of an object whose later offsets were uploaded again, as after tiering was switched off and on.
-async fn head(
+/// A copy of an object, or of its first part if later offsets were uploaded again, as after tiering was switched off and on.
+async fn rebuild(
     context: &TierContext,
     manifest: &Manifest,
     object: ObjectEntry,
@@ -71,10 +101,18 @@ async fn head(
     let objects = &context.store.objects;
     let name = manifest.name_of(&object);
     let len = object.object_bytes();
-    let bytes = objects.get(&name, 0..len, objects.deadline_for(len)).await.map_err(TierError::from)?;
+    let bytes = match objects.get(&name, 0..len, objects.deadline_for(len)).await {
+        Err(error) if error.kind() == StoreErrorKind::Length => {
+            return Err(Failure { code: ErrorCode::CorruptMessage, message: error.to_string() })
+        }
+        read => read.map_err(TierError::from)?,
+    };
     let chunk_bytes = context.settings.chunk_bytes;
     let built = task::compute(true, || merge_objects(&[(object, bytes)], offsets, id, chunk_bytes));
-    built.map_err(|cause| refusal(format!("the deleted records in {name} cannot be restored: {cause}")))
+    built.map_err(|cause| Failure {
+        code: ErrorCode::CorruptMessage,
+        message: format!("the records in {name} cannot be restored: {cause}"),
+    })
 }
 
 /// A batch without records, with which readers pass the offsets that were deleted before their upload.

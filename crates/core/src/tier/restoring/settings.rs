@@ -22,6 +22,9 @@ const ADMISSION_LIMITS: [&str; 3] =
     ["max.message.bytes", "message.timestamp.after.max.ms", "message.timestamp.before.max.ms"];
 const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";
 const MIN_IN_SYNC: &str = "min.insync.replicas";
+/// What one command can copy in its time, at 5 MB/s and with five objects a second in each partition.
+const COPIED_BYTES_MAX: u64 = 4 << 30;
+const COPIED_OBJECTS_MAX: usize = 4096;
 
 /// All that the newest ledgers of a topic's partitions say of the topic.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +46,8 @@ pub struct TopicSurvey {
     oldest_ms: Option<i64>,
     revivable_offsets: u64,
     revivable_bytes: u64,
+    /// The most objects of one partition, with those that can come back.
+    objects_max: usize,
 }
 
 impl TopicSurvey {
@@ -70,6 +75,7 @@ impl TopicSurvey {
         let oldest_ms = manifest.objects.first().map(|object| Span::of(object).newest_ms);
         self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
         let revivals = ledger.revivals();
+        self.objects_max = self.objects_max.max(manifest.objects.len() + revivals.len());
         let first = revivals.last().map_or(ledger.first_listed(), |oldest| oldest.offsets.start);
         let offsets = manifest.start.0.abs_diff(first.min(manifest.start).0);
         self.revivable_offsets = self.revivable_offsets.saturating_add(offsets);
@@ -81,7 +87,13 @@ impl TopicSurvey {
     /// Gives the topic its name and its settings in a cluster with the defaults `here`. Returns what the operator may not expect.
     ///
     /// In its own cluster (`is_home`), a topic goes on inheriting the defaults that have not changed.
-    pub fn fit(&mut self, asked: &TopicRestore, here: &ConfigLayers<'_>, is_home: bool) -> Vec<String> {
+    pub fn fit(
+        &mut self,
+        asked: &TopicRestore,
+        here: &ConfigLayers<'_>,
+        is_home: bool,
+        now_ms: i64,
+    ) -> Vec<String> {
         let chosen = &asked.restore.configs;
         self.topic.name = asked.name().to_owned();
         // Throttles name the brokers of the old cluster.
@@ -103,6 +115,9 @@ impl TopicSurvey {
             let lifted = self.topic.lift_retention(here);
             warnings.extend(self.explain(&lifted, "since the old cluster's defaults are unknown"));
         }
+        if !chosen.contains_key("retention.ms") && self.expires_at_once(here, now_ms) {
+            warnings.push(self.keep_expired(here));
+        }
 
         for (name, former) in self.topic.resolve_conflicts(here, chosen) {
             warnings.push(format!(
@@ -122,10 +137,39 @@ impl TopicSurvey {
     /// Checks the fitted settings as those of a tiered topic. Returns whether retention by time deletes records at once.
     pub fn check(&self, here: &ConfigLayers<'_>, now_ms: i64) -> Result<bool, ConfigError> {
         let layers = ConfigLayers { topic: &self.topic.configs, ..*here };
-        let retention = Retention::total(&TopicConfig::resolve(&layers)?);
+        TopicConfig::resolve(&layers)?;
         check_tier_change(false, &layers)?;
+        Ok(self.expires_at_once(here, now_ms))
+    }
+
+    /// Whether a restore has the time to copy the objects of the fitted topic.
+    pub fn is_copyable(&self) -> bool {
+        self.topic.bytes <= COPIED_BYTES_MAX && self.objects_max <= COPIED_OBJECTS_MAX
+    }
+
+    /// Reads this one setting, since others may still conflict.
+    fn retention_ms(&self, here: &ConfigLayers<'_>) -> Option<i64> {
+        let layers = ConfigLayers { topic: &self.topic.configs, ..*here };
+        let set = layers.value(TOPIC_CONFIGS.get("retention.ms").ok()?)?;
+        number(&set.value).filter(|ms| *ms >= 0)
+    }
+
+    fn expires_at_once(&self, here: &ConfigLayers<'_>, now_ms: i64) -> bool {
         let age_ms = self.oldest_ms.map(|oldest_ms| now_ms.saturating_sub(oldest_ms));
-        Ok(retention.ms.is_some() && age_ms > retention.ms)
+        self.retention_ms(here).is_some_and(|keep_ms| age_ms > Some(keep_ms))
+    }
+
+    /// Keeps the records that have aged while nobody could read them. The disks keep their limit. Returns the warning.
+    fn keep_expired(&mut self, here: &ConfigLayers<'_>) -> String {
+        let former = self.retention_ms(here).unwrap_or(-1);
+        let local = self.local_limits(here);
+        self.set("retention.ms", "-1");
+        self.limit_disks(local, here);
+        format!(
+            "it gets retention.ms=-1, since its oldest records would expire at once. When its consumers have caught up, run \
+             `norn topic config {} retention.ms={former}`",
+            self.topic.name
+        )
     }
 
     /// Counts the deleted records that can come back. If there are any, lifts the retention and returns its settings.

@@ -130,7 +130,7 @@ fn fitted(defaults: &[(&str, &str)], file: &[(&str, &str)], is_home: bool) -> Co
     });
     let none = &ConfigMap::new();
     let here = ConfigLayers { topic: none, broker: none, cluster: none, file: &map(file) };
-    survey.fit(&asked, &here, is_home);
+    survey.fit(&asked, &here, is_home, 0);
     assert_eq!(survey.check(&here, 0), Ok(false));
     assert!(survey.topic.configs.remove(TIERED_SETTING).is_some());
     survey.topic.configs
