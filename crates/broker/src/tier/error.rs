@@ -71,6 +71,10 @@ pub(super) enum TierError {
          records out of a restore without --take-over if you need them, and then delete it"
     )]
     ForeignManifest(String),
+    #[error(
+        "{0} is corrupt, and may list records that this cluster does not know: put it back, or delete it to give those records up"
+    )]
+    CorruptNewest(String),
     #[error("the controller has not accepted the partition's manifest")]
     Rejected,
     #[error("the partition does not answer as its leader: if this lasts, check its disk")]
@@ -107,6 +111,16 @@ pub(super) enum TierError {
          or set remote.log.delete.unfenced.enable=true"
     )]
     Unfenced(String),
+    #[error(
+        "uploads and deletions wait, since a process from before this start still renews its lease in {0}: reconnect or stop the \
+         brokers that reach no controller, and stop any clone of this cluster"
+    )]
+    Leased(String),
+    #[error(
+        "{location} lacks this cluster's marker and all its other objects: mount the store, or correct remote.log.storage.url. If the \
+         objects are lost for good, create {marker} with the text {id}"
+    )]
+    EmptyStore { location: String, marker: String, id: Uuid },
     #[error("the remote storage has not confirmed that this cluster owns it: {0}")]
     NotOwner(String),
     #[error(

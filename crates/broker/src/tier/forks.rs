@@ -123,14 +123,19 @@ pub(super) async fn displaced_by(
     tier: &Tier,
 ) -> Result<Option<Ledger>, TierError> {
     let prefix = &newest.manifest.prefix;
-    let mut ids = vec![];
+    let mut own = vec![];
     for id in newest.forks() {
         let fork = read_fork(context, prefix, id).await?;
-        ids.extend(fork.filter(|fork| fork.manifest.is_fork_with(tier)).map(|fork| fork.manifest.id));
+        own.extend(fork.map(|fork| fork.manifest).filter(|fork| fork.is_fork_with(tier)));
     }
     // A later fork may have the records of a third clone.
-    let earliest: Vec<_> = ids.into_iter().min().into_iter().collect();
-    context.store.newest_readable(prefix, earliest).await
+    let Some(fork) = own.into_iter().min_by_key(|fork| fork.id) else { return Ok(None) };
+    let Some(mut displaced) = context.store.newest_readable(prefix, vec![fork.id]).await? else {
+        return Ok(None);
+    };
+    // Both have the records before the fork in common, and the other writer may have deleted some since.
+    displaced.manifest.trim(fork.start.min(newest.manifest.start));
+    Ok(Some(displaced))
 }
 
 async fn manifests_of(

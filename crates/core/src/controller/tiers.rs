@@ -33,7 +33,8 @@ pub enum TierRequest {
     Yield(Claim),
     /// The store has no object of this deleted topic any more.
     Purged(TopicId),
-    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`.
+    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`. A take-over may use the
+    /// number of an epoch again that was never created.
     Acquire { present: OwnerEpoch, next: OwnerEpoch, claim: Claim, takes_over: bool },
     /// A clone of this cluster has used the store since this owner epoch began.
     Resign(OwnerEpoch),
@@ -98,7 +99,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
         (TierRequest::Acquire { present, next, claim, takes_over }, Some(store))
             if image.tier_owner().epoch == present
                 && store.is_superseded == takes_over
-                && next.number > present.number =>
+                && (next.number > present.number || (takes_over && next.number == present.number)) =>
         {
             acquiring_records(image, TierStore { claim: claim.max(store.claim), ..store }, next)
         }

@@ -13,7 +13,7 @@ mod disk_times;
 mod epochs;
 mod follower;
 #[cfg(test)]
-mod histories;
+pub(crate) mod histories;
 mod invariants;
 mod isr;
 mod leader;

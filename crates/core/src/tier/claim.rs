@@ -32,6 +32,11 @@ impl Claim {
         Claim((self.0 | u64::from(u32::MAX)).saturating_add(1) | u64::from(random))
     }
 
+    /// The claim of a new owner epoch. It keeps the counter, so that a former owner's [`Claim::next`] still outranks it.
+    pub fn just_above(self, random: u16) -> Claim {
+        Claim(self.0.saturating_add(1 + u64::from(random)))
+    }
+
     /// The name of an object with this claim. Each renewal has another `nonce`.
     pub fn name(self, folder: &str, nonce: u64) -> String {
         format!("{folder}/claim-{:016x}-{nonce:016x}", self.0)

@@ -6,6 +6,7 @@
 //! | `CLUSTER/store-ID/owner-NUMBER` | The cluster that has created the highest [`OwnerEpoch`] is the owner. |
 //! | `CLUSTER/store-ID/claim-...` | The [`Lease`] of a running broker. |
 //! | `CLUSTER/store-ID/closed` | Another cluster has taken over. Nobody becomes the owner until an operator says so. |
+//! | `CLUSTER/store-ID/reopened-NONCE` | An operator has removed `closed`, which a broker may never have seen. |
 //! | `CLUSTER/taken/TOPIC-ID` | The objects of this topic belong to a topic that was restored from it. |
 
 use std::time::Duration;
@@ -26,6 +27,11 @@ pub fn marker_name(folder: &str) -> String {
 /// The name of the object that a take-over leaves in the old cluster's [`store_folder`](super::store_folder).
 pub fn closed_name(folder: &str) -> String {
     format!("{folder}/closed")
+}
+
+/// The name of an object that takes the place of [`closed_name`]. `nonce` is random.
+pub fn reopened_name(folder: &str, nonce: u64) -> String {
+    format!("{folder}/reopened-{nonce:016x}")
 }
 
 /// The folder with an object for each topic of this cluster id that was taken over.

@@ -20,6 +20,8 @@ mod fork;
 #[cfg(test)]
 mod format_tests;
 pub mod groups;
+#[cfg(test)]
+mod histories;
 mod lease;
 mod ledger;
 #[cfg(test)]
@@ -53,14 +55,16 @@ pub use description::Description;
 pub use envelope::FormatError;
 pub use footer::{Chunk, Footer};
 pub use fork::{fork_id, is_fork, is_fork_of};
-pub use lease::{closed_name, marker_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch};
+pub use lease::{
+    closed_name, marker_name, reopened_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch,
+};
 pub use ledger::{Annex, DropCause, Dropped, Ledger};
 pub use manifest::{EpochStart, Manifest, ObjectEntry, Origin, MANIFEST_BYTES_MAX};
 pub use merge::merge_objects;
 pub use merge_plan::MergeLimits;
 pub use name::{cluster_folder, cluster_of_folder, topic_folder, ObjectId, ObjectKind, ObjectName, Prefix};
 pub use object::{verify_object, BuiltObject, ObjectBuilder};
-pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch};
+pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch, CONFIRMED_INTERVALS};
 pub use proof::{verify_chunks, Proofs};
 pub use rebuild::EpochSearch;
 pub use restore::{newest_manifest, StoredTopic};

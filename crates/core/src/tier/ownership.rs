@@ -12,8 +12,10 @@ use std::{
 use super::{closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch, SILENT_CHECKS};
 use crate::metadata::TierStore;
 
-/// The number of renewals that proves a holder alive. The first may be a put that has outlived its process.
-const RENEWALS_OF_LIVING: u64 = 2;
+/// The number of lease intervals for which one listing lets a broker change the store.
+pub const CONFIRMED_INTERVALS: u32 = 2;
+/// The number of listings with a renewal that proves a holder alive. The first may show the last puts of a process that has ended.
+const RENEWALS_OF_LIVING: u32 = 2;
 /// The same for a cluster below feature level 7, which repeats a put under another name.
 const CLAIMS_OF_LIVING: u32 = 3;
 
@@ -22,6 +24,7 @@ const CLAIMS_OF_LIVING: u32 = 3;
 pub struct OwnerListing {
     has_marker: bool,
     is_closed: bool,
+    reopenings: BTreeSet<String>,
     epochs: BTreeMap<u64, String>,
     leases: BTreeMap<String, Lease>,
     /// The claims of clusters below feature level 7.
@@ -40,6 +43,8 @@ impl OwnerListing {
                 listing.is_closed = true;
             } else if name.contains('#') || Claim::of_name(&name) == Some(Claim::TRIAL) {
                 listing.temporary.insert(name);
+            } else if name.contains("/reopened-") {
+                listing.reopenings.insert(name);
             } else if let Some(number) = OwnerEpoch::number_of(&name) {
                 listing.epochs.insert(number, name);
             } else if let Some(lease) = Lease::of_name(&name) {
@@ -56,18 +61,33 @@ impl OwnerListing {
         self.epochs.keys().next_back().copied().unwrap_or_default()
     }
 
+    /// The traces of take-overs that no longer close the folder. When they change, further topics may have been taken.
+    pub fn reopenings(&self) -> &BTreeSet<String> {
+        &self.reopenings
+    }
+
+    /// The number after that of each epoch in the store. Leases may outlast the object of their epoch.
+    fn next_epoch(&self) -> u64 {
+        self.leases.values().map(|lease| lease.epoch).fold(self.epoch(), u64::max).saturating_add(1)
+    }
+
     /// The highest claim, without those of the owners before `epoch`.
     fn claim_since(&self, epoch: u64) -> Claim {
         let leased = self.leases.values().filter(|lease| lease.epoch >= epoch).map(|lease| lease.claim);
         leased.chain(self.claims.values().copied()).max().unwrap_or_default()
     }
 
+    /// The longest time between the renewals of a lease.
+    fn interval(&self) -> Option<Duration> {
+        self.leases.values().map(|lease| lease.interval).max()
+    }
+
     fn has_lease_of(&self, epoch: u64) -> bool {
         self.leases.values().any(|lease| lease.epoch == epoch)
     }
 
-    /// Whether the last lease of each holder is released.
-    fn is_released(&self) -> bool {
+    /// Whether the last lease of each holder is released. A rival would then not wait, so nobody may change the store.
+    pub fn is_released(&self) -> bool {
         let mut leases: Vec<_> = self.leases.values().collect();
         leases.sort_by_key(|lease| (lease.renewal, lease.state != LeaseState::Released));
         let last: BTreeMap<_, _> = leases.into_iter().map(|lease| (lease.holder, lease.state)).collect();
@@ -126,8 +146,16 @@ pub enum OwnerStep {
     Acquire { number: u64, above: Claim },
     /// Create the object of the committed epoch.
     Create,
-    /// Renew the lease. If that was tried just before the listing, the broker may change the store.
+    /// Renew the lease. The broker may change the store if it has tried that just before the listing, and a lease is not released.
     Own,
+}
+
+/// The holder of a lease that is no broker of this cluster.
+#[derive(Debug)]
+struct Stranger {
+    renewal: u64,
+    /// The listings that have shown a later renewal.
+    rises: u32,
 }
 
 /// What one process has seen of the leases in the store.
@@ -137,6 +165,8 @@ pub struct OwnerWatch {
     interval: Duration,
     task_interval: Duration,
     epoch: OwnerEpoch,
+    /// When the store was first seen to name that epoch.
+    named_at: Option<Instant>,
     listed_at: Option<Instant>,
     /// The leases and claims of the last listing.
     seen: BTreeSet<String>,
@@ -144,8 +174,7 @@ pub struct OwnerWatch {
     temporary: BTreeSet<String>,
     silence: Duration,
     has_seen_renewal: bool,
-    /// The first renewal that was seen of each holder that is no broker of this cluster.
-    strangers: BTreeMap<u64, u64>,
+    strangers: BTreeMap<u64, Stranger>,
     new_claims: u32,
     /// Whether a clone has run beside this process. Its silence then proves nothing, since it may only be restarting.
     has_seen_clone: bool,
@@ -157,6 +186,7 @@ impl OwnerWatch {
             interval,
             task_interval,
             epoch: OwnerEpoch::default(),
+            named_at: None,
             listed_at: None,
             seen: BTreeSet::new(),
             temporary: BTreeSet::new(),
@@ -173,6 +203,11 @@ impl OwnerWatch {
         self.has_seen_clone = false;
         self.strangers.clear();
         self.new_claims = 0;
+    }
+
+    /// Whether any lease has appeared since this process's first listing.
+    pub fn has_seen_renewal(&self) -> bool {
+        self.has_seen_renewal
     }
 
     /// Decides the next step. `now` is when the listing began.
@@ -192,10 +227,12 @@ impl OwnerWatch {
 
         if std::mem::replace(&mut self.epoch, facts.epoch) != facts.epoch {
             self.forget_clone();
+            self.named_at = None;
         }
+        self.named_at = if facts.is_named { self.named_at.or(Some(now)) } else { None };
         self.look_for_clone(listing, facts);
         self.measure_silence(listing, now);
-        let step = self.decide(listing, facts);
+        let step = self.decide(listing, facts, now);
         if step == OwnerStep::Own {
             assert!(
                 facts.is_member && facts.is_named && !facts.store.is_superseded,
@@ -206,10 +243,11 @@ impl OwnerWatch {
         step
     }
 
-    fn decide(&self, listing: &OwnerListing, facts: &OwnerFacts) -> OwnerStep {
+    fn decide(&self, listing: &OwnerListing, facts: &OwnerFacts, now: Instant) -> OwnerStep {
         let own = facts.epoch.number;
         let acquire = OwnerStep::Acquire {
-            number: own.max(listing.epoch()).saturating_add(1),
+            // Numbers have no gaps, so that rivals contend for the same name.
+            number: own.max(listing.next_epoch()),
             above: facts.store.claim.max(listing.claim_since(0)),
         };
         if facts.store.is_superseded {
@@ -217,12 +255,14 @@ impl OwnerWatch {
             return if is_gone { acquire } else { OwnerStep::Wait };
         }
 
+        // An epoch takes effect with its first lease. Until then, the former owner may have gone on for any time.
+        let claim = listing.claim_since(if listing.has_lease_of(own) { own } else { 0 });
         let has_foreign_epoch = listing.epoch() >= own.max(1) && !facts.is_named;
-        if has_foreign_epoch || listing.claim_since(own) > facts.store.claim {
+        let has_later_lease = listing.leases.values().any(|lease| lease.epoch > own);
+        if has_foreign_epoch || has_later_lease || claim > facts.store.claim {
             return OwnerStep::Resign;
         }
 
-        // An epoch takes effect with its first lease. Until then, the former owner may still have missed it.
         let is_in_effect = facts.is_member && listing.has_lease_of(own);
         if !is_in_effect && self.has_seen_clone {
             return OwnerStep::Resign;
@@ -232,13 +272,20 @@ impl OwnerWatch {
         }
 
         if listing.epoch() < own {
-            // Numbers have no gaps, so that rivals contend for the same name.
             OwnerStep::Create
-        } else if facts.is_member && own > 0 {
+        } else if !facts.is_member || own == 0 {
+            acquire
+        } else if is_in_effect || facts.is_private || self.has_former_owner_noticed(listing, now) {
             OwnerStep::Own
         } else {
-            acquire
+            OwnerStep::Wait
         }
+    }
+
+    /// Whether no listing from before the new epoch is valid any more. The owner of a full store is silent, and still acts.
+    fn has_former_owner_noticed(&self, listing: &OwnerListing, now: Instant) -> bool {
+        let valid_for = listing.interval().unwrap_or_default() * CONFIRMED_INTERVALS;
+        listing.is_released() || self.named_at.is_some_and(|named_at| named_at + valid_for <= now)
     }
 
     /// Whether no former process of this cluster uses the store any more.
@@ -253,7 +300,7 @@ impl OwnerWatch {
     }
 
     fn is_silent(&self, listing: &OwnerListing, interval_min: Duration) -> bool {
-        let stated = listing.leases.values().map(|lease| lease.interval).max();
+        let stated = listing.interval();
         let assumed = if listing.claims.is_empty() { self.interval } else { self.task_interval };
         self.silence >= stated.unwrap_or(assumed).max(interval_min).saturating_mul(SILENT_CHECKS)
     }
@@ -282,8 +329,12 @@ impl OwnerWatch {
         }
         self.strangers.retain(|holder, _| latest.contains_key(holder));
         for (holder, renewal) in latest {
-            let first = *self.strangers.entry(holder).or_insert(renewal);
-            self.has_seen_clone |= renewal.saturating_sub(first) >= RENEWALS_OF_LIVING;
+            let stranger = self.strangers.entry(holder).or_insert(Stranger { renewal, rises: 0 });
+            if renewal > stranger.renewal {
+                stranger.renewal = renewal;
+                stranger.rises = stranger.rises.saturating_add(1);
+            }
+            self.has_seen_clone |= stranger.rises >= RENEWALS_OF_LIVING;
         }
 
         if self.listed_at.is_some() && listing.claims.keys().any(|name| !self.seen.contains(name)) {
@@ -315,3 +366,6 @@ impl OwnerWatch {
         names
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use norn_core::tier::SILENT_CHECKS;
+use norn_core::tier::{CONFIRMED_INTERVALS, SILENT_CHECKS};
 use norn_env::clock;
 use norn_env::sim::{node, ClockCtl};
 
@@ -34,7 +34,7 @@ impl Times {
 
     /// The longest silence that a cluster awaits before it becomes the owner.
     pub fn silence_max(&self) -> Duration {
-        self.task_interval * SILENT_CHECKS
+        self.task_interval * SILENT_CHECKS + self.lease_interval * CONFIRMED_INTERVALS
     }
 }
 

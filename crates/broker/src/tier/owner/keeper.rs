@@ -2,7 +2,10 @@
 //!
 //! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
 
-use std::sync::{atomic::Ordering::SeqCst, Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{atomic::Ordering::SeqCst, Arc},
+};
 
 use bytes::Bytes;
 use norn_core::{
@@ -32,6 +35,10 @@ use crate::tier::{
 
 /// The lease must be renewed also while there is no controller, so a check waits only this long for one.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A broker without a lease has more time, and needs the controller to get one.
+const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
+/// A wait for silence counts as a failure after this number of checks, which is three times the usual one.
+const WAITING_CHECKS_MAX: u32 = 36;
 const EPOCH_BYTES_MAX: u64 = 1024;
 /// An epoch's object has no checksum. It counts as foreign once this number of reads has brought the same other bytes.
 const READS_OF_FOREIGN: usize = 3;
@@ -48,8 +55,8 @@ pub(super) enum Next {
 /// What a broker keeps while it renews a lease.
 struct Tenure {
     epoch: OwnerEpoch,
-    /// Whether the store has conditional puts, once that is known.
-    is_fenced: Option<bool>,
+    /// The folder's [`OwnerListing::reopenings`] before the taken topics were read.
+    reopenings: BTreeSet<String>,
     /// When the marker and the epoch are written again, so that no lifecycle rule expires them.
     rewrite_at: Instant,
 }
@@ -66,7 +73,10 @@ pub(super) struct Keeper {
     written: Option<Lease>,
     /// The epoch whose nonce was found in the store.
     named: Option<OwnerEpoch>,
-    last_step: Option<OwnerStep>,
+    /// Whether the store has conditional puts, once that is known.
+    is_fenced: Option<bool>,
+    /// The checks in a row in which a cluster that has not resigned has waited for silence.
+    waiting_checks: u32,
     checks_at_once: u32,
 }
 
@@ -82,7 +92,8 @@ impl Keeper {
             lease: Lease::new(holder(context.controller.incarnation()), interval),
             written: None,
             named: None,
-            last_step: None,
+            is_fenced: None,
+            waiting_checks: 0,
             checks_at_once: 0,
             context,
         }
@@ -102,6 +113,8 @@ impl Keeper {
     pub async fn check(&mut self) -> Result<Next, TierError> {
         // A full store takes no lease, and its owner must still be able to delete.
         let renewed = self.renew().await;
+        // If this check fails before it reaches the controller, the broker may be fenced without knowing.
+        self.lease.state = LeaseState::Isolated;
         let listed_at = clock::now();
         let listed = self.context.store.list(&self.folder).await;
         let is_reached = listed.as_ref().is_ok_and(|names| names.contains(&marker_name(&self.folder)));
@@ -161,7 +174,8 @@ impl Keeper {
 
     async fn decide(&mut self, listing: &OwnerListing, listed_at: Instant) -> Result<Next, TierError> {
         let context = self.context.clone();
-        let current = context.controller.current_image(clock::now() + CONTROLLER_TIMEOUT).await;
+        let timeout = if self.tenure.is_some() { CONTROLLER_TIMEOUT } else { JOINING_TIMEOUT };
+        let current = context.controller.current_image(clock::now() + timeout).await;
         let Some(facts) = self.facts(&context.controller.image(), listing).await? else {
             return Ok(Next::Later);
         };
@@ -179,11 +193,14 @@ impl Keeper {
         }
         let step = self.watch.step(listing, &facts, listed_at);
         if step == OwnerStep::Resign && current.is_err() {
-            return Ok(Next::Later);
+            // Further renewals would keep the next owner waiting for as long as this broker has no controller.
+            self.step_down();
+            return Ok(Next::AtOnce);
         }
 
-        let is_new = self.last_step.replace(step) != Some(step);
-        if is_new && step == OwnerStep::Wait && !facts.store.is_superseded {
+        let is_waiting = step == OwnerStep::Wait && !facts.store.is_superseded;
+        self.waiting_checks = if is_waiting { self.waiting_checks.saturating_add(1) } else { 0 };
+        if self.waiting_checks == 1 && !facts.is_member {
             info!("uploads to the remote storage wait until the leases from before this start have fallen silent");
         }
         match step {
@@ -260,7 +277,7 @@ impl Keeper {
             OwnerStep::Acquire { number, above } => {
                 let takes_over = facts.store.is_superseded;
                 let next = OwnerEpoch::new(number, rand::u64());
-                let claim = above.next(rand::u64() as u32);
+                let claim = above.just_above(rand::u64() as u16);
                 context
                     .request(TierRequest::Acquire { present: facts.epoch, next, claim, takes_over })
                     .await?;
@@ -274,6 +291,9 @@ impl Keeper {
                 }
             }
             _ if facts.store.is_superseded => return Err(TierError::Superseded(location)),
+            _ if self.waiting_checks > WAITING_CHECKS_MAX && self.watch.has_seen_renewal() => {
+                return Err(TierError::Leased(location))
+            }
             _ => return Ok(Next::Later),
         }
         Ok(Next::AtOnce)
@@ -288,16 +308,22 @@ impl Keeper {
         self.found_store();
         let context = self.context.clone();
         let epoch = facts.epoch;
-        let Some(mut tenure) = self.tenure.take().filter(|tenure| tenure.epoch == epoch) else {
+        let reopenings = listing.reopenings();
+        let is_current = |tenure: &Tenure| tenure.epoch == epoch && tenure.reopenings == *reopenings;
+        let Some(mut tenure) = self.tenure.take().filter(is_current) else {
             self.step_down();
             self.load_taken().await?;
-            self.tenure = Some(Tenure { epoch, is_fenced: None, rewrite_at: clock::now() });
+            self.tenure = Some(Tenure { epoch, reopenings: reopenings.clone(), rewrite_at: clock::now() });
             return Ok(Next::AtOnce);
         };
 
         let maintained = self.maintain(&mut tenure).await;
-        let may_delete = tenure.is_fenced == Some(true) || context.settings.deletes_unfenced;
+        let may_delete = self.is_fenced == Some(true) || context.settings.deletes_unfenced;
         self.tenure = Some(tenure);
+        if listing.is_released() {
+            // The renewal has failed, which the caller reports.
+            return Ok(Next::Later);
+        }
         let former = context.standing.confirmation.send_replace(Some(Confirmation {
             epoch,
             at: listed_at,
@@ -320,10 +346,15 @@ impl Keeper {
     }
 
     /// Finds out whether the store has conditional puts, and rewrites the objects that never change.
-    async fn maintain(&self, tenure: &mut Tenure) -> Result<(), TierError> {
+    async fn maintain(&mut self, tenure: &mut Tenure) -> Result<(), TierError> {
         let context = &*self.context;
-        if tenure.is_fenced.is_none() {
-            tenure.is_fenced = Some(self.create(tenure.epoch).await? == Created::Exists);
+        if self.is_fenced.is_none() {
+            let mut created = self.create(tenure.epoch).await?;
+            if created == Created::Yes {
+                // The object may have expired since the listing.
+                created = self.create(tenure.epoch).await?;
+            }
+            self.is_fenced = Some(created == Created::Exists);
         } else if tenure.rewrite_at <= clock::now() && context.is_first_broker() {
             put_while_mounted(context, &marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
             self.put_epoch(tenure.epoch).await?;

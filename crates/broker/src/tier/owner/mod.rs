@@ -10,13 +10,19 @@ mod startup;
 use std::sync::Arc;
 
 use futures::future::join;
-use norn_env::{clock, select, task};
+use norn_env::{
+    clock::{self, Duration},
+    select, task,
+};
 use uuid::Uuid;
 
 use self::keeper::{Keeper, Next};
 pub(super) use self::{keeper::holder, standing::Standing};
 use super::{claims::Checker, error::TierError, reporter::Reporter, TierContext};
 use crate::status::TierWork;
+
+/// The longest pause after a failed check, while tiered partitions reject records.
+const STARTUP_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs as long as the store with this id is the cluster's.
 pub(super) async fn run(context: Arc<TierContext>, id: Uuid) {
@@ -49,11 +55,24 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
             Ok(Next::AtOnce) => continue,
             Ok(Next::Later) => reporter.succeeded(),
             // These are states of the store, which an earlier check would not change.
-            Err(error @ (TierError::Superseded(_) | TierError::Closed(_) | TierError::Unfenced(_))) => {
-                let _ = clock::timeout_at(began + interval, reporter.failed(error)).await;
+            Err(
+                error @ (TierError::Superseded(_)
+                | TierError::Closed(_)
+                | TierError::Unfenced(_)
+                | TierError::Leased(_)),
+            ) => {
+                reporter.report(&error);
             }
             Err(error) => {
-                let _ = clock::timeout_at(clock::now() + interval, reporter.failed(error)).await;
+                let pause_max = if context.board.tier.awaits_store() {
+                    interval.min(STARTUP_PAUSE_MAX)
+                } else {
+                    interval
+                };
+                select! {
+                    _ = clock::timeout_at(clock::now() + pause_max, reporter.failed(error)) => {}
+                    () = standing.changed.notified() => {}
+                }
                 continue;
             }
         }

@@ -7,11 +7,16 @@ use std::{
 
 use bytes::Bytes;
 use norn_core::{
+    controller::TierRequest,
     metadata::{FeatureLevel, Image},
-    tier::{closed_name, cluster_folder, marker_name, store_folder, Lease, LeaseState, OwnerEpoch},
+    tier::{
+        closed_name, cluster_folder, marker_name, reopened_name, store_folder, Claim, Lease, LeaseState,
+        OwnerEpoch, CONFIRMED_INTERVALS,
+    },
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    rand,
     sync::Mutex,
     task,
 };
@@ -22,11 +27,7 @@ use uuid::Uuid;
 
 use crate::{
     status::TierWork,
-    tier::{
-        error::TierError,
-        probe::{other_store, put_while_mounted},
-        TierContext,
-    },
+    tier::{error::TierError, probe::put_while_mounted, TierContext},
 };
 
 /// How long a shutdown waits for the release of the lease. Without it, the next start waits for silence.
@@ -141,7 +142,7 @@ impl TierContext {
             return Ok(());
         }
         let asked_at = clock::now();
-        let valid_for = 2 * self.manifest_interval();
+        let valid_for = CONFIRMED_INTERVALS * self.manifest_interval();
         let mut confirmations = self.standing.confirmation.subscribe();
         let decided = confirmations.wait_for(|last| last.is_none_or(|last| asked_at <= last.at + valid_for));
         let decided = clock::timeout_at(self.store.deadline(), decided);
@@ -178,7 +179,7 @@ impl TierContext {
 
     fn not_owner(&self) -> TierError {
         let waiting =
-            "after a crash of all brokers, that takes ten times remote.log.manager.task.interval.ms";
+            "after a crash of all brokers, that takes twelve times remote.log.manager.task.interval.ms";
         TierError::NotOwner(self.board.tier.cause(TierWork::Check).unwrap_or_else(|| waiting.to_owned()))
     }
 
@@ -195,19 +196,32 @@ impl TierContext {
     pub(in crate::tier) async fn reclaim(&self) -> Result<(), TierError> {
         let Some(store) = self.controller.image().tier_store() else { return Ok(()) };
         let objects = &self.store.objects;
+        let location = objects.location().to_owned();
+        let folder = store_folder(&self.cluster, store.id);
+        let marker = marker_name(&folder);
         // A marker in an empty store would make all tiered records seem lost.
         if objects.list(&cluster_folder(&self.cluster), None, 1, self.store.deadline()).await?.is_empty() {
-            return Err(other_store(self, store.id));
+            return Err(TierError::EmptyStore { location, marker, id: store.id });
         }
 
-        let folder = store_folder(&self.cluster, store.id);
+        let names = self.store.list(&folder).await?;
         let closed = closed_name(&folder);
         // Below level 7, the cluster would not spare the topics that were taken over.
-        if !self.is_guarded() && self.store.list(&folder).await?.contains(&closed) {
-            return Err(TierError::Closed(objects.location().to_owned()));
+        if !self.is_guarded() && names.contains(&closed) {
+            return Err(TierError::Closed(location));
         }
-        self.store.put(&marker_name(&folder), vec![Bytes::from(store.id.to_string())]).await?;
-        objects.delete(&[closed], self.store.deadline()).await?;
+        // Only a lease could show that this metadata is no old backup, so the leaders must look for newer manifests.
+        let has_expired = !names.iter().any(|name| *name == marker || Claim::of_name(name).is_some());
+        if self.is_guarded() && has_expired {
+            let epoch = self.controller.image().tier_owner().epoch;
+            self.request(TierRequest::Resign(epoch)).await?;
+        }
+
+        self.store.put(&marker, vec![Bytes::from(store.id.to_string())]).await?;
+        if names.contains(&closed) {
+            self.store.put(&reopened_name(&folder, rand::u64()), vec![self.lease_text()]).await?;
+            objects.delete(&[closed], self.store.deadline()).await?;
+        }
         self.standing.is_reclaimed.store(true, SeqCst);
         self.standing.changed.notify_one();
         Ok(())

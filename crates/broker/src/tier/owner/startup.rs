@@ -39,8 +39,10 @@ pub(super) async fn run(context: &TierContext) {
 
 async fn learn_from_peers(context: &TierContext) {
     let mut backoff = Backoff::new(PAUSE_MIN, ASK_TIMEOUT);
+    // Also for an unused store. At its next use, this broker would otherwise begin an epoch, and wait for its own peers' silence.
+    let mut is_first = true;
     while !has_learned(context) {
-        if context.standing.is_needed() {
+        if std::mem::take(&mut is_first) || context.standing.is_needed() {
             ask_peers(context).await;
         }
         task::idle(|| "the next question about the store's owner".into(), clock::sleep(backoff.next_pause()))

@@ -15,6 +15,7 @@ mod invariants;
 mod levels;
 mod mirrors;
 mod model_of_names;
+mod owners;
 mod placement;
 mod quotas;
 mod random_requests;

@@ -1,7 +1,7 @@
 //! Numbers that follow from a seed (SplitMix64).
 
 #[derive(Debug)]
-pub(super) struct Dice(u64);
+pub(crate) struct Dice(u64);
 
 impl Dice {
     pub fn new(seed: u64) -> Dice {

@@ -8,7 +8,7 @@
 
 mod check;
 mod cluster;
-mod dice;
+pub(crate) mod dice;
 mod disk;
 mod faults;
 mod heal;

@@ -1,0 +1,151 @@
+//! Owner epochs, and the deletions that only the owner of the store may decide.
+
+use super::*;
+use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
+use crate::tier::{Claim, OwnerEpoch};
+
+/// One broker, and the tiered topics `t1` to `t3` with the ids 1 to 3.
+fn tiered(level: FeatureLevel) -> Cluster {
+    let mut cluster = Cluster::with(settings());
+    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
+    cluster.start(Request::RegisterBroker(Registration {
+        features: level.and_below(),
+        ..registration(1, 1, &[])
+    }));
+    assert!(writes(&mut cluster, TierRequest::RegisterStore { id: Uuid::from_u128(5), replaces: None }));
+    for topic in 1..=3 {
+        let configs = vec![(TIERED_SETTING.to_owned(), Some("true".to_owned()))];
+        cluster
+            .create(CreatableTopic {
+                id: id(topic),
+                configs,
+                assignments: by_hand(&[&[1]]),
+                ..plain(&format!("t{topic}"))
+            })
+            .unwrap();
+    }
+    cluster
+}
+
+/// That cluster in its first owner epoch.
+fn owner() -> Cluster {
+    let mut cluster = tiered(FeatureLevel::GUARDED_STORE);
+    assert!(writes(&mut cluster, acquire(0, epoch(1), false)));
+    cluster
+}
+
+fn writes(cluster: &mut Cluster, request: TierRequest) -> bool {
+    let asking = cluster.ask_for(None, Request::Tier(request));
+    assert_eq!(asking.response, Response::Done);
+    !asking.batches.is_empty()
+}
+
+fn epoch(number: u64) -> OwnerEpoch {
+    OwnerEpoch::new(number, number)
+}
+
+fn acquire(present: u64, next: OwnerEpoch, takes_over: bool) -> TierRequest {
+    TierRequest::Acquire { present: epoch(present), next, claim: Claim(next.number), takes_over }
+}
+
+fn purge(topic: u128, before_ms: i64) -> TierRequest {
+    TierRequest::Purge { topic: id(topic), before_ms }
+}
+
+fn tier(cluster: &Cluster, topic: u128) -> Tier {
+    cluster.image().topic(id(topic)).unwrap().tier(PartitionIndex(0)).unwrap()
+}
+
+#[test]
+fn the_requests_of_owners_fail_below_their_level() {
+    let mut cluster = tiered(FeatureLevel::TIERS_AND_MIRRORS);
+    for request in
+        [acquire(0, epoch(1), false), TierRequest::Resign(epoch(0)), purge(1, 1), TierRequest::Deleted(id(9))]
+    {
+        assert!(cluster.fail(Request::Tier(request)).message.contains("level"));
+    }
+}
+
+#[test]
+fn a_request_that_was_decided_on_other_metadata_does_nothing() {
+    let mut cluster = owner();
+    let same_number = acquire(1, OwnerEpoch::new(1, 9), false);
+    for stale in
+        [acquire(0, epoch(2), false), acquire(1, epoch(2), true), same_number, TierRequest::Resign(epoch(0))]
+    {
+        assert!(!writes(&mut cluster, stale));
+    }
+    assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));
+    for stale in
+        [TierRequest::Resign(epoch(1)), acquire(1, epoch(2), false), purge(1, 1), TierRequest::Deleted(id(9))]
+    {
+        assert!(!writes(&mut cluster, stale));
+    }
+}
+
+#[test]
+fn the_epoch_after_a_restart_keeps_tiers_deletions_and_a_higher_claim() {
+    let mut cluster = owner();
+    cluster.item(delete(2)).unwrap();
+    assert!(writes(
+        &mut cluster,
+        TierRequest::Claim { present: Claim(1), next: Claim(9), takes_over: false }
+    ));
+    let store = cluster.image().tier_store();
+    assert!(writes(&mut cluster, acquire(1, epoch(2), false)));
+    assert_eq!(cluster.image().tier_owner().epoch, epoch(2));
+    assert_eq!(cluster.image().tier_store(), store);
+    assert!(cluster.image().is_deleted_tier(id(2)) && !tier(&cluster, 1).is_outdated);
+}
+
+#[test]
+fn a_take_over_outdates_all_tiers_again_and_forgets_deleted_topics() {
+    let mut cluster = owner();
+    cluster.item(delete(2)).unwrap();
+    assert!(writes(&mut cluster, purge(2, 1)));
+    let off = [
+        edit(TIERED_SETTING, ConfigOp::Set, Some("false")),
+        edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true")),
+    ];
+    cluster.item(alter_topic("t3", &off)).unwrap();
+    assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));
+    let resigned = tier(&cluster, 1);
+    assert!(resigned.is_outdated && cluster.image().tier_store().unwrap().is_superseded);
+
+    assert!(writes(&mut cluster, acquire(1, epoch(2), true)));
+    let image = cluster.image();
+    let store = image.tier_store().unwrap();
+    assert!(store.is_inherited && !store.is_superseded && image.tier_owner().has_yielded);
+    assert!(!image.is_deleted_tier(id(2)) && image.tier_purged_ms(id(2)).is_none());
+    assert_eq!(tier(&cluster, 1), resigned.outdated());
+    assert!(tier(&cluster, 3).is_outdated);
+}
+
+#[test]
+fn a_take_over_may_use_the_number_of_its_last_epoch_again() {
+    let mut cluster = owner();
+    assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));
+    assert!(!writes(&mut cluster, acquire(1, epoch(0), true)));
+    assert!(writes(&mut cluster, acquire(1, OwnerEpoch::new(1, 9), true)));
+}
+
+#[test]
+fn the_time_of_a_purge_only_rises_and_does_not_cover_the_later_deletion_of_its_topic() {
+    let mut cluster = owner();
+    assert!(writes(&mut cluster, purge(1, 5)));
+    assert!(!writes(&mut cluster, purge(1, 4)));
+    assert_eq!(cluster.image().tier_purged_ms(id(1)), Some(5));
+    cluster.item(delete(1)).unwrap();
+    assert_eq!(cluster.image().tier_purged_ms(id(1)), None);
+}
+
+#[test]
+fn a_deletion_is_resumed_only_for_an_unknown_topic_and_leaves_nothing_behind() {
+    let mut cluster = owner();
+    assert!(!writes(&mut cluster, TierRequest::Deleted(id(1))));
+    assert!(!writes(&mut cluster, purge(9, 1)));
+    for request in [TierRequest::Deleted(id(9)), purge(9, 1), TierRequest::Purged(id(9))] {
+        assert!(writes(&mut cluster, request));
+    }
+    assert_eq!(cluster.image().deleted_tiers().chain(cluster.image().purged_tiers()).count(), 0);
+}

@@ -1,0 +1,101 @@
+//! The object store, with the time and the randomness that all clusters share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+use crate::{
+    replica::histories::dice::Dice,
+    tier::{newest_manifest, Ledger, Manifest, ObjectEntry, ObjectId, Prefix},
+};
+
+/// The time between two checks of the store.
+pub const INTERVAL: Duration = Duration::from_secs(1);
+
+/// No two records have the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub time_ms: i64,
+    pub epoch: LeaderEpoch,
+}
+
+#[derive(PartialEq, Eq)]
+pub enum Object {
+    Empty,
+    Nonce(u64),
+    Ledger(Box<Ledger>),
+    Records(Vec<Record>),
+}
+
+/// How the store answers one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Working,
+    Full,
+    Down,
+}
+
+pub struct Store {
+    pub objects: BTreeMap<String, Object>,
+    pub dice: Dice,
+    pub now: Instant,
+    /// The kinds of events that the history has reached.
+    pub seen: BTreeSet<&'static str>,
+    wall_ms: i64,
+}
+
+impl Store {
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    pub fn new(seed: u64) -> Store {
+        Store {
+            objects: BTreeMap::new(),
+            dice: Dice::new(seed),
+            now: Instant::now(),
+            seen: BTreeSet::new(),
+            wall_ms: 0,
+        }
+    }
+
+    pub fn next_ms(&mut self) -> i64 {
+        self.wall_ms += 1;
+        self.wall_ms
+    }
+
+    pub fn list(&self, folder: &str) -> Vec<String> {
+        self.objects.range(format!("{folder}/")..format!("{folder}0")).map(|(name, _)| name.clone()).collect()
+    }
+
+    pub fn put_empty(&mut self, name: String) {
+        self.objects.insert(name, Object::Empty);
+    }
+
+    pub fn put_ledger(&mut self, ledger: Ledger) {
+        self.objects
+            .insert(ledger.manifest.prefix.manifest(ledger.manifest.id), Object::Ledger(ledger.into()));
+    }
+
+    pub fn delete(&mut self, names: &[String]) {
+        for name in names {
+            if let Some(Object::Records(_)) = self.objects.remove(name) {
+                self.seen.insert("deletion");
+            }
+        }
+    }
+
+    pub fn ledger(&self, prefix: &Prefix, id: ObjectId) -> Option<Ledger> {
+        let Object::Ledger(ledger) = self.objects.get(&prefix.manifest(id))? else { return None };
+        Some(Ledger::clone(ledger))
+    }
+
+    pub fn newest(&self, prefix: &Prefix) -> Option<Ledger> {
+        self.ledger(prefix, newest_manifest(&self.list(&prefix.folder()))?)
+    }
+
+    pub fn record(&self, manifest: &Manifest, object: &ObjectEntry, offset: Offset) -> Option<Record> {
+        let Object::Records(records) = self.objects.get(&manifest.name_of(object))? else { return None };
+        Some(records[(offset.0 - object.first.0) as usize])
+    }
+}

@@ -1,0 +1,108 @@
+//! The cases that `histories` lacks or rarely reaches: several brokers, feature level 6, and epochs that were never created.
+
+use uuid::Uuid;
+
+use super::*;
+
+const FOLDER: &str = "c/store-1";
+const INTERVAL: Duration = Duration::from_secs(1);
+const CLAIM: Claim = Claim(5 << 32);
+
+struct Broker {
+    watch: OwnerWatch,
+    facts: OwnerFacts,
+    now: Instant,
+}
+
+impl Broker {
+    /// A broker that has just started with this owner epoch in its metadata.
+    #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn new(epoch: u64) -> Broker {
+        let store = TierStore { id: Uuid::nil(), claim: CLAIM, is_superseded: false, is_inherited: false };
+        let facts = OwnerFacts::new(store, OwnerEpoch::new(epoch, 1));
+        Broker { watch: OwnerWatch::new(INTERVAL, INTERVAL), facts, now: Instant::now() }
+    }
+
+    /// Lists the marker, the epoch unless it is 0, and one lease or claim.
+    fn check(&mut self, epoch: u64, lease: String) -> OwnerStep {
+        let mut names = vec![marker_name(FOLDER), lease];
+        if epoch > 0 {
+            names.push(OwnerEpoch::new(epoch, 1).name(FOLDER));
+        }
+        self.now += INTERVAL;
+        self.facts.is_named = epoch > 0 && epoch == self.facts.epoch.number;
+        self.watch.step(&OwnerListing::new(FOLDER, names), &self.facts, self.now)
+    }
+
+    fn await_silence(&mut self, epoch: u64) -> OwnerStep {
+        for _ in 0..SILENT_CHECKS {
+            assert_eq!(self.check(epoch, held(epoch, 0)), OwnerStep::Wait);
+        }
+        self.check(epoch, held(epoch, 0))
+    }
+}
+
+fn lease(epoch: u64, renewal: u64, state: LeaseState, claim: Claim) -> String {
+    let mut lease = Lease::new(7, INTERVAL);
+    lease.claim = claim;
+    lease.epoch = epoch;
+    lease.renewal = renewal;
+    lease.state = state;
+    lease.name(FOLDER)
+}
+
+fn held(epoch: u64, renewal: u64) -> String {
+    lease(epoch, renewal, LeaseState::Held, CLAIM)
+}
+
+#[test]
+fn the_last_renewals_of_a_former_peer_show_no_clone_but_a_further_one_does() {
+    let mut broker = Broker::new(3);
+    let steps = [1, 9, 9, 10].map(|renewal| broker.check(3, held(3, renewal)));
+    assert_eq!(steps, [OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Resign]);
+}
+
+#[test]
+fn an_isolated_peer_is_neither_a_clone_nor_silent() {
+    let mut broker = Broker::new(3);
+    for renewal in 0..30 {
+        assert_eq!(broker.check(3, lease(3, renewal, LeaseState::Isolated, CLAIM)), OwnerStep::Wait);
+    }
+}
+
+#[test]
+fn the_owner_at_level_6_gets_the_first_epoch_without_a_wait() {
+    let mut broker = Broker::new(0);
+    let claim = || CLAIM.name(FOLDER, 1);
+    assert_eq!(broker.check(0, claim()), OwnerStep::Wait);
+    broker.facts.is_member = true;
+    assert_eq!(broker.check(0, claim()), OwnerStep::Acquire { number: 1, above: CLAIM });
+    broker.facts.epoch.number = 1;
+    assert_eq!([0, 1].map(|epoch| broker.check(epoch, claim())), [OwnerStep::Create, OwnerStep::Own]);
+}
+
+#[test]
+fn a_new_epoch_waits_until_a_silent_owner_has_seen_it() {
+    let mut broker = Broker::new(4);
+    broker.facts.is_member = true;
+    assert_eq!(broker.await_silence(3), OwnerStep::Create);
+    for _ in 0..CONFIRMED_INTERVALS {
+        assert_eq!(broker.check(4, held(3, 0)), OwnerStep::Wait);
+    }
+    assert_eq!(broker.check(4, held(3, 0)), OwnerStep::Own);
+}
+
+#[test]
+fn an_epoch_that_was_never_created_hides_no_later_change_and_leaves_no_gap() {
+    let mut broker = Broker::new(4);
+    let above = CLAIM.just_above(u16::MAX);
+    broker.facts.store.claim = above;
+    assert_eq!(broker.check(3, lease(3, 0, LeaseState::Released, CLAIM.next(0))), OwnerStep::Resign);
+    broker.facts.store.is_superseded = true;
+    assert_eq!(broker.await_silence(3), OwnerStep::Acquire { number: 4, above });
+}
+
+#[test]
+fn a_lease_shows_a_later_epoch_whose_object_has_expired() {
+    assert_eq!(Broker::new(3).check(0, held(4, 0)), OwnerStep::Resign);
+}
