@@ -295,3 +295,58 @@ def test_an_original_that_returns_after_its_clone_took_over_only_reads(bucket, o
         assert bucket.changes_by("original") == changes
         clone.upload("t", "later")
         assert clone.cli.values("t") == ["of the original", "of the clone", "later"]
+
+
+def test_an_original_keeps_the_records_whose_offsets_its_clone_has_reused_and_deleted(bucket, original, clone):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        back_up(original, clone)
+        bucket.fault = lambda request: 403 if request.kind == "PUT" and request.name.endswith(".records") else None
+        original.cli.write("t", ["acknowledged"])
+
+    bucket.fault = lambda request: 403 if request.key == "original" else None
+    with clone.unchecked():
+        clone.upload("t", "trimmed")
+        clone.stop()
+    # The next leader epoch lets the trim drop the one that would tell the records apart.
+    with clone.unchecked():
+        clone.upload("t", "of the clone")
+        clone.cli.done("topic", "trim", "t", "--before=1")
+        wait_for(lambda: not bucket.has_record("trimmed"))
+
+    bucket.fault = lambda _: None
+    with original.unchecked():
+        original.upload("t", "later")
+        original.drop_local("t")
+        assert original.cli.values("t") == ["acknowledged", "later"]
+    assert bucket.has_record("of the clone")
+
+
+def test_a_backup_finds_the_later_records_although_their_manifest_is_corrupt(bucket, original, clone):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        original.upload("t", "before")
+        back_up(original, clone)
+        original.upload("t", "after")
+    for name in bucket.names(".manifest"):
+        bucket.contents[name] = bucket.contents[name][:-1]
+
+    with clone.unchecked():
+        clone.upload("t", "new")
+        assert clone.cli.values("t") == ["before", "after", "new"]
+        clone.cli.done("tier", "verify", "t")
+
+
+def test_a_backup_resumes_the_deletion_of_its_only_topic(bucket, original, clone):
+    original.nodes[0].settings["remote.log.delete.delay.ms"] = "86400000"
+    with original:
+        original.create("t")
+        original.upload("t", "deleted")
+        manifests = set(bucket.names(".manifest"))
+        original.cli.done("topic", "delete", "t")
+        wait_for(lambda: set(bucket.names(".manifest")) - manifests)
+        back_up(original, clone)
+
+    assert bucket.has_record("deleted")
+    with clone.unchecked():
+        wait_for(lambda: not bucket.has_record("deleted"))

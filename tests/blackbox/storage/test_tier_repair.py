@@ -155,3 +155,36 @@ def test_switching_tiering_on_again_does_not_end_the_wait(tmp_path, bucket):
         cluster.cli.done("tier", "purge", "t")
         wait_for(lambda: not bucket.has_record("earlier"))
         assert cluster.cli.values("t") == ["later"]
+
+
+def test_a_purge_also_waits_for_objects_that_had_no_delay(tmp_path, bucket):
+    with TieredCluster(1, tmp_path, bucket) as cluster:
+        cluster.create("t")
+        cluster.upload("t", "trimmed")
+        bucket.fault = lambda request: 403 if request.kind == "DELETE" else None
+        cluster.cli.done("topic", "trim", "t", "--before=1")
+        cluster.upload("t", "kept")
+        assert "still has objects" in cluster.cli.failed("tier", "purge", "t", "--timeout=0")
+
+        bucket.fault = lambda _: None
+        cluster.cli.done("tier", "purge", "t")
+        assert not bucket.has_record("trimmed")
+
+
+def test_a_shortened_object_that_begins_within_a_batch_keeps_its_records(tmp_path, bucket):
+    # The two long records are in different segments, and one object gets all.
+    values = [word.ljust(600_000, ".") for word in ("first", "second")]
+    with TieredCluster(1, tmp_path, bucket) as cluster:
+        cluster.cli.create("t", segment__bytes=1 << 20)
+        cluster.cli.write("t", numbers(3))
+        for value in values:
+            cluster.cli.write("t", [value])
+        cluster.cli.done("topic", "trim", "t", "--before=1")
+        cluster.cli.done("topic", "config", "t", "remote.storage.enable=true", "local.retention.bytes=1000")
+        wait_for(lambda: cluster.offset("t", EARLIEST_LOCAL) == 4)
+        [name] = bucket.names(".records")
+        bucket.contents[name] = bucket.contents[name][:-1]
+
+        cluster.drop_local("t")
+        cluster.cli.done("tier", "verify")
+        assert cluster.cli.values("t") == [*numbers(1, 3), *values]

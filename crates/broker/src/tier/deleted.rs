@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::try_join_all;
 use norn_core::{
     controller::TierRequest,
-    tier::{Delay, ObjectId, Prefix, Retirement},
+    tier::{Delay, ObjectId, Prefix, Retirement, SILENT_CHECKS},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -70,6 +70,20 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
         }
         purger.context.tick().await;
     }
+}
+
+/// Resumes the deletions that a take-over has forgotten, in a store without a purger, since no topic uses it.
+pub(super) async fn resume_deletions(context: Arc<TierContext>) {
+    let mut reporter = Reporter::new(&context, TierWork::Purge, "deleted topics".to_owned());
+    while context.is_first_broker() {
+        let Err(error) = Box::pin(survey_once(&context)).await else { return };
+        reporter.failed(error).await;
+    }
+}
+
+async fn survey_once(context: &TierContext) -> Result<(), TierError> {
+    context.await_owner(context.store.deadline() + SILENT_CHECKS * context.manifest_interval()).await?;
+    Survey::new(context).step(context).await
 }
 
 impl Purger {

@@ -5,18 +5,27 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::Tier,
-    tier::{newest_manifest, Adoption, Ledger, ObjectId, ObjectName, TierChange},
+    tier::{newest_manifest, Adoption, FormatError, Ledger, ObjectId, ObjectName, TierChange},
 };
+use norn_env::clock;
 use norn_log::LogView;
 use tracing::{error, info, warn};
 
 use super::{
     error::TierError,
+    footers::{find_epochs, gather},
     forks,
     led::{LedPartition, Snapshot},
     probe::{check_marker, while_mounted},
 };
 use crate::controller::RequestError;
+
+/// The manifest that may have commits which a tier lacks.
+enum Newest {
+    Absent,
+    Read(Box<Ledger>),
+    Corrupt(ObjectId),
+}
 
 /// Commits the store's newest manifest, if the metadata does not know it.
 pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Result<(), TierError> {
@@ -30,9 +39,12 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let names = while_mounted(context, context.store.list(&led.prefix.folder())).await?;
     let newest_id = newest_manifest(&names);
     let newest = match read_newest(led, &tier, newest_id).await? {
-        Some(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
+        Newest::Corrupt(id) => adopt_objects(led, snapshot, id).await?,
+        Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
         // The log has gone its own way since.
-        Some(ledger) if Some(ledger.manifest.id) > tier.manifest => ledger.manifest.tier_up_to(tier.end),
+        Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
+            ledger.manifest.tier_up_to(tier.end)
+        }
         _ if !tier.is_outdated => return Ok(()),
         // The lost metadata has deleted the topic, or switched it off.
         _ if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
@@ -57,28 +69,57 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     Ok(())
 }
 
-/// The ledger that may have commits which `tier` lacks. `id` is the highest in the folder.
-async fn read_newest(
-    led: &LedPartition,
-    tier: &Tier,
-    id: Option<ObjectId>,
-) -> Result<Option<Ledger>, TierError> {
+/// `id` is the highest in the folder.
+async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> Result<Newest, TierError> {
     let context = &led.context;
-    let Some(id) = id else { return Ok(None) };
+    let Some(id) = id else { return Ok(Newest::Absent) };
     // A cluster that only reads commits the manifests of the owner without their later records.
     if Some(id) == tier.manifest && tier.is_outdated && context.is_guarded() {
-        return while_mounted(context, context.store.newest_readable(&led.prefix, vec![id])).await;
+        let known = while_mounted(context, context.store.newest_readable(&led.prefix, vec![id])).await?;
+        return Ok(known.map_or(Newest::Absent, |known| Newest::Read(Box::new(known))));
     }
     if Some(id) <= tier.manifest {
-        return Ok(None);
+        return Ok(Newest::Absent);
     }
 
-    let newest = context.store.ledger(&led.prefix, id).await?;
+    let newest = match context.store.ledger(&led.prefix, id).await {
+        Err(TierError::Corrupt { cause, .. }) if !matches!(cause, FormatError::Version(_)) => {
+            return Ok(Newest::Corrupt(id));
+        }
+        read => read?,
+    };
     if tier.is_switched_off() && newest.annex.deleted_ms.is_some() {
-        return Ok(None);
+        return Ok(Newest::Absent);
     }
     let displaced = forks::displaced_by(context, &newest, tier).await?;
-    Ok(Some(displaced.unwrap_or(newest)))
+    Ok(Newest::Read(Box::new(displaced.unwrap_or(newest))))
+}
+
+/// The tier of the corrupt manifest `id`, as its objects show it. The owner then rebuilds that manifest like any lost one.
+async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) -> Result<Tier, TierError> {
+    let context = &led.context;
+    let tier = &snapshot.tier;
+    let name = led.prefix.manifest(id);
+    if !context.is_guarded() || !tier.is_outdated || tier.is_switched_off() {
+        return Err(TierError::CorruptNewest(name));
+    }
+    let (older, found) = while_mounted(context, gather(led)).await?;
+    let Some(mut ledger) = older.rebuilt_as(id, found, tier, clock::wall_ms()) else {
+        return Err(TierError::CorruptNewest(name));
+    };
+    ledger.manifest.epochs = while_mounted(context, find_epochs(led, &ledger.manifest)).await?;
+
+    let adopted = adopt(led, snapshot, &ledger).await?;
+    // Only a readable manifest becomes a fork, so the other records would be garbage.
+    if adopted.end < ledger.manifest.end {
+        return Err(TierError::CorruptNewest(name));
+    }
+    error!(
+        log = %led.name, known_start = %tier.start, start = %adopted.start, end = %adopted.end,
+        "{name} is corrupt: the partition gets the records of the objects in its folder, which are readable once this cluster has \
+         taken the remote storage over"
+    );
+    Ok(adopted)
 }
 
 /// The part of `newest` that an outdated tier gets.
@@ -100,7 +141,10 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     if !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id) {
         return Ok(Tier::of(manifest));
     }
-    let adoption = Adoption::new(tier, manifest, view.log.start..view.log.end);
+    // `snapshot` lacks the adopted retention.
+    let total = led.snapshot().ok_or(TierError::PartitionUnavailable)?.total;
+    let adoption =
+        Adoption::new(tier, manifest, view.log.start..view.log.end).with_retention(total, clock::wall_ms());
     let mut answers = BTreeMap::new();
     for offset in adoption.questions() {
         let comparison = forks::compare(&led.context, &view.log, newest, offset).await?;

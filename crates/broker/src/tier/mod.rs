@@ -11,6 +11,7 @@ mod deleted;
 mod error;
 mod expiry;
 mod finding;
+mod footers;
 mod forks;
 mod groups;
 mod led;

@@ -12,7 +12,13 @@ use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::{copier, deleted::purge_deleted, expiry, led::LedPartition, owner, producers, TierContext};
+use super::{
+    copier,
+    deleted::{purge_deleted, resume_deletions},
+    expiry,
+    led::LedPartition,
+    owner, producers, TierContext,
+};
 use crate::rpc::{ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
 
 struct LeaderTask {
@@ -30,6 +36,9 @@ struct Supervisor {
     /// The task that checks the store, with the id of that store.
     owner: Option<(Uuid, Handle<()>)>,
     purger: Option<Handle<()>>,
+    /// Whether the cluster has only read the store at any time since the purger began.
+    was_superseded: bool,
+    resumer: Option<Handle<()>>,
 }
 
 /// Until the cluster has a store, this only waits for images.
@@ -45,6 +54,8 @@ pub(crate) async fn supervise(context: Arc<TierContext>) {
         leaders: BTreeMap::new(),
         owner: None,
         purger: None,
+        was_superseded: false,
+        resumer: None,
     };
     loop {
         let image = images.borrow_and_update().clone();
@@ -99,9 +110,14 @@ impl Supervisor {
             self.context.verified.send_replace(None);
             self.owner = Some((store, task::spawn("tier checks", owner::run(self.context.clone(), store))));
         }
+        self.was_superseded |= self.image.tier_store().is_some_and(|store| store.is_superseded);
         if !is_used {
             self.purger = None;
+            if std::mem::take(&mut self.was_superseded) && self.context.is_guarded() {
+                self.resumer = Some(task::spawn("tier survey", resume_deletions(self.context.clone())));
+            }
         } else if self.purger.is_none() {
+            drop(self.resumer.take());
             self.purger = Some(task::spawn("tier purges", purge_deleted(self.context.clone())));
         }
     }

@@ -95,6 +95,9 @@ pub(super) struct WaitingBytes {
     context: Arc<TierContext>,
     key: (TopicId, i32, LeaderEpoch),
     gauge: GaugePart,
+    listed: u64,
+    /// The objects that were due when they were dropped, so that no manifest lists them.
+    garbage: u64,
 }
 
 impl WaitingBytes {
@@ -104,10 +107,30 @@ impl WaitingBytes {
             context: led.context.clone(),
             key: (led.prefix.topic_id, led.index.0, led.epoch),
             gauge,
+            listed: 0,
+            garbage: 0,
         }
     }
 
+    /// Sets the bytes that the manifest shows.
     pub fn set(&mut self, bytes: u64) {
+        self.listed = bytes;
+        self.show();
+    }
+
+    /// These bytes count from the next [`Self::set`] on, which no longer includes them.
+    pub fn add_garbage(&mut self, bytes: u64) {
+        self.garbage += bytes;
+    }
+
+    pub fn clear_garbage(&mut self) {
+        if std::mem::take(&mut self.garbage) > 0 {
+            self.show();
+        }
+    }
+
+    fn show(&mut self) {
+        let bytes = self.listed + self.garbage;
         self.gauge.set(bytes as i64);
         self.context.waiting.partitions.lock().insert(self.key, bytes);
     }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::{DropCause, Ledger, Manifest, ObjectEntry, Span};
+use super::{DropCause, Ledger, Manifest, ObjectEntry, Retention, Span};
 use crate::metadata::Tier;
 
 /// How the log's batch at one offset relates to that of a manifest.
@@ -29,12 +29,19 @@ pub struct Adoption<'a> {
     newest: &'a Manifest,
     /// The offsets on the leader's disk.
     log: Range<Offset>,
+    retention: Retention,
+    now_ms: i64,
 }
 
 impl<'a> Adoption<'a> {
     pub fn new(tier: &Tier, newest: &'a Manifest, log: Range<Offset>) -> Adoption<'a> {
         assert!(Some(newest.id) >= tier.manifest, "no older manifest is adopted");
-        Adoption { tier: *tier, newest, log }
+        Adoption { tier: *tier, newest, log, retention: Retention::default(), now_ms: 0 }
+    }
+
+    /// Lets records that cannot be compared go, if the topic's total retention would delete them. All others stay.
+    pub fn with_retention(self, retention: Retention, now_ms: i64) -> Adoption<'a> {
+        Adoption { retention, now_ms, ..self }
     }
 
     /// The offsets whose batches must be compared.
@@ -51,7 +58,9 @@ impl<'a> Adoption<'a> {
         let is_shared = self.last_untiered().is_none_or(|offset| match answers[&offset] {
             Comparison::Same => true,
             Comparison::Different => false,
-            Comparison::Unknown { epoch, newest_ms } => self.is_plain_backup(offset, epoch, newest_ms),
+            Comparison::Unknown { epoch, newest_ms } => {
+                self.has_expired(offset, newest_ms) && self.is_plain_backup(offset, epoch, newest_ms)
+            }
         });
         self.newest.tier_up_to(if is_shared { self.newest.end } else { self.tier.end })
     }
@@ -70,6 +79,14 @@ impl<'a> Adoption<'a> {
     fn last_untiered(&self) -> Option<Offset> {
         let last = self.log.end.min(self.newest.end).plus(-1);
         (last >= self.tier.end.max(self.log.start)).then_some(last)
+    }
+
+    /// Whether retention explains that the manifest lacks `offset`. A trim may have meant other records than those of the log.
+    fn has_expired(&self, offset: Offset, newest_ms: i64) -> bool {
+        let is_old = self.retention.ms.is_some_and(|keep| self.now_ms.saturating_sub(newest_ms) > keep);
+        // The writer has also counted the records that it had yet to upload.
+        let is_surplus = self.retention.is_exceeded_by(self.newest.bytes().saturating_mul(2));
+        offset < self.newest.start && (is_old || is_surplus)
     }
 
     /// Whether the other cluster seems to have had the record at `offset`, before it deleted it. A backup's records are older than

@@ -137,6 +137,14 @@ impl Ledger {
         dropped + self.trimmed_objects(start).iter().map(|object| object.bytes).sum::<u64>()
     }
 
+    /// The bytes of records in its listed and dropped objects with these names.
+    pub fn bytes_of(&self, names: &[String]) -> u64 {
+        let ids: BTreeSet<_> =
+            names.iter().filter_map(|name| ObjectName::parse(name)).map(|name| name.id).collect();
+        let objects = self.annex.dropped.iter().map(|dropped| &dropped.object).chain(&self.manifest.objects);
+        objects.filter(|object| ids.contains(&object.id)).map(|object| object.bytes).sum()
+    }
+
     /// Like [`Manifest::garbage_among`], but spares the dropped objects and the manifests with the ids `kept`.
     pub fn garbage_among(&self, names: Vec<String>, kept: &[ObjectId]) -> Vec<String> {
         let manifest = &self.manifest;

@@ -257,7 +257,8 @@ fn records_that_cannot_be_compared_yield_only_if_they_are_older_than_the_others(
     let mut newest = ledger(5, &[(1, 3), (3, 10), (4, 20)]).manifest;
     newest.trim(Offset(10));
     let adopted = |tier: &Tier, epoch: i32, newest_ms: i64| {
-        let adoption = Adoption::new(tier, &newest, Offset::ZERO..Offset(5));
+        let adoption = Adoption::new(tier, &newest, Offset::ZERO..Offset(5))
+            .with_retention(Retention { ms: Some(1), bytes: None }, 1000);
         let unknown = Comparison::Unknown { epoch: Some(LeaderEpoch(epoch)), newest_ms };
         let adopted =
             adoption.decide(&adoption.questions().into_iter().map(|offset| (offset, unknown)).collect());
@@ -267,6 +268,26 @@ fn records_that_cannot_be_compared_yield_only_if_they_are_older_than_the_others(
     assert_eq!(adopted(&tier, 0, 21), [3, 3]);
     assert_eq!(adopted(&tier, 1, 5), [3, 3]);
     assert_eq!(adopted(&newest.tier_up_to(Offset(3)), 0, 5), [3, 3]);
+}
+
+#[test]
+fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
+    let tier = Tier::of(&ledger(2, &[(1, 3)]).manifest);
+    let unknown = Comparison::Unknown { epoch: Some(LeaderEpoch(0)), newest_ms: 5 };
+    for (start, ms, bytes, end) in [
+        (10, None, None, 3),
+        (10, Some(995), Some(20), 3),
+        (10, Some(994), None, 20),
+        (10, None, Some(10), 20),
+        (0, Some(994), Some(10), 3),
+    ] {
+        let mut newest = ledger(5, &[(1, 3), (3, 10), (4, 20)]).manifest;
+        newest.trim(Offset(start));
+        let adoption = Adoption::new(&tier, &newest, Offset::ZERO..Offset(5))
+            .with_retention(Retention { ms, bytes }, 1000);
+        let answers = adoption.questions().into_iter().map(|offset| (offset, unknown)).collect();
+        assert_eq!(adoption.decide(&answers).end, Offset(end), "{start} {ms:?} {bytes:?}");
+    }
 }
 
 #[test]
@@ -377,4 +398,17 @@ fn a_rebuild_takes_the_latest_objects_and_needs_the_disks_for_a_gap() {
     let dropped: BTreeSet<_> =
         rebuilt.annex.dropped.iter().map(|dropped| dropped.object.id.sequence).collect();
     assert_eq!(dropped, BTreeSet::from([1, 3, 8, 10]));
+}
+
+#[test]
+fn a_later_manifest_is_rebuilt_only_from_objects_without_a_gap() {
+    let tier = Tier::of(&ledger(2, &[(1, 3)]).manifest);
+    let offsets = |found: Vec<ObjectEntry>| {
+        let manifest = Ledger::empty(&prefix()).rebuilt_as(id(9), found, &tier, 0)?.manifest;
+        Some(manifest.start.0..manifest.end.0)
+    };
+    assert_eq!(offsets(vec![entry(id(1), 0..3), entry(id(3), 3..6), entry(id(10), 6..9)]), Some(0..6));
+    assert_eq!(offsets(vec![entry(id(5), 6..9)]), Some(6..9));
+    assert_eq!(offsets(vec![entry(id(1), 0..3), entry(id(5), 6..9)]), None);
+    assert_eq!(offsets(vec![entry(id(1), 0..2)]), None);
 }

@@ -46,6 +46,27 @@ impl ObjectEntry {
 }
 
 impl Ledger {
+    /// The same as [`Self::rebuilt`] for the manifest `id`, which is later than the tier's, so that only the objects tell its offsets.
+    ///
+    /// `None` if they have a gap, or end before the tier does.
+    pub fn rebuilt_as(
+        self,
+        id: ObjectId,
+        found: Vec<ObjectEntry>,
+        tier: &Tier,
+        now_ms: i64,
+    ) -> Option<Ledger> {
+        assert!(Some(id) > tier.manifest, "the metadata has the offsets of a committed manifest");
+        let objects = found.iter().filter(|object| object.id < id).chain(&self.manifest.objects);
+        let first = objects.clone().map(|object| object.first).min()?;
+        let end = objects.map(|object| object.next).max().filter(|end| *end >= tier.end)?;
+        let start = first.max(tier.start).max(self.manifest.start);
+        let later = Tier { start, end, manifest: Some(id), ..*tier };
+        let mut ledger = self.rebuilt(found, &later, end, now_ms)?;
+        ledger.manifest.id = id;
+        Some(ledger)
+    }
+
     /// The tier's records from this older ledger and from `found`, up to their first gap. All other objects are dropped.
     ///
     /// `None` unless the disks have the rest. The result lacks its id, its description and its epochs.

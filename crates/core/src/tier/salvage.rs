@@ -93,9 +93,16 @@ fn split(bytes: &Bytes) -> Vec<(BatchHeader, Bytes)> {
 
 /// The CRC of a batch covers neither its offset nor its leader epoch, so both must be the expected ones.
 fn retain_valid(batches: &mut Vec<(BatchHeader, Bytes)>, first: Offset, manifest: &Manifest) {
-    let mut next = first;
+    // After a trim, an object may begin within a batch. The second one then confirms the offset of the first.
+    let mut next = match batches.as_slice() {
+        [(one, _), (two, _), ..] if one.base_offset < first && one.next_offset() == two.base_offset => {
+            one.base_offset
+        }
+        _ => first,
+    };
     batches.retain(|(header, batch)| {
-        let is_expected = header.base_offset == next && manifest.epoch_at(next) == Some(header.leader_epoch);
+        let is_expected =
+            header.base_offset == next && manifest.epoch_at(next.max(first)) == Some(header.leader_epoch);
         next = next.plus(i64::from(header.last_offset_delta) + 1);
         is_expected && verify_crc(batch).is_ok()
     });

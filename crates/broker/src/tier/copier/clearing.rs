@@ -49,6 +49,7 @@ impl Clearing {
         self.is_listed = true;
         self.deleted_ms = folder.deleted_ms().or(self.deleted_ms);
         draft.waiting.set(folder.bytes());
+        draft.waiting.clear_garbage();
 
         match self.retirement(draft, tier) {
             Retirement::Forget => {

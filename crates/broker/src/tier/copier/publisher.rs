@@ -77,6 +77,7 @@ impl Publisher {
         led.context.note_change();
         // Without the former manifest, only a listing shows what this one has replaced.
         draft.needs_listing |= tier.manifest != Some(base.manifest.id);
+        draft.waiting.add_garbage(task::compute(is_long(&base), || base.bytes_of(&names)));
         draft.committed(&next, names);
         Ok(true)
     }

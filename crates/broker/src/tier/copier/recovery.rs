@@ -1,13 +1,10 @@
 //! Reads the committed manifest, and makes up for one that the store has lost.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use norn_core::{
     metadata::Tier,
-    tier::{
-        Amendments, EpochSearch, EpochStart, FormatError, Ledger, Manifest, ObjectKind, ObjectName,
-        TierChange, Uploads,
-    },
+    tier::{FormatError, Ledger, TierChange, Uploads},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -19,7 +16,7 @@ use super::publisher::Publisher;
 use crate::tier::{
     error::TierError,
     finding::{begin_anew, continues, find_manifest},
-    forks,
+    footers::{find_epochs, gather},
     led::{LedPartition, Snapshot},
     probe::{check_marker, while_mounted},
     store::{manifest_ids, put_ledger},
@@ -50,7 +47,7 @@ impl Recovery {
 
         led.is_manifest_in_doubt.store(true, Relaxed);
         let local_start = snapshot.view.log.start;
-        if tier.start >= local_start {
+        if tier.start >= local_start && continues(&snapshot.view.log, tier) {
             begin_anew(led, snapshot).await?;
         } else {
             find_manifest(led, snapshot).await?;
@@ -85,7 +82,7 @@ async fn read_base(led: &LedPartition, tier: &Tier) -> Result<Ledger, TierError>
 async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Result<(), TierError> {
     let context = &led.context;
     check_marker(context).await?;
-    let Some(mut ledger) = while_mounted(context, gather(led, tier)).await? else { return Ok(()) };
+    let Some(mut ledger) = while_mounted(context, assemble(led, tier)).await? else { return Ok(()) };
     let Some(snapshot) = led.snapshot() else { return Ok(()) };
     ledger.manifest.id = uploads.next_id(rand::u64());
     ledger.describe(Publisher::default().describe(led, &snapshot));
@@ -110,48 +107,15 @@ async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Resu
     Ok(())
 }
 
-async fn gather(led: &LedPartition, tier: &Tier) -> Result<Option<Ledger>, TierError> {
-    let store = &led.context.store;
-    let listed = store.listing(&led.prefix).await?;
-    let older = store.newest_readable(&led.prefix, manifest_ids(&listed)).await?;
-    let mut older = older.unwrap_or_else(|| Ledger::empty(&led.prefix));
+async fn assemble(led: &LedPartition, tier: &Tier) -> Result<Option<Ledger>, TierError> {
+    let (older, found) = gather(led).await?;
     if Some(older.manifest.id) == tier.manifest {
         // It has been put back meanwhile.
         return Ok(None);
-    }
-    let forked = forks::discover(&led.context, &older).await?;
-    Amendments::default().preserve(forked, &mut older);
-
-    let mut known: BTreeSet<_> = older.manifest.objects.iter().map(|object| object.id).collect();
-    known.extend(older.annex.dropped.iter().map(|dropped| dropped.object.id));
-    let mut found = vec![];
-    for object in &listed {
-        let Some(ObjectName { id, kind: ObjectKind::Records, .. }) = ObjectName::parse(&object.name) else {
-            continue;
-        };
-        if !known.contains(&id) {
-            found.extend(store.entry_of(object, id).await?);
-        }
     }
 
     let Some(local_start) = led.snapshot().map(|snapshot| snapshot.view.log.start) else { return Ok(None) };
     let Some(mut ledger) = older.rebuilt(found, tier, local_start, clock::wall_ms()) else { return Ok(None) };
     ledger.manifest.epochs = find_epochs(led, &ledger.manifest).await?;
     Ok(Some(ledger))
-}
-
-/// Reads one chunk at a time. The caller has a permit, and so must not wait for the buffer.
-async fn find_epochs(led: &LedPartition, manifest: &Manifest) -> Result<Vec<EpochStart>, TierError> {
-    let store = &led.context.store;
-    let mut search = EpochSearch::new(manifest.objects.len());
-    while let Some(index) = search.take_next() {
-        let object = &manifest.objects[index];
-        let name = manifest.name_of(object);
-        let footer = store.footer(&name, object).await?.unwrap_or_default();
-        for chunk in &footer.chunks {
-            let batches = store.chunk(&name, chunk).await?.unwrap_or_default();
-            search.add(index, object, &batches);
-        }
-    }
-    Ok(search.finish())
 }

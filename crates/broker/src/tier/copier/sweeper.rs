@@ -55,6 +55,9 @@ impl Sweeper {
         let garbage = std::mem::take(&mut draft.base.garbage);
         let deleted = led.delete(&tier, &garbage).await;
         draft.needs_listing |= deleted.is_err();
+        if !draft.needs_listing {
+            draft.waiting.clear_garbage();
+        }
         if self.is_due(draft, &tier) {
             let mut ledger = draft.ledger(&snapshot).await?;
             let listed = self.list(draft, &snapshot, &mut ledger).await;
@@ -146,6 +149,7 @@ impl Sweeper {
                 }
             }
             self.sweep(draft, snapshot, ledger, &led.prefix, &own).await?;
+            draft.waiting.clear_garbage();
         }
         if let Some(id) = foreign.filter(|id| Some(*id) > draft.base.rival) {
             return Err(TierError::ForeignManifest(led.prefix.manifest(id)));

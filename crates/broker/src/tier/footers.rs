@@ -1,0 +1,51 @@
+//! Reads from a partition's objects what a lost manifest has said about them.
+
+use std::collections::BTreeSet;
+
+use norn_core::tier::{
+    Amendments, EpochSearch, EpochStart, Ledger, Manifest, ObjectEntry, ObjectKind, ObjectName,
+};
+
+use super::{error::TierError, forks, led::LedPartition, store::manifest_ids};
+
+/// The newest readable ledger with all forks, and the objects that it does not know.
+pub(super) async fn gather(led: &LedPartition) -> Result<(Ledger, Vec<ObjectEntry>), TierError> {
+    let store = &led.context.store;
+    let listed = store.listing(&led.prefix).await?;
+    let older = store.newest_readable(&led.prefix, manifest_ids(&listed)).await?;
+    let mut older = older.unwrap_or_else(|| Ledger::empty(&led.prefix));
+    let forked = forks::discover(&led.context, &older).await?;
+    Amendments::default().preserve(forked, &mut older);
+
+    let mut known: BTreeSet<_> = older.manifest.objects.iter().map(|object| object.id).collect();
+    known.extend(older.annex.dropped.iter().map(|dropped| dropped.object.id));
+    let mut found = vec![];
+    for object in &listed {
+        let Some(ObjectName { id, kind: ObjectKind::Records, .. }) = ObjectName::parse(&object.name) else {
+            continue;
+        };
+        if !known.contains(&id) {
+            found.extend(store.entry_of(object, id).await?);
+        }
+    }
+    Ok((older, found))
+}
+
+/// Reads one chunk at a time. The caller has a permit, and so must not wait for the buffer.
+pub(super) async fn find_epochs(
+    led: &LedPartition,
+    manifest: &Manifest,
+) -> Result<Vec<EpochStart>, TierError> {
+    let store = &led.context.store;
+    let mut search = EpochSearch::new(manifest.objects.len());
+    while let Some(index) = search.take_next() {
+        let object = &manifest.objects[index];
+        let name = manifest.name_of(object);
+        let footer = store.footer(&name, object).await?.unwrap_or_default();
+        for chunk in &footer.chunks {
+            let batches = store.chunk(&name, chunk).await?.unwrap_or_default();
+            search.add(index, object, &batches);
+        }
+    }
+    Ok(search.finish())
+}
