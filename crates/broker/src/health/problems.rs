@@ -18,6 +18,7 @@ use crate::{
     controller::Controller,
     data_dirs::{OpenDirs, UnavailableDirs},
     metrics::Metrics,
+    objects::Objects,
     security::tls::NodeTls,
     status::Board,
 };
@@ -30,6 +31,7 @@ pub(crate) struct Problems {
     /// Data directories that could not be opened, with the reasons.
     lost: UnavailableDirs,
     tls: Arc<NodeTls>,
+    objects: Objects,
     quorum: watch::Receiver<Status>,
     images: watch::Receiver<Arc<Image>>,
     board: Arc<Board>,
@@ -44,6 +46,7 @@ impl Problems {
         metrics: Arc<Metrics>,
         board: Arc<Board>,
         tls: Arc<NodeTls>,
+        objects: Objects,
     ) -> Problems {
         Problems {
             metrics,
@@ -54,6 +57,7 @@ impl Problems {
                 .collect(),
             lost: UnavailableDirs { at_start: dirs.unavailable.clone(), images: controller.images() },
             tls,
+            objects,
             quorum: controller.quorum_status(),
             images: controller.images(),
             board,
@@ -134,7 +138,7 @@ impl Problems {
         reasons.extend(self.metrics.txn_coordinators.troubles());
         reasons.extend(self.metrics.cleaner.trouble());
         reasons.extend(self.board.tier.trouble());
-        reasons.extend(self.metrics.store.trouble());
+        reasons.extend(self.objects.trouble());
         reasons.extend(self.metrics.jwks.troubles());
         reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
         reasons.extend(self.tls.troubles());

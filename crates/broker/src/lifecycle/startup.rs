@@ -422,7 +422,8 @@ fn context(
 
     let effective = partitions.effective_config.clone();
     let metrics = &partitions.metrics;
-    let remote = RemoteCache::new(&config.tier(), controller.images(), effective, metrics.clone());
+    let objects = partitions.tier_context.objects();
+    let remote = RemoteCache::new(&config.tier(), objects, controller.images(), effective, metrics.clone());
     let replicas = Replicas {
         remote: remote.clone(),
         tables: partitions.table.clone(),
@@ -443,6 +444,7 @@ fn context(
         partitions.metrics.clone(),
         partitions.board.clone(),
         tls.clone(),
+        objects.clone(),
     );
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),

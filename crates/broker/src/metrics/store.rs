@@ -1,17 +1,11 @@
 //! The requests of all callers to the object store, and its keys.
 
-use std::sync::{Arc, OnceLock};
-
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
-
-use crate::objects::StoreClient;
 
 #[derive(Default)]
 pub(crate) struct StoreMetrics {
     pub retries: Counter,
     pub key_errors: Counter,
-    /// The client that all of the broker's users of the store share. It knows the state of the keys.
-    pub client: OnceLock<Arc<StoreClient>>,
 }
 
 impl StoreMetrics {
@@ -20,9 +14,5 @@ impl StoreMetrics {
         registry.register("norn_tier_retries", help, self.retries.clone());
         let help = "Failed attempts to use the changed files with the keys of the remote storage";
         registry.register("norn_tier_key_errors", help, self.key_errors.clone());
-    }
-
-    pub fn trouble(&self) -> Option<String> {
-        self.client.get()?.trouble()
     }
 }

@@ -26,7 +26,7 @@ const REPORTED_FOR: Duration = Duration::from_secs(300);
 const FALLBACKS_REPORTED: u32 = 5;
 
 /// A broker has one, so that a reader that has long been idle also has the last keys that worked.
-pub(crate) struct StoreClient {
+pub(super) struct StoreClient {
     url: String,
     options: Options,
     /// The client with the settings as they are. It serves all requests unless the settings name a file.
@@ -88,7 +88,7 @@ impl StoreClient {
     }
 
     /// A line for health, while the files cannot be used.
-    pub fn trouble(&self) -> Option<String> {
+    pub(super) fn trouble(&self) -> Option<String> {
         let state = self.state.lock();
         if clock::now() > state.read_at? + REPORTED_FOR {
             return None;

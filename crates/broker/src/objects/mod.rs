@@ -17,8 +17,10 @@ use norn_env::{
     objects::{Created, Listed, ObjectStore, Page, StoreError},
 };
 
-pub(crate) use self::client::StoreClient;
-use self::repeater::{Repeater, Transfer};
+use self::{
+    client::StoreClient,
+    repeater::{Repeater, Transfer},
+};
 use crate::{config::TierSettings, metrics::Metrics};
 
 /// A request of this size may take twice as long as an empty one.
@@ -37,12 +39,23 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
+    /// A broker calls this once, so that all users of the store share the state of its keys.
     pub fn new(settings: &TierSettings, metrics: &Metrics) -> Objects {
         let metrics = &metrics.store;
-        let connect = || Arc::new(StoreClient::new(settings, metrics.key_errors.clone()));
-        let client = metrics.client.get_or_init(connect).clone();
+        let client = Arc::new(StoreClient::new(settings, metrics.key_errors.clone()));
         let repeater = Arc::new(Repeater::new(client.clone(), metrics.retries.clone()));
         Objects { client, repeater, timeout: settings.request_timeout }
+    }
+
+    /// The same store, with a limit of its own for the large reads that are in flight twice.
+    pub fn with_own_limit(&self, metrics: &Metrics) -> Objects {
+        let repeater = Arc::new(Repeater::new(self.client.clone(), metrics.store.retries.clone()));
+        Objects { repeater, ..self.clone() }
+    }
+
+    /// A line for health, while the files with the keys cannot be used.
+    pub fn trouble(&self) -> Option<String> {
+        self.client.trouble()
     }
 
     /// The URL and the endpoint, for messages.

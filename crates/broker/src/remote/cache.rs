@@ -52,6 +52,7 @@ pub(crate) struct RemoteCache {
 impl RemoteCache {
     pub fn new(
         settings: &TierSettings,
+        objects: &Objects,
         images: watch::Receiver<Arc<Image>>,
         config: Arc<EffectiveConfig>,
         metrics: Arc<Metrics>,
@@ -60,7 +61,7 @@ impl RemoteCache {
         let shared = Shared {
             state: Mutex::new(State::new(settings.cache_bytes, metrics.clone())),
             memory: Memory::new(settings.cache_bytes, metrics.remote_reads.cache_used_bytes.clone()),
-            objects: Objects::new(settings, &metrics),
+            objects: objects.with_own_limit(&metrics),
             images,
             config,
             metrics,

@@ -26,6 +26,7 @@ use crate::{
     controller::Controller,
     effective_config::EffectiveConfig,
     metrics::Metrics,
+    objects::Objects,
     partition::PartitionService,
     status::Board,
 };
@@ -106,6 +107,10 @@ impl TierContext {
             board,
             metrics,
         }
+    }
+
+    pub fn objects(&self) -> &Objects {
+        &self.store.objects
     }
 
     /// A topic's settings and its total retention. A frozen topic is neither copied nor deleted.
