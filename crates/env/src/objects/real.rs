@@ -295,9 +295,9 @@ impl Backend {
         let list = async move {
             let pages = this.clients().await?.pages.clone().expect("the store is a bucket");
             let prefix = if prefix.is_empty() { None } else { Some(prefix.as_str()) };
+            let sent = options.page_token.clone();
             let mut page = pages.list_paginated(prefix, options).await?;
-            // Some stores end a listing with an empty token.
-            page.page_token = page.page_token.filter(|token| !token.is_empty());
+            page.page_token = responses::next_token(sent.as_deref(), page.page_token.take())?;
             Ok(page)
         };
         self.run(&OTHERS, list).await

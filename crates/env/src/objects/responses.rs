@@ -50,6 +50,18 @@ pub(super) fn creation(error: &Error) -> Option<Created> {
     }
 }
 
+/// The token for the page after the one that was requested with `sent`. A listing that does not advance would fill the memory.
+pub(super) fn next_token(sent: Option<&str>, received: Option<String>) -> Result<Option<String>, StoreError> {
+    // Some stores end a listing with an empty token.
+    let next = received.filter(|token| !token.is_empty());
+    if next.is_some() && next.as_deref() == sent {
+        return Err(StoreError::lasting(
+            "the store repeats a page; check that it and each proxy before it support continuation tokens",
+        ));
+    }
+    Ok(next)
+}
+
 /// Explains why no client could be built.
 pub(super) fn explain_setup(error: &Error, location: &Location) -> StoreError {
     let cause = without_secrets(&innermost(error), location);
@@ -166,6 +178,14 @@ mod tests {
         {
             assert_eq!(creation(&Error::Generic { store: "S3", source: response(status, "") }), created);
         }
+    }
+
+    #[test]
+    fn a_listing_fails_if_its_token_does_not_advance() {
+        assert_eq!(next_token(None, None).unwrap(), None);
+        assert_eq!(next_token(Some("a"), Some(String::new())).unwrap(), None);
+        assert_eq!(next_token(Some("a"), Some("b".into())).unwrap().as_deref(), Some("b"));
+        assert!(!next_token(Some("a"), Some("a".into())).unwrap_err().is_transient());
     }
 
     #[test]
