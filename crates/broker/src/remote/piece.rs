@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use norn_core::{
-    producer::Aborted,
+    producer::{Aborted, AbortedTransaction},
     tier::{Chunk, Footer, FormatError},
 };
 use norn_protocol::{batch::BatchIter, types::Offset};
@@ -24,8 +24,9 @@ const SLICED_FRACTION_MIN: usize = 8;
 /// An object with records, without its batches.
 pub(super) struct Object {
     pub place: Place,
-    /// The chunks with offsets of the place, each with its aborted transactions.
-    pub chunks: Vec<(Chunk, Aborted)>,
+    /// The chunks with offsets of the place, each with its aborted transactions. A short [`Aborted`] would take far more
+    /// memory than the footer is charged.
+    pub chunks: Vec<(Chunk, Box<[AbortedTransaction]>)>,
 }
 
 impl Object {
@@ -33,7 +34,10 @@ impl Object {
         let chunks = Footer::decode(footer, &place.entry)?.chunks;
         let lists = Footer::aborted_by_chunk(footer, &place.entry)?;
         let readable = chunks.into_iter().zip(lists).filter(|(chunk, _)| !place.offsets_of(chunk).is_empty());
-        Ok(Object { place: place.clone(), chunks: readable.collect() })
+        let chunks = readable
+            .map(|(chunk, own)| (chunk, own.overlapping(chunk.first, chunk.next).copied().collect()))
+            .collect();
+        Ok(Object { place: place.clone(), chunks })
     }
 }
 
@@ -48,8 +52,17 @@ pub(crate) struct Records {
 
 impl Records {
     /// Verifies a chunk, and keeps the batches that may be read from its place.
-    fn verified(chunk: Chunk, aborted: Aborted, batches: Bytes, place: &Place) -> Result<Records, LoadError> {
+    fn verified(
+        chunk: Chunk,
+        transactions: &[AbortedTransaction],
+        batches: Bytes,
+        place: &Place,
+    ) -> Result<Records, LoadError> {
         chunk.verify(&batches).map_err(|cause| LoadError::invalid(place.name(), cause, &batches))?;
+        let mut aborted = Aborted::default();
+        for transaction in transactions {
+            aborted.add(*transaction);
+        }
         let records = Records { chunk, batches, aborted }.within(place.offsets_of(&chunk));
         let own =
             records.filter(|records| records.chunk.max_timestamp <= place.newest_ms.unwrap_or(i64::MAX));
@@ -105,7 +118,7 @@ pub(super) type Cached = (Value, Arc<Charge>);
 /// The part of an object that one entry is made of.
 pub(super) enum Piece {
     Footer,
-    Chunk(Chunk, Aborted),
+    Chunk(Chunk, Box<[AbortedTransaction]>),
     /// The chunks and the footer of an object that is no longer than a chunk may be.
     Whole,
 }
@@ -139,7 +152,7 @@ impl Piece {
         let value = match self {
             Piece::Footer => Value::Footer(Arc::new(Object::decode(&bytes, place).map_err(invalid)?)),
             Piece::Chunk(chunk, aborted) => {
-                let records = Records::verified(chunk, aborted, bytes.clone(), place)?;
+                let records = Records::verified(chunk, &aborted, bytes.clone(), place)?;
                 let next = records.chunk.next;
                 Value::Chunks { chunks: vec![Arc::new(records)].into(), next }
             }
@@ -150,7 +163,7 @@ impl Piece {
                 let mut chunks = vec![];
                 for (chunk, aborted) in object.chunks {
                     let batches = bytes.slice(chunk.position as usize..chunk.range().end as usize);
-                    chunks.push(Arc::new(Records::verified(chunk, aborted, batches, place)?));
+                    chunks.push(Arc::new(Records::verified(chunk, &aborted, batches, place)?));
                 }
                 Value::Chunks { chunks: chunks.into(), next: place.offsets.end }
             }
@@ -167,22 +180,34 @@ mod tests {
     };
     use norn_protocol::{
         batch::{build_batch, BatchOptions, Record},
-        types::TopicId,
+        types::{ProducerId, TopicId},
     };
     use prometheus_client::metrics::gauge::Gauge;
 
     use super::*;
     use crate::remote::memory::Memory;
 
-    /// Loads an object with four batches of two records, whose timestamps are their base offsets. Returns the base offsets.
-    fn load(offsets: Range<i64>, newest_ms: i64, chunk_bytes: u64) -> Result<Vec<i64>, LoadError> {
+    /// Loads an object with four batches of two records, whose timestamps are their base offsets. A transaction from
+    /// offset 2 to 5 is aborted.
+    fn load_chunks(
+        offsets: Range<i64>,
+        newest_ms: i64,
+        chunk_bytes: u64,
+    ) -> Result<Arc<[Arc<Records>]>, LoadError> {
         let mut builder = ObjectBuilder::new(Offset::ZERO, chunk_bytes);
         for timestamp in [0, 2, 4, 6] {
             let record = Record { timestamp, ..Record::default() };
             let options = BatchOptions { base_offset: builder.next(), ..BatchOptions::default() };
             builder.push(build_batch(&[record.clone(), record], options).unwrap()).unwrap();
         }
-        let built = builder.finish(ObjectId::default(), &Aborted::default());
+        let mut aborted = Aborted::default();
+        aborted.add(AbortedTransaction {
+            producer_id: ProducerId(1),
+            first: Offset(2),
+            marker: Offset(5),
+            last_stable: Offset(6),
+        });
+        let built = builder.finish(ObjectId::default(), &aborted);
         let prefix = Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 0 };
         let mut manifest = Manifest::new(prefix, Offset::ZERO);
         manifest.add(built.entry, &built.epochs);
@@ -194,6 +219,12 @@ mod tests {
         let charge = Memory::new(0, Gauge::default()).charge(0);
         let (value, _) = Piece::Whole.decode(&place, built.parts.concat().into(), charge)?;
         let Value::Chunks { chunks, .. } = value else { panic!("a whole object has chunks") };
+        Ok(chunks)
+    }
+
+    /// The base offsets of the loaded batches.
+    fn load(offsets: Range<i64>, newest_ms: i64, chunk_bytes: u64) -> Result<Vec<i64>, LoadError> {
+        let chunks = load_chunks(offsets, newest_ms, chunk_bytes)?;
         let batches = chunks.iter().flat_map(|records| BatchIter::new(&records.batches));
         Ok(batches.map(|batch| batch.unwrap().0.base_offset.0).collect())
     }
@@ -204,6 +235,13 @@ mod tests {
             assert_eq!(load(0..8, 6, chunk_bytes).unwrap(), [0, 2, 4, 6]);
             assert_eq!(load(3..6, 4, chunk_bytes).unwrap(), [2, 4]);
         }
+    }
+
+    #[test]
+    fn each_chunk_has_the_aborted_transactions_that_overlap_it() {
+        let chunks = load_chunks(0..8, 6, 1).unwrap();
+        let counts: Vec<_> = chunks.iter().map(|records| records.aborted.len()).collect();
+        assert_eq!(counts, [0, 1, 1, 0]);
     }
 
     #[test]
