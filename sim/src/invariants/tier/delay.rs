@@ -41,6 +41,8 @@ impl Delays {
             annex.dropped.iter().map(|dropped| (dropped.object, dropped.at_ms)).collect();
         if let Some(deleted_ms) = annex.deleted_ms {
             listed.extend(manifest.objects.iter().map(|entry| (*entry, deleted_ms)));
+            // The whole folder goes by the tombstone's time, even if a faster clock has dated an earlier deletion.
+            listed.extend(annex.dropped.iter().map(|dropped| (dropped.object, deleted_ms)));
         }
 
         for (entry, stated_ms) in listed {

@@ -96,8 +96,10 @@ impl TierCheck {
                 checked.map_err(|finding| in_partition(log, finding))
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
-                let may_forget = || may_forget_producers(log, &faults());
-                let checked = self.tier_mut(log).observe_batches(observation, may_forget);
+                let partition = self.tier_mut(log);
+                let was_unguarded = partition.was_unguarded;
+                let may_forget = || may_forget_producers(log, was_unguarded, &faults());
+                let checked = partition.observe_batches(observation, may_forget);
                 checked.map_err(|finding| in_partition(log, finding))
             }
             _ => Ok(()),
@@ -377,14 +379,18 @@ fn may_have_lost_records(faults: &FaultLog) -> bool {
 }
 
 /// Whether faults may have cost the log its producers.
-/// They go with a snapshot that is damaged or finds no space, and with a leader's log. Only from level 7 on does the store have them.
-fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
+/// They go with damaged files. Below level 7 the store lacks them, so they also go with a full disk, and with a leader's log.
+fn may_forget_producers(log: &LogId, was_unguarded: bool, faults: &FaultLog) -> bool {
+    let is_damaged = faults.has_flipped(&log.topic, log.partition)
+        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition));
+    if is_damaged || !was_unguarded {
+        return is_damaged;
+    }
+
     let image = faults.newest.image();
     let mode = image.topic(log.topic_id).and_then(|topic| topic.configs.get("flush.mode"));
     let is_async = mode.map_or(faults.is_async_by_default, |mode| mode == "async");
     faults.may_have_lost(&log.topic, !is_async)
-        || faults.has_flipped(&log.topic, log.partition)
-        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition))
         || faults.periods.iter().any(|period| period.fault.kind() == "disk-full")
         || image
             .topic(log.topic_id)

@@ -103,7 +103,7 @@ impl Drill {
     async fn restore(&mut self, image: &Image, topic: &Topic) -> Result<(), String> {
         let source =
             Source { cluster: image.cluster_id().unwrap_or_default().to_string(), topic_id: topic.id };
-        let configs = [("min.insync.replicas", "1"), ("retention.bytes", "-1")];
+        let configs = [("min.insync.replicas", "1"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
         let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let name = topic.name.to_string();
         let restore = Restore {

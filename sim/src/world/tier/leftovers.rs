@@ -1,25 +1,28 @@
 //! What may stay in a tidy store beside the records and manifests of tiered partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
-use norn_core::tier::{is_fork, Claim, DropCause, Ledger, ObjectKind, ObjectName, OwnerEpoch};
+use norn_core::tier::{is_fork, Claim, DropCause, Ledger, ObjectKind, ObjectName, OwnerEpoch, Prefix};
 use norn_protocol::types::TopicId;
 
-use super::ledger;
+use super::{ledger, newest_manifest};
 
 /// The present claim of a cluster below feature level 7, and those that brokers are replacing.
 const CLAIMS_MAX: usize = 3;
 /// A broker's present lease, and the one that it is replacing.
 const LEASES_OF_BROKER: usize = 2;
-/// The snapshots of groups' offsets for each partition of the offsets topic. A topic whose copying is paused keeps a history.
-const SNAPSHOTS_MAX: usize = 64;
+/// While uploads lag or a deleted topic waits, a coordinator keeps two snapshots of offsets for each topic, and some between them.
+const SNAPSHOTS_OF_TOPIC: usize = 2;
+const SNAPSHOTS_BETWEEN: usize = 24;
 
 pub(super) struct Leftovers<'a> {
     pub image: &'a Image,
     pub brokers: usize,
     /// A deletion that is dated after this time (Unix ms) may still wait.
     pub waits_after_ms: i64,
+    /// Whether the delay of deletions outlasts the check.
+    pub has_long_delay: bool,
     /// The topics whose deletion was pending when the cluster took the store over, and so may be forgotten.
     pub forgotten: BTreeSet<TopicId>,
 }
@@ -36,10 +39,19 @@ impl Leftovers<'_> {
     /// Checks the objects that no tiered partition needs, and the deleted topics of the metadata.
     pub fn check(&self, mut names: BTreeSet<String>) -> Result<(), String> {
         let mut waiting = BTreeSet::new();
+        let mut with_forks = BTreeSet::new();
         for name in names.clone() {
-            let manifest = ObjectName::parse(&name).filter(|object| object.kind == ObjectKind::Manifest);
-            let Some(topic) = manifest.map(|object| object.prefix.topic_id) else { continue };
-            let Ledger { manifest, annex, .. } = ledger(&name)?;
+            let Some(object) = ObjectName::parse(&name) else { continue };
+            let topic = object.prefix.topic_id;
+            if object.kind != ObjectKind::Manifest {
+                if self.waits_without_tombstone(&object.prefix) {
+                    waiting.insert(topic);
+                }
+                continue;
+            }
+
+            let stored = ledger(&name)?;
+            let manifest = &stored.manifest;
             if is_fork(topic) {
                 names.remove(&name);
                 // The manifest from which the fork was made has the same id, and stays for its writer.
@@ -49,8 +61,11 @@ impl Leftovers<'_> {
                 for entry in &manifest.objects {
                     names.remove(&manifest.name_of(entry));
                 }
-            } else if annex.deleted_ms.is_some_and(|at_ms| at_ms > self.waits_after_ms) {
+            } else if stored.annex.deleted_ms.is_some_and(|at_ms| at_ms > self.waits_after_ms) {
                 waiting.insert(topic);
+            } else if keeps_only_forks(&stored) && newest_manifest(&object.prefix).as_ref() == Some(&name) {
+                names.remove(&name);
+                with_forks.insert(topic);
             }
         }
 
@@ -60,17 +75,25 @@ impl Leftovers<'_> {
         };
         names.retain(|name| ObjectName::parse(name).is_none_or(|object| !is_kept(object.prefix.topic_id)));
         self.check_bookkeeping(&names)?;
-        match self.image.deleted_tiers().find(|topic| !waiting.contains(topic)) {
+        match self.image.deleted_tiers().find(|topic| !waiting.contains(topic) && !with_forks.contains(topic))
+        {
             Some(topic) => Err(format!("the metadata keeps the deleted topic {topic}")),
             None => Ok(()),
         }
+    }
+
+    /// A partition that is deleted or switched off before its first manifest waits from a time that only one broker knows.
+    fn waits_without_tombstone(&self, prefix: &Prefix) -> bool {
+        let is_pending = self.image.is_deleted_tier(prefix.topic_id)
+            || self.image.topic(prefix.topic_id).is_some_and(|topic| topic.uses_store());
+        is_pending && self.has_long_delay && newest_manifest(prefix).is_none()
     }
 
     /// Checks that only the cluster's own bookkeeping is left, and that it is bounded.
     fn check_bookkeeping(&self, names: &BTreeSet<String>) -> Result<(), String> {
         let mut claims = vec![];
         let mut epochs = vec![];
-        let mut snapshots = vec![];
+        let mut snapshots: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
         // A probe that was interrupted may leave its marker.
         for name in names.iter().filter(|name| !name.ends_with("/marker")) {
             if Claim::of_name(name).is_some() {
@@ -78,7 +101,8 @@ impl Leftovers<'_> {
             } else if OwnerEpoch::number_of(name).is_some() {
                 epochs.push(name);
             } else if name.contains("/groups-") {
-                snapshots.push(name);
+                let coordinator = name.rsplit_once('/').map_or("", |(folder, _)| folder);
+                snapshots.entry(coordinator).or_default().push(name);
             } else {
                 return Err(format!("{name} stays, and nothing needs it"));
             }
@@ -87,14 +111,23 @@ impl Leftovers<'_> {
             return Ok(());
         }
 
-        let offsets = self.image.topic_by_name("__consumer_offsets");
-        let coordinators = offsets.map_or(1, |topic| topic.partition_count() as usize);
+        let present = self.image.topics().filter(|topic| topic.uses_store()).count();
+        let topics = present + self.image.deleted_tiers().count() + self.forgotten.len();
+        let snapshots_max = SNAPSHOTS_BETWEEN + SNAPSHOTS_OF_TOPIC * topics;
         let claims_max = if epochs.is_empty() { CLAIMS_MAX } else { LEASES_OF_BROKER * self.brokers };
-        for (kept, max) in [(claims, claims_max), (epochs, 1), (snapshots, SNAPSHOTS_MAX * coordinators)] {
+        let mut limits = vec![(claims, claims_max), (epochs, 1)];
+        limits.extend(snapshots.into_values().map(|kept| (kept, snapshots_max)));
+        for (kept, max) in limits {
             if kept.len() > max {
                 return Err(format!("{} objects like {} stay, and {max} are enough", kept.len(), kept[0]));
             }
         }
         Ok(())
     }
+}
+
+/// Whether this is the tombstone that a purge leaves while forks need objects of the partition.
+fn keeps_only_forks(ledger: &Ledger) -> bool {
+    let is_emptied = ledger.manifest.objects.is_empty() && ledger.oldest_deletion_ms().is_none();
+    is_emptied && ledger.annex.deleted_ms.is_some() && !ledger.forks().is_empty()
 }

@@ -43,6 +43,8 @@ use crate::tape::{Tape, STORE_URL};
 
 /// How long a broker repeats the error of a failed load before it asks the store again.
 const RETRIES_WITHIN: Duration = Duration::from_millis(1_250);
+/// The longest pause between two attempts of one request.
+const ATTEMPT_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// What was observed of tiered partitions. Clones share the state, and stay current.
 #[derive(Clone, Debug, Default)]
@@ -239,7 +241,8 @@ fn read_faults(log: &FaultLog) -> Vec<(usize, RangeInclusive<Duration>)> {
 pub(super) fn facts(tape: &Tape, log: &FaultLog, began: Duration) -> Option<StoreFacts> {
     let latency_max = Duration::from_millis(tape.world.store.as_ref()?.latency_ms);
     let faults = read_faults(log).into_iter().map(|(broker, span)| {
-        let end = *span.end() + latency_max + RETRIES_WITHIN;
+        // A request's deadline may pass during the attempt that follows the last failed one.
+        let end = *span.end() + 2 * latency_max + ATTEMPT_PAUSE_MAX + RETRIES_WITHIN;
         (broker, span.start().saturating_sub(began)..=end.saturating_sub(began))
     });
     Some(StoreFacts {

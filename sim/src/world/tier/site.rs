@@ -12,6 +12,7 @@ use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Tier, TIERED_SETTING};
 use norn_core::tier::api::{ExtendedCommand, Restore, Source};
+use norn_core::tier::restoring::unfinished_name;
 use norn_core::tier::{newest_manifest, verify_object, Manifest, Prefix};
 use norn_env::clock;
 use norn_env::sim::ObjectsCtl;
@@ -260,7 +261,11 @@ impl Site {
             is_dry_run: false,
         };
         self.command(json!(ExtendedCommand::Restore(restore.into()))).await?;
-        until("a restore", || tier_of(&self.newest).is_some()).await
+        until("a restore", || tier_of(&self.newest).is_some()).await?;
+
+        let own = self.prefix()?;
+        let unfinished = unfinished_name(&own.cluster, own.topic_id);
+        until("the clean-up after a restore", || !self.store.contains(&unfinished)).await
     }
 
     /// Sends a command once. It may outlast the client's timeout, so the caller waits for its effect.

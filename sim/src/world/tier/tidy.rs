@@ -48,11 +48,13 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
     let began_ms = clock::wall_ms();
     let waits_after_ms = slowest_clock_ms(&log.host_keys) + DUE_WITHIN.as_millis() as i64
         - times.delete_delay.as_millis() as i64;
+    let has_long_delay = times.delete_delay > DUE_WITHIN;
     let look = || {
         let image = &*log.newest.image();
         let disks = stored::partitions(brokers);
         let forgotten = log.tiers.with(|observed| observed.forgotten.clone());
-        let leftovers = Leftovers { image, brokers: brokers.len(), waits_after_ms, forgotten };
+        let leftovers =
+            Leftovers { image, brokers: brokers.len(), waits_after_ms, has_long_delay, forgotten };
         ready(Survey { brokers, log, image, disks, began_ms, leftovers }.check().err())
     };
     lasting(clock::now() + limit, look).await

@@ -11,7 +11,7 @@ use norn_core::metadata::Image;
 use norn_protocol::types::PartitionId;
 
 use super::times::Times;
-use super::{read_faults, RETRIES_WITHIN};
+use super::{read_faults, ATTEMPT_PAUSE_MAX, RETRIES_WITHIN};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::BrokerHost;
@@ -39,7 +39,7 @@ impl Waits {
     /// `None` in a world without a store.
     pub fn new(tape: &Tape, hosts: &[BrokerHost]) -> Option<Self> {
         let requests = Duration::from_millis(tape.world.store.as_ref()?.latency_ms) * ROUND_TRIPS;
-        let pauses = RETRIES_WITHIN + Times::of(&hosts[0]).lease_interval;
+        let pauses = ATTEMPT_PAUSE_MAX + RETRIES_WITHIN + Times::of(&hosts[0]).lease_interval;
         Some(Self { attempt_max: pauses + requests + tape.world.latency_max(), deadlines: BTreeMap::new() })
     }
 
