@@ -9,6 +9,7 @@
 //!                          or `by a tape` of the corpus, if a search takes too long)
 //! budget: 300             (optional: number of seeds)
 //! needs: cluster          (optional: seeds with one broker cannot detect it, and are left out)
+//! needs: tiers            (optional: the same for seeds without tiered storage)
 //! quick: yes              (optional: `--quick` tests this mutant for every commit)
 //! build: own              (optional: the bug cannot be enabled by `mutant!`)
 //!
@@ -24,7 +25,7 @@ use anyhow::{anyhow, Result};
 
 use crate::cli::{files_in, in_file};
 use crate::notes::Note;
-use crate::tape::broker_count;
+use crate::tape::{broker_count, is_tiered};
 
 /// The most lines that a patch may add and remove.
 const CHANGED_MAX: usize = 40;
@@ -51,6 +52,8 @@ pub struct Mutant {
     pub quick: bool,
     /// Whether only seeds with several brokers can detect the bug.
     pub needs_cluster: bool,
+    /// Whether only seeds with tiered storage can detect the bug.
+    pub needs_tiers: bool,
     pub budget: u64,
     /// A seed that has detected the bug, and is tried first.
     pub seed: Option<u64>,
@@ -96,6 +99,7 @@ impl Mutant {
                 "found" if value == "by a tape" => mutant.by_tape = true,
                 "quick" if value == "yes" => mutant.quick = true,
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
+                "needs" if value == "tiers" => mutant.needs_tiers = true,
                 "likelier" | "lacks" => {}
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
                 "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
@@ -112,9 +116,9 @@ impl Mutant {
         Ok(mutant)
     }
 
-    /// Whether the world of this seed has as many brokers as the mutant needs.
+    /// Whether the world of this seed has the brokers and the store that the mutant needs.
     pub fn suits(&self, seed: u64) -> bool {
-        !self.needs_cluster || broker_count(seed) > 1
+        (!self.needs_cluster || broker_count(seed) > 1) && (!self.needs_tiers || is_tiered(seed))
     }
 
     /// Whether the header lists this checker or verdict.
@@ -159,6 +163,8 @@ mod tests {
         assert!(insufficient.also == ["order", "hw-monotonic"] && !insufficient.lists("order"));
         let common = with("found: in every seed\nquick: yes");
         assert!(common.at_boot && common.everywhere && common.quick);
+        let tiered = with("needs: tiers");
+        assert!((1..50).all(|seed| tiered.suits(seed) == is_tiered(seed)));
         assert_eq!(with("budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check").seed, Some(5));
     }
 
