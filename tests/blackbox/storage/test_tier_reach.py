@@ -85,7 +85,7 @@ def test_a_leader_hands_over_only_if_another_replica_reaches_the_store(tmp_path,
         with store.down():
             # With their pauses, these failures outlast the 3 s for which an outage is tolerated.
             errors = preferred.metric("norn_tier_errors_total")
-            wait_for(lambda: preferred.metric("norn_tier_errors_total") >= errors + 8)
+            wait_for(lambda: preferred.metric("norn_tier_errors_total") >= errors + 40)
         wait_until_healthy(cluster.bootstrap)
         assert cluster.leader("t") is preferred and LACK not in cluster.logs()
 

@@ -20,6 +20,7 @@ use object_store::{
     list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
     local::LocalFileSystem,
     path::Path,
+    prefix::PrefixStore,
     Error, GetOptions, GetResultPayload, ObjectStore, PutMode, PutOptions, PutPayload,
 };
 use tokio::{
@@ -89,8 +90,12 @@ impl Clients {
     fn open(location: &Location) -> Result<Clients, Failure> {
         match &location.place {
             Place::Directory(root) => {
+                // Reads and puts must follow a changed symbolic link, as listings do. The crate accepts no ".." in a path.
+                let resolved = fs::canonicalize(root)?;
+                let prefix =
+                    Path::from_absolute_path(root).or_else(|_| Path::from_absolute_path(resolved))?;
                 let files: Arc<dyn ObjectStore> =
-                    Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true));
+                    Arc::new(PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix));
                 Ok(Clients { puts: files.clone(), others: files, pages: None })
             }
             Place::Bucket { provider, bucket, folder } => {
