@@ -100,7 +100,13 @@ impl Replacer {
         let is_straddler = object.next > tier.end;
         let Some(local_start) = led.snapshot().map(|snapshot| snapshot.view.log.start) else { return Ok(()) };
         let _memory = context.buffer.acquire(2 * object.object_bytes() as usize).await;
-        match download(context, manifest, object).await? {
+        let downloaded = download(context, manifest, object).await?;
+        // Records that were deleted meanwhile are not lost. The next attempt leaves them out.
+        let is_trimmed = || led.tier().is_none_or(|latest| latest.start > offsets.start);
+        if is_trimmed() {
+            return Ok(());
+        }
+        match downloaded {
             Some(_) if !is_straddler => {
                 led.proofs.lock().proven(object, clock::now());
                 return Ok(());
@@ -126,8 +132,12 @@ impl Replacer {
             _ => {}
         }
 
-        let copied = self.copy_again(draft, manifest, object, offsets).await;
+        let copied = self.copy_again(draft, manifest, object, offsets.clone()).await;
         let (pieces, lost) = copied.inspect_err(|_| draft.needs_listing = true)?;
+        if lost > 0 && is_trimmed() {
+            draft.needs_listing = true;
+            return Ok(());
+        }
         draft.base.amendments.replace(&[*object], pieces, tier);
         context.metrics.tier.repaired_objects.inc();
         context.metrics.tier.lost_offsets.inc_by(lost);
