@@ -46,8 +46,20 @@ impl Tiering {
     }
 
     /// Whether the store may have records beyond the log's end, so that their offsets must not be assigned.
-    pub fn is_outdated(&self) -> bool {
-        self.tier.as_ref().is_some_and(|tier| tier.is_outdated)
+    pub fn may_be_outdated(&self, context: &PartitionContext) -> bool {
+        let Some(tier) = &self.tier else { return false };
+        if tier.is_outdated || context.board.tier.awaits_store() {
+            return true;
+        }
+
+        // The wait for the store ends with an image that may not have reached this task yet.
+        let image = context.controller.image();
+        if !image.tier_store().is_some_and(|store| store.is_superseded) {
+            return false;
+        }
+        let (topic, index) = context.id.partition_id();
+        let latest = image.topic(topic).and_then(|topic| topic.tier(index));
+        latest.is_some_and(|latest| latest.generation != tier.generation)
     }
 
     /// Applies the tier of a newer image. The controller's answer to a deletion may have arrived before that image.
@@ -89,6 +101,13 @@ impl Tiering {
         start: Offset,
         reply: DeletionReply,
     ) {
+        // A trim in a drill would delete the original's records if this clone ever became the owner.
+        let image = context.controller.image();
+        if image.tier_owner().has_yielded && image.tier_store().is_some_and(|store| store.is_superseded) {
+            let _ = reply.send(Err(ErrorCode::PolicyViolation));
+            return;
+        }
+
         let tier = if self.commit_count() < COMMITS_MAX { self.tier } else { None };
         let Some(tier) = tier else {
             // The sender may have timed out.
