@@ -1,7 +1,13 @@
 //! Tiered storage: everything that changes the object store. `remote` reads it for clients, and [`norn_core::tier`] has the rules.
 //!
-//! The `supervisor` gives each tiered partition that this broker leads a task with its `copier` and its `expiry`. Two more tasks check
-//! the store's `claims`, and remove `deleted` topics. The `probe` runs before a topic becomes tiered. `admin` serves `norn tier`.
+//! The `supervisor` starts the tasks. The `probe` runs before a topic becomes tiered, and `admin` serves `norn tier`.
+//!
+//! | for | tasks |
+//! | --- | --- |
+//! | each broker | `owner` learns whether it may change the store (`claims` below feature level 7), and reports its `reach` |
+//! | each led partition | `copier` changes its folder, `expiry` applies retention, and `producers` loads their states |
+//! | group coordinators | `groups` stores their offsets |
+//! | the first broker | `deleted` removes deleted topics, and `survey` looks for unknown ones |
 
 mod admin;
 mod claims;

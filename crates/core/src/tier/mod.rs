@@ -1,11 +1,15 @@
-//! Tiered storage: the formats in the object store (`name`, `object`, `footer`, `manifest`), and the rules for changing it.
+//! Tiered storage: the formats in the object store, and the rules for changing it.
 //!
-//! `uploads` says what a leader puts and may delete, `commit` what the controller accepts, `retention` what expires, and `claim` which
-//! copy of a cluster may write. `restore` makes a topic of manifests, and `api` has the commands of `norn tier`.
-//!
-//! The owner's leaders decide by the other modules: `schedule` when to upload, `revision` and `description` what the next manifest has,
-//! `deletion` what may leave the store, `proof` what may leave the disks, and `merge_plan` what is merged. `salvage` and `rebuild` make
-//! up for lost objects. `adoption` and `fork` deal with the manifests of other writers.
+//! | subject | modules |
+//! | --- | --- |
+//! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
+//! | which clone of a cluster may write | `ownership`; `claim` below feature level 7 |
+//! | the manifests of other writers | `adoption`, `fork` |
+//! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
+//! | what may leave the log, the store and the disks | `retention`, `deletion`, `proof` |
+//! | small, corrupt and lost objects | `merge_plan`, `merge`, `salvage`, `rebuild` |
+//! | when a request is repeated | `attempts` |
+//! | restores, and the commands of `norn tier` | `restore`, `restoring`, `groups`, `api` |
 
 mod adoption;
 pub mod api;
