@@ -224,27 +224,46 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot use the object store, so its disks fill up."
-          manual: docs/operating/tiered-storage.md
+          manual: docs/reference/tiered-storage.md
       - alert: NornTieringLags
         expr: norn_tier_copy_lag_offsets{job=~"norn.*"} > 1000000
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} offsets led by {{ $labels.instance }} await their copy to the object store."
-          manual: docs/operating/tiered-storage.md
+          manual: docs/reference/tiered-storage.md
       - alert: NornTieredReadsFail
         expr: rate(norn_tier_read_errors_total{job=~"norn.*"}[5m]) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} reads from the object store a second fail on {{ $labels.instance }}."
-          manual: docs/operating/tiered-storage.md
+          manual: docs/reference/tiered-storage.md
       - alert: NornTieredOffsetsLost
         expr: increase(norn_tier_lost_offsets_total{job=~"norn.*"}[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has skipped records in its copies, since no replica could read them."
-          manual: docs/operating/tiered-storage.md
+          summary: "{{ $labels.instance }} has given up tiered records that neither a replica nor the object store could provide."
+          manual: docs/reference/tiered-storage.md
+      - alert: NornTieredObjectsRepaired
+        expr: increase(norn_tier_repaired_objects_total{job=~"norn.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replaced missing or corrupt objects. Check the others with `norn tier verify`."
+          manual: docs/reference/tiered-storage.md
+      - alert: NornTieredRecordsForked
+        expr: norn_tier_forks{job=~"norn.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The object store keeps {{ $value }} forks, with records that the logs of {{ $labels.job }} lack."
+          manual: docs/reference/tiered-storage.md
+      - alert: NornStoreKeysNotReloaded
+        expr: increase(norn_tier_key_errors_total{job=~"norn.*"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its changed keys for the object store."
+          manual: docs/reference/tiered-storage.md
   - name: norn-clients
     rules:
       - alert: NornProduceSlow
