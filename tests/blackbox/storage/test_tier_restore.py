@@ -398,5 +398,7 @@ def test_a_drill_becomes_a_take_over_unless_that_would_delete_later_records(tmp_
         assert "topic busy reads its objects" in new.cli.failed(*beside, "--take-over")
         new.cli.done(*beside)
         new.cli.done("topic", "delete", "busy")
+        for naming in ([], ["--as", "third"]):
+            assert "topic whole reads its objects" in new.cli.failed(*restore, "busy", "--take-over", "--dry-run", *naming)
         new.cli.done(*beside, "--take-over")
         assert new.cli.values("whole") == ["old", "beyond"]

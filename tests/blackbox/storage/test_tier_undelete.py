@@ -1,5 +1,9 @@
 """Deleted topics and records wait in the store: `norn tier restore` brings them back, and `norn tier purge` ends the wait."""
 
+import base64
+import subprocess
+import threading
+
 import pytest
 from commands import numbers
 from tiered import KEPT_LOCALLY, SWITCH_OFF, TASK_INTERVAL, TieredCluster
@@ -147,6 +151,43 @@ def test_a_topic_that_is_restored_beside_its_source_outlives_it(cluster):
     cli.done("tier", "purge", "t")
     cli.done("tier", "verify", "whole")
     assert cli.values("whole") == ["trimmed", "later"]
+
+
+def test_a_restore_names_an_object_that_it_could_not_copy(cluster, bucket):
+    cluster.create("t")
+    cluster.upload("t", "lost", "intact")
+    cluster.wait_until_only_tiered("t")
+    lost, _ = bucket.names(".records")
+    del bucket.contents[lost]
+    output = cluster.cli.run("tier", "restore", "t", "--as", "copy").stderr
+    assert "1 of its objects could not be copied" in output and lost.rpartition("/")[2] in output
+
+
+def test_a_topic_that_is_deleted_during_its_purge_keeps_its_delay(cluster, bucket):
+    cli = cluster.cli
+    for topic in ("a", "b"):
+        cluster.create(topic)
+        cluster.upload(topic, "kept")
+    # A purge goes through the topics by their ids.
+    first, second = sorted(cli.json("tier", "list"), key=lambda row: base64.urlsafe_b64decode(row["topicId"] + "=="))
+    cli.done("topic", "delete", first["topic"])
+    wait_for(lambda: waiting(cluster) == {first["topic"]: "deleted"})
+    is_held, is_deleted = threading.Event(), threading.Event()
+
+    def hold_first(request):
+        if request.name.endswith(f"taken/{first['topicId']}"):
+            is_held.set()
+            is_deleted.wait(60)
+
+    bucket.fault = hold_first
+    with cli.running("tier", "purge", "--all", stderr=subprocess.PIPE) as purge:
+        wait_for(is_held.is_set)
+        cli.done("topic", "delete", second["topic"])
+        is_deleted.set()
+        errors = purge.communicate(timeout=180)[1]
+    cli.done("tier", "restore", second["topic"])
+    assert cli.values(second["topic"]) == ["kept"]
+    assert "its purge has stopped" in errors
 
 
 @pytest.mark.parametrize(("level", "conditions", "cause"), [(6, "checked", "feature level"), (7, "ignored", "no conditional puts")])

@@ -75,12 +75,17 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
 
         let rows = read(client).await?;
         for (id, mut target) in std::mem::take(&mut targets) {
-            if gone.contains(&id) || target.is_done(id, &rows) {
+            let name = printable(&target.name);
+            if rows.range((id, None)..=(id, Some(i32::MAX))).any(|(_, row)| target.has_ended(row.state)) {
+                let advice = "repeat the command only if all its records are to leave the store";
+                errors.push(format!(
+                    "topic {name} was deleted or switched off meanwhile, so its purge has stopped: {advice}"
+                ));
+            } else if gone.contains(&id) || target.is_done(id, &rows) {
                 columns.values(json!([target.name, id.to_string(), target.state, target.bytes]));
             } else if clock::now() < deadline {
                 targets.insert(id, target);
             } else {
-                let name = printable(&target.name);
                 let advice =
                     "the brokers go on, and `norn tier status` and `norn cluster health` show their problems";
                 errors.push(format!("topic {name} ({id}) still has objects to delete: {advice}"));
@@ -144,9 +149,8 @@ async fn request(
 ) -> BTreeSet<TopicId> {
     let mut gone = BTreeSet::new();
     for (topic_id, target) in std::mem::take(targets) {
-        let command = ExtendedCommand::Purge { source: Source { cluster: cluster.to_owned(), topic_id } };
-        let answer = ask_extended::<bool>(client, None, &command).await;
-        match answer.and_then(|answer| answer.ok_or_else(|| too_old("purge"))) {
+        let source = Source { cluster: cluster.to_owned(), topic_id };
+        match request_one(client, source, &target).await {
             Ok(is_gone) => {
                 if is_gone {
                     gone.insert(topic_id);
@@ -159,21 +163,37 @@ async fn request(
     gone
 }
 
+async fn request_one(client: &mut Client, source: Source, target: &Target) -> Result<bool, ClientError> {
+    // The topic may have been deleted during the requests for others.
+    if target.has_existed() {
+        let state = waiting::state_of(client, source.topic_id).await?;
+        if state.is_none_or(|state| target.has_ended(state)) {
+            return Ok(false);
+        }
+    }
+    let answer = ask_extended::<bool>(client, None, &ExtendedCommand::Purge { source }).await?;
+    answer.ok_or_else(|| too_old("purge"))
+}
+
 impl Target {
     fn new(name: String, state: TopicState) -> Target {
         Target { name, state, bytes: 0, partitions: BTreeSet::new() }
+    }
+
+    fn has_existed(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
+    /// Whether the topic was deleted or switched off since the command began. It then keeps its delay.
+    fn has_ended(&self, state: TopicState) -> bool {
+        self.has_existed() && state != self.state && state != TopicState::Tiered
     }
 
     fn is_done(&mut self, id: TopicId, rows: &WaitingRows) -> bool {
         if self.partitions.is_empty() {
             return !rows.contains_key(&(id, None));
         }
-        // A topic that was deleted or switched off since the command began keeps its delay.
-        let state = self.state;
-        let waits = |row: &Waiting| {
-            let is_asked = row.state == state || row.state == TopicState::Tiered;
-            is_asked && (row.bytes != Some(0) || row.is_trimmed)
-        };
+        let waits = |row: &Waiting| row.bytes != Some(0) || row.is_trimmed;
         self.partitions.retain(|partition| rows.get(&(id, Some(*partition))).is_some_and(waits));
         self.partitions.is_empty()
     }

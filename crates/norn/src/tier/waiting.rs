@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::api::{ExtendedCommand, Waiting, PAGE};
+use norn_core::tier::api::{ExtendedCommand, TopicState, Waiting, PAGE};
 use norn_protocol::types::TopicId;
 
 use super::ask::ask_extended;
@@ -21,6 +21,13 @@ pub(super) async fn read(client: &mut Client) -> Result<Option<WaitingRows>, Cli
         }
     }
     Ok(Some(rows))
+}
+
+/// `None` if the topic is deleted, or has nothing in the store.
+pub(super) async fn state_of(client: &mut Client, topic: TopicId) -> Result<Option<TopicState>, ClientError> {
+    let command = ExtendedCommand::Waiting { is_led: false, after: Some((topic, None)) };
+    let page = ask_extended::<Vec<Waiting>>(client, None, &command).await?.unwrap_or_default();
+    Ok(page.first().filter(|row| row.topic_id == topic).map(|row| row.state))
 }
 
 /// The rows whose bytes this broker knows, or all rows.

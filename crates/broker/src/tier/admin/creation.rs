@@ -16,7 +16,9 @@ use tracing::warn;
 use super::{
     catalog::{self, Found},
     concurrent::{self, PARTITIONS_AT_ONCE},
-    fence, refusal, revival, CLUSTER_TIMEOUT,
+    fence, refusal,
+    revival::{self, Uncopied},
+    CLUSTER_TIMEOUT,
 };
 use crate::{
     controller::RequestError,
@@ -64,13 +66,15 @@ pub(super) struct Creation<'a> {
 
 impl Creation<'_> {
     /// Returns the tiers of the new topic.
-    pub async fn run(&self) -> Result<Vec<Tier>, Failure> {
+    pub async fn run(&self) -> Result<(Vec<Tier>, Uncopied), Failure> {
         let context = self.context;
         let topic_id = self.topic.id;
         let attempt = Attempt::new();
         let created = match self.put_all(attempt).await {
             // Without a decision everything must stay, since the topic may yet be created.
-            Ok(tiers) => request(context, self.request(tiers.clone())).await?.map(|()| tiers),
+            Ok((tiers, uncopied)) => {
+                request(context, self.request(tiers.clone())).await?.map(|()| (tiers, uncopied))
+            }
             Err(failure) => Err(failure),
         };
 
@@ -94,7 +98,7 @@ impl Creation<'_> {
         }
     }
 
-    async fn put_all(&self, attempt: Attempt) -> Result<Vec<Tier>, Failure> {
+    async fn put_all(&self, attempt: Attempt) -> Result<(Vec<Tier>, Uncopied), Failure> {
         let context = self.context;
         // The manifests are read again behind the fence, so that they are the old cluster's last.
         if self.owns {
@@ -107,9 +111,13 @@ impl Creation<'_> {
         let partitions: Vec<i32> = (0..self.topic.partitions).collect();
         let mut tiers = vec![Tier::default(); partitions.len()];
         let put = |partition: i32| async move {
-            self.put_manifest(partition, attempt).await.map(|tier| (partition, tier))
+            self.put_manifest(partition, attempt).await.map(|(tier, uncopied)| (partition, tier, uncopied))
         };
-        let note = |(partition, tier): (i32, Tier)| tiers[partition as usize] = tier;
+        let mut uncopied = Uncopied::default();
+        let note = |(partition, tier, part): (i32, Tier, Uncopied)| {
+            tiers[partition as usize] = tier;
+            uncopied.add(part);
+        };
         concurrent::run(partitions, PARTITIONS_AT_ONCE, put, note).await?;
         let manifests = tiers.iter().filter(|tier| tier.manifest.is_some()).count();
         if manifests < self.found.survey.topic.manifests as usize {
@@ -124,7 +132,7 @@ impl Creation<'_> {
             let receipt = Receipt::new(self.found.source.clone(), store, clock::wall_ms(), ends);
             put_while_mounted(context, &self.receipt_name(), vec![receipt.encode()]).await?;
         }
-        Ok(tiers)
+        Ok((tiers, uncopied))
     }
 
     fn receipt_name(&self) -> String {
@@ -135,10 +143,11 @@ impl Creation<'_> {
         )
     }
 
-    async fn put_manifest(&self, partition: i32, attempt: Attempt) -> Result<Tier, Failure> {
+    async fn put_manifest(&self, partition: i32, attempt: Attempt) -> Result<(Tier, Uncopied), Failure> {
+        let mut uncopied = Uncopied::default();
         let context = self.context;
         let newest = catalog::newest(&context.store, catalog::prefix_of(&self.found.source, partition));
-        let Some(old) = while_mounted(context, newest).await? else { return Ok(Tier::default()) };
+        let Some(old) = while_mounted(context, newest).await? else { return Ok((Tier::default(), uncopied)) };
         if old.manifest.partitions > self.topic.partitions {
             return Err(refusal("it has just got more partitions: repeat the command".to_owned()));
         }
@@ -168,11 +177,11 @@ impl Creation<'_> {
         put_while_mounted(context, &name, vec![new.encode()]).await?;
         // The copies come after a manifest, without which a purge would not find those of an interrupted restore.
         if self.copies {
-            Box::pin(revival::copy(context, &mut new.manifest)).await?;
+            uncopied = Box::pin(revival::copy(context, &mut new.manifest)).await?;
             context.confirm_owner().await?;
             put_while_mounted(context, &name, vec![new.encode()]).await?;
         }
-        Ok(Tier::of(&new.manifest))
+        Ok((Tier::of(&new.manifest), uncopied))
     }
 
     async fn complete(&self) -> Result<(), Failure> {

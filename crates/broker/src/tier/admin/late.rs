@@ -4,7 +4,7 @@
 use norn_core::{
     controller::Failure,
     metadata::{Tier, Topic},
-    tier::{api::Source, restoring::LateTakeOver, Annex, Ledger, Prefix, TierChange, TierCommit, Uploads},
+    tier::{api::Source, restoring::LateTakeOver, Annex, Ledger, TierChange, TierCommit, Uploads},
 };
 use norn_env::{clock, rand};
 use norn_protocol::types::{PartitionIndex, TopicId};
@@ -40,18 +40,10 @@ pub(super) async fn descends(
 ) -> Result<bool, TierError> {
     let partitions = catalog::partitions(&context.store, source).await?;
     let Some(partition) = partitions.into_iter().min() else { return Ok(false) };
-    reads_from(context, topic, &catalog::prefix_of(source, partition)).await
-}
-
-/// Whether the partition with the same index in a topic of this cluster has that folder among its origins.
-pub(super) async fn reads_from(
-    context: &TierContext,
-    topic: TopicId,
-    folder: &Prefix,
-) -> Result<bool, TierError> {
-    let own = catalog::prefix_of(&catalog::own_source(context, topic), folder.partition);
+    let folder = catalog::prefix_of(source, partition);
+    let own = catalog::prefix_of(&catalog::own_source(context, topic), partition);
     let ledger = catalog::committed(context, own).await?;
-    Ok(ledger.is_some_and(|ledger| ledger.manifest.origins.iter().any(|origin| origin.prefix == *folder)))
+    Ok(ledger.is_some_and(|ledger| ledger.manifest.origins.iter().any(|origin| origin.prefix == folder)))
 }
 
 /// Returns a warning, if the take-over is not complete.

@@ -10,6 +10,7 @@ mod fence;
 mod groups;
 mod late;
 mod purge;
+mod readers;
 mod restore;
 mod revival;
 mod status;
@@ -31,6 +32,7 @@ use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
 pub(super) use self::catalog::has_objects;
+use self::readers::Readers;
 use super::{error::TierError, TierContext, TierGroups};
 
 /// How long a command may take. The longest is the restore of a topic with thousands of partitions.
@@ -47,11 +49,16 @@ const COMMANDS_AT_ONCE: u64 = 2;
 pub(crate) struct TierAdmin {
     pub groups: Arc<TierGroups>,
     permits: Budget,
+    readers: Readers,
 }
 
 impl TierAdmin {
     pub fn new(groups: TierGroups) -> TierAdmin {
-        TierAdmin { groups: Arc::new(groups), permits: Budget::new("tier commands", COMMANDS_AT_ONCE) }
+        TierAdmin {
+            groups: Arc::new(groups),
+            permits: Budget::new("tier commands", COMMANDS_AT_ONCE),
+            readers: Readers::default(),
+        }
     }
 
     /// Returns the result that [`Command`] names.
@@ -63,7 +70,15 @@ impl TierAdmin {
     /// Returns the result that [`ExtendedCommand`] names.
     pub async fn execute_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
         let uses_store = !matches!(command, ExtendedCommand::Waiting { .. });
-        self.limited(uses_store, Box::pin(self.dispatch_extended(command))).await
+        // A topic may be deleted while its purge waits for a permit.
+        let asked_state = match &command {
+            ExtendedCommand::Purge { source } => {
+                let image = self.groups.context.controller.catch_up().await;
+                catalog::state_in(&image, source.topic_id)
+            }
+            _ => None,
+        };
+        self.limited(uses_store, Box::pin(self.dispatch_extended(command, asked_state))).await
     }
 
     async fn limited(
@@ -94,11 +109,17 @@ impl TierAdmin {
             Command::Verify { source, partition, from } => {
                 json!(verify::from_offset(context, catalog::prefix_of(&source, partition), from).await?)
             }
-            Command::Restore(asked) => json!(restore::restore(context, &TopicRestore::from(asked)).await?),
+            Command::Restore(asked) => {
+                json!(restore::restore(context, &self.readers, &TopicRestore::from(asked)).await?)
+            }
         })
     }
 
-    async fn dispatch_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
+    async fn dispatch_extended(
+        &self,
+        command: ExtendedCommand,
+        asked_state: Option<TopicState>,
+    ) -> Result<Value, Failure> {
         let context = &*self.groups.context;
         Ok(match command {
             ExtendedCommand::Inspect { source, is_brief } => {
@@ -110,9 +131,9 @@ impl TierAdmin {
             ExtendedCommand::Verify { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
                 json!(verify::partitions(context, &source, &partitions).await?)
             }
-            ExtendedCommand::Restore(asked) => json!(restore::restore(context, &asked).await?),
+            ExtendedCommand::Restore(asked) => json!(restore::restore(context, &self.readers, &asked).await?),
             ExtendedCommand::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
-            ExtendedCommand::Purge { source } => json!(purge::purge(context, &source).await?),
+            ExtendedCommand::Purge { source } => json!(purge::purge(context, &source, asked_state).await?),
             ExtendedCommand::Reclaim {} => json!(reclaim(context).await?),
             _ => return Err(refusal(format!("one command verifies at most {VERIFIED_AT_ONCE} partitions"))),
         })

@@ -10,17 +10,21 @@ use norn_core::{
     },
 };
 use norn_env::clock;
-use norn_protocol::types::{PartitionIndex, TopicId};
 
 use super::{
     catalog::{self, Found},
-    concurrent::{self, PARTITIONS_AT_ONCE},
-    fence, late, refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
+    fence,
+    readers::Readers,
+    refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
 };
 use crate::tier::{error::TierError, probe::while_mounted, retired::RetiredFolder, sealed, TierContext};
 
-/// Returns whether the topic has left the store.
-pub(super) async fn purge(context: &TierContext, source: &Source) -> Result<bool, Failure> {
+/// Returns whether the topic has left the store. `asked_state` is its state when the command arrived.
+pub(super) async fn purge(
+    context: &TierContext,
+    source: &Source,
+    asked_state: Option<TopicState>,
+) -> Result<bool, Failure> {
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
     image.require_level(FeatureLevel::GUARDED_STORE, "A purge")?;
     if image.tier_store().is_none() {
@@ -43,6 +47,11 @@ pub(super) async fn purge(context: &TierContext, source: &Source) -> Result<bool
         return Err(taken());
     }
 
+    let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
+    let has_existed = matches!(asked_state, Some(TopicState::Tiered | TopicState::SwitchedOff));
+    if has_existed && catalog::state_in(&image, topic) != asked_state {
+        return Ok(false);
+    }
     context.request(TierRequest::Purge { topic, before_ms: clock::wall_ms() }).await?;
     Ok(!is_tiered && is_emptied(context, source).await?)
 }
@@ -117,35 +126,11 @@ async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierEr
 /// Fails if a topic of this cluster needs objects that the purge would delete.
 async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
     let origin = found.survey.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
-    let user = origin.or(reader_of(context, image, &found.source).await?);
+    let user = origin.or(Readers::default().find(context, image, &found.source, None).await?);
     match user.and_then(|id| image.topic(id)) {
         Some(topic) => Err(refusal(format!("topic {} reads its objects: delete that first", topic.name))),
         None => Ok(()),
     }
-}
-
-/// A topic of this cluster that was restored from the folder.
-async fn reader_of(
-    context: &TierContext,
-    image: &Image,
-    source: &Source,
-) -> Result<Option<TopicId>, TierError> {
-    let partitions = catalog::partitions(&context.store, source).await?;
-    let Some(partition) = partitions.into_iter().min() else { return Ok(None) };
-    let folder = &catalog::prefix_of(source, partition);
-    let mut topics = vec![];
-    for topic in image.topics() {
-        if topic.tier(PartitionIndex(partition)).is_some_and(|tier| tier.has_records()) {
-            topics.push(topic.id);
-        }
-    }
-
-    let mut reader = None;
-    let check = |topic: TopicId| async move {
-        late::reads_from(context, topic, folder).await.map(|reads| reads.then_some(topic))
-    };
-    concurrent::run(topics, PARTITIONS_AT_ONCE, check, |found| reader = reader.or(found)).await?;
-    Ok(reader)
 }
 
 /// Gives an interrupted restore up. The purger would also empty the folders that its manifests take over.

@@ -19,11 +19,17 @@ use uuid::Uuid;
 use super::{
     catalog::{self, Found},
     creation::{request, Creation},
-    fence, late, refusal, CLUSTER_TIMEOUT, SUCCESSORS_MAX,
+    fence, late,
+    readers::Readers,
+    refusal, CLUSTER_TIMEOUT, SUCCESSORS_MAX,
 };
 use crate::tier::{error::TierError, probe_store, sealed, TierContext};
 
-pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Result<Restored, Failure> {
+pub(super) async fn restore(
+    context: &TierContext,
+    readers: &Readers,
+    asked: &TopicRestore,
+) -> Result<Restored, Failure> {
     let found = catalog::inspect(context, &asked.restore.source, false).await?;
     let found = found.filter(|found| found.survey.topic.name == asked.restore.name);
     let found = found.ok_or_else(|| no_such_topic(context))?;
@@ -35,7 +41,7 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
         follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
     let owns = check_source(context, &image, asked, &found).await?;
     if owns && !found.is_own && !found.is_taken_here {
-        check_no_drill(context, &image, asked, &found).await?;
+        check_no_drill(context, readers, &image, asked, &found).await?;
     }
     if let Some(existing) = existing {
         return repeat(context, asked, &found, existing, owns).await;
@@ -47,10 +53,12 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
     let mut fitted = found.survey.clone();
     warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own)?);
     // The source goes on deleting its objects, whoever else reads them.
-    let needs_copies = context.is_guarded() && image.topic(found.source.topic_id).is_some();
-    let copies = needs_copies && fitted.is_copyable();
-    if needs_copies && !copies {
-        warnings.push("it is too large to get copies of its objects".to_owned());
+    let copies = image.topic(found.source.topic_id).is_some();
+    if copies {
+        image.require_level(FeatureLevel::GUARDED_STORE, "A restore beside its source")?;
+        if !fitted.is_copyable() {
+            return Err(too_large(context, &found));
+        }
     }
     warnings.extend(source_warnings(asked, &found, owns, copies));
     let obstacle = obstacle_to_groups(context, asked, &found);
@@ -83,7 +91,8 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
         with_deleted: asked.with_deleted,
         with_groups: obstacle.is_none(),
     };
-    let tiers = Box::pin(creation.run()).await?;
+    let (tiers, uncopied) = Box::pin(creation.run()).await?;
+    warnings.extend(uncopied.warning(&stored.name));
     stored.offsets = tiers.iter().map(|tier| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
     stored.bytes = tiers.iter().map(|tier| tier.bytes).fold(0, u64::saturating_add);
     Ok(Restored { topic: stored, warnings })
@@ -92,6 +101,22 @@ pub(super) async fn restore(context: &TierContext, asked: &TopicRestore) -> Resu
 fn no_such_topic(context: &TierContext) -> Failure {
     let message = format!("{} has no such topic", context.store.objects.location());
     Failure { code: ErrorCode::UnknownTopicId, message }
+}
+
+fn too_large(context: &TierContext, found: &Found) -> Failure {
+    let cluster = &found.source.cluster;
+    // Without a delay, the deletion of the topic would be final.
+    if context.settings.delete_delay.is_zero() {
+        return refusal(format!(
+            "it is too large for a copy beside it: restore it in another cluster with --from={cluster}"
+        ));
+    }
+    let switch = if found.state == TopicState::SwitchedOff { "switch its tiering on, " } else { "" };
+    refusal(format!(
+        "it is too large for a copy beside it. To get its records back in place, stop its clients, {switch}wait for LAG 0 in \
+         `norn tier status`, delete it, and restore it with --with-deleted. Or restore it in another cluster with --from={cluster}, and \
+         copy the records out there. Deleted records stay only for remote.log.delete.delay.ms"
+    ))
 }
 
 /// Makes sure that this cluster can have the topic, and returns its current metadata.
@@ -191,16 +216,18 @@ async fn check_source(
     }
 }
 
-/// Fails if a take-over under another name would own the objects that the topic with the former name reads.
+/// Fails if a take-over would own objects that another topic of this cluster reads.
 async fn check_no_drill(
     context: &TierContext,
+    readers: &Readers,
     image: &Image,
     asked: &TopicRestore,
     found: &Found,
 ) -> Result<(), Failure> {
-    let name = found.survey.topic.name.as_str();
-    let Some(drill) = image.topic_by_name(name) else { return Ok(()) };
-    if name != asked.name() && late::descends(context, drill.id, &found.source).await? {
+    let owner = image.topic_by_name(asked.name()).map(|topic| topic.id);
+    let drill = Box::pin(readers.find(context, image, &found.source, owner)).await?;
+    if let Some(drill) = drill.and_then(|id| image.topic(id)) {
+        let name = &drill.name;
         return Err(refusal(format!(
             "topic {name} reads its objects, and would lose those that their new owner deletes: leave out --take-over, or \
              delete that topic first"

@@ -21,6 +21,29 @@ use crate::tier::{
     TierContext,
 };
 
+/// The objects that were missing or corrupt when they were to be copied.
+#[derive(Default)]
+pub(super) struct Uncopied {
+    count: usize,
+    first_cause: Option<String>,
+}
+
+impl Uncopied {
+    pub fn add(&mut self, other: Uncopied) {
+        self.count += other.count;
+        self.first_cause = self.first_cause.take().or(other.first_cause);
+    }
+
+    pub fn warning(&self, copy: &str) -> Option<String> {
+        let cause = self.first_cause.as_ref()?;
+        Some(format!(
+            "{} of its objects could not be copied ({cause}): keep the source until `norn tier verify` passes for it, then delete \
+             topic {copy} and repeat the command",
+            self.count
+        ))
+    }
+}
+
 /// Lowers the start of a restored ledger as far as the store has records. Where no object fits, this puts one.
 pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result<(), Failure> {
     forget_missing(context, ledger).await?;
@@ -48,7 +71,8 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
 }
 
 /// Replaces the objects of other folders by copies in the restored partition's own.
-pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Result<(), Failure> {
+pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Result<Uncopied, Failure> {
+    let mut uncopied = Uncopied::default();
     let mut objects = manifest.objects.clone();
     let mut id = ObjectId { sequence: 0, ..manifest.id };
     // `revive` has used the first ids.
@@ -68,12 +92,13 @@ pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Resu
             // One lost object must not keep the others back. Readers report it, or find its replacement.
             Err(failure) if failure.code == ErrorCode::CorruptMessage => {
                 warn!(topic_id = %manifest.prefix.topic_id, "a restore could not copy an object: {}", failure.message);
+                uncopied.add(Uncopied { count: 1, first_cause: Some(failure.message) });
             }
             Err(failure) => return Err(failure),
         }
     }
     manifest.objects = objects;
-    Ok(())
+    Ok(uncopied)
 }
 
 /// A ledger still lists the objects that its leader has deleted since.

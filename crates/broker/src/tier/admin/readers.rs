@@ -1,0 +1,81 @@
+//! Finds the topics of this cluster that read the objects of another folder. Only their manifests tell.
+
+use std::collections::BTreeMap;
+
+use norn_core::{metadata::Image, tier::api::Source};
+use norn_env::sync::Mutex;
+use norn_protocol::types::{PartitionIndex, TopicId};
+
+use super::{
+    catalog,
+    concurrent::{self, PARTITIONS_AT_ONCE},
+};
+use crate::tier::{error::TierError, TierContext};
+
+#[derive(Default)]
+pub(super) struct Readers {
+    /// The origins of the partitions that were checked. A partition gets no further ones, so a take-over of many topics need not
+    /// read all manifests for each of them.
+    origins: Mutex<BTreeMap<(TopicId, i32), Vec<TopicId>>>,
+}
+
+impl Readers {
+    /// A topic other than `except` that was restored from the folder, and still has objects from before that.
+    pub async fn find(
+        &self,
+        context: &TierContext,
+        image: &Image,
+        source: &Source,
+        except: Option<TopicId>,
+    ) -> Result<Option<TopicId>, TierError> {
+        let partitions = catalog::partitions(&context.store, source).await?;
+        let mut candidates = self.candidates(image, source.topic_id, &partitions);
+        candidates.retain(|(topic, _)| Some(*topic) != except);
+
+        let mut reader = None;
+        let read = |(topic, partition): (TopicId, i32)| async move {
+            let origins = self.read_origins(context, topic, partition).await?;
+            Ok::<_, TierError>(origins.contains(&source.topic_id).then_some(topic))
+        };
+        concurrent::run(candidates, PARTITIONS_AT_ONCE, read, |found| reader = reader.or(found)).await?;
+        Ok(reader)
+    }
+
+    fn candidates(&self, image: &Image, source: TopicId, partitions: &[i32]) -> Vec<(TopicId, i32)> {
+        let mut known = self.origins.lock();
+        known.retain(|(topic, _), _| image.topic(*topic).is_some());
+        let mut candidates = vec![];
+        for topic in image.topics().filter(|topic| topic.is_tiered()) {
+            for partition in partitions {
+                let key = (topic.id, *partition);
+                let has_records =
+                    topic.tier(PartitionIndex(*partition)).is_some_and(|tier| tier.has_records());
+                if has_records && known.get(&key).is_none_or(|origins| origins.contains(&source)) {
+                    candidates.push(key);
+                }
+            }
+        }
+        candidates
+    }
+
+    async fn read_origins(
+        &self,
+        context: &TierContext,
+        topic: TopicId,
+        partition: i32,
+    ) -> Result<Vec<TopicId>, TierError> {
+        let prefix = catalog::prefix_of(&catalog::own_source(context, topic), partition);
+        let manifest = match catalog::committed(context, prefix).await {
+            Ok(Some(ledger)) => ledger.manifest,
+            Err(error) if !error.is_lost_object() => return Err(error),
+            // One topic's lost manifest must not stop the restore of all others.
+            _ => return Ok(vec![]),
+        };
+        let mut origins: Vec<TopicId> = vec![];
+        if manifest.objects.iter().any(|object| object.origin > 0) {
+            origins.extend(manifest.origins.iter().map(|origin| origin.prefix.topic_id));
+        }
+        self.origins.lock().insert((topic, partition), origins.clone());
+        Ok(origins)
+    }
+}
