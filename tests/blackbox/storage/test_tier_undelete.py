@@ -54,7 +54,8 @@ def test_a_name_means_the_last_deletion_also_if_earlier_restores_have_left_nothi
         cluster.cli.done("tier", "restore", "t")
         wait_for(lambda: all(row["state"] == "tiered" or row["partitions"] == 0 for row in cluster.cli.json("tier", "list")))
     assert "was restored before" in cluster.cli.run("tier", "restore", "t").stderr
-    assert cluster.cli.values("t") == ["only"]
+    cluster.cli.done("tier", "restore", "t", "--as", "copy")
+    assert cluster.cli.values("t") == cluster.cli.values("copy") == ["only"]
 
 
 def test_a_topic_comes_back_before_it_has_tombstones_but_not_once_its_purge_has_begun(cluster, bucket):

@@ -38,17 +38,36 @@ pub(super) fn all(entries: &[Entry], takes_over: bool) -> Choice<'_> {
 }
 
 /// The folder with each id, and the ones that fit each name best.
-pub(super) fn named<'a>(entries: &'a [Entry], words: &[String], with_deleted: bool) -> Choice<'a> {
+pub(super) fn named<'a>(
+    entries: &'a [Entry],
+    words: &[String],
+    new_name: Option<&str>,
+    with_deleted: bool,
+) -> Choice<'a> {
+    // With another name, the command repeats no earlier return of the topic, and means the topic as it is now.
+    let rank = |entry: &Entry| {
+        let name = &entry.topic.name;
+        let is_return =
+            |other: &Entry| entry.successor.as_ref() == Some(&other.source) && other.topic.name == *name;
+        match fit(entry, entries, with_deleted) {
+            Some(Fit::Restored)
+                if new_name.is_some_and(|new| new != name.as_str()) && entries.iter().any(is_return) =>
+            {
+                None
+            }
+            other => other,
+        }
+    };
     let mut choice = Choice::default();
     for entry in entries {
         if words.contains(&entry.source.topic_id.to_string()) {
             choice.chosen.push(entry);
         } else if words.contains(&entry.topic.name) {
             let namesakes = entries.iter().filter(|other| other.topic.name == entry.topic.name);
-            let best = namesakes.filter_map(|other| fit(other, entries, with_deleted)).min();
+            let best = namesakes.filter_map(rank).min();
             if best.is_none() {
                 choice.skipped.push(explain(entry));
-            } else if fit(entry, entries, with_deleted) == best {
+            } else if rank(entry) == best {
                 choice.chosen.push(entry);
             }
         }

@@ -159,7 +159,7 @@ fn choose<'a>(asked: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String
     let choice = if asked.topics.is_empty() {
         choice::all(entries, asked.take_over)
     } else {
-        choice::named(entries, &asked.topics, asked.with_deleted)
+        choice::named(entries, &asked.topics, asked.new_name.as_deref(), asked.with_deleted)
     };
     for skipped in &choice.skipped {
         if asked.topics.is_empty() && !choice.chosen.is_empty() {
