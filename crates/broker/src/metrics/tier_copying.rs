@@ -46,7 +46,7 @@ impl TierMetrics {
             ),
             (
                 "norn_tier_lost_offsets",
-                "Offsets that were not copied, since no replica could read them",
+                "Offsets that the remote storage lacks, and that no replica could provide",
                 &self.lost_offsets,
             ),
         ];

@@ -104,7 +104,13 @@ impl TierFailures {
         let all = self.all();
         let mut subjects = Partitions::default();
         let mut cause = None;
-        for failure in all.values().filter(|failure| failure.since + REPORTED_AFTER <= clock::now()) {
+        for (work, failure) in all.iter() {
+            // The wait at a startup is recorded only once it has lasted, and then the failed check is its cause.
+            let explains_wait = *work <= TierWork::Startup && all.contains_key(&TierWork::Startup);
+            let is_lasting = explains_wait || failure.since + REPORTED_AFTER <= clock::now();
+            if !is_lasting || (*work == TierWork::Startup && cause.is_some()) {
+                continue;
+            }
             subjects.add(&failure.subject);
             cause = cause.or(Some(&failure.cause));
         }

@@ -41,7 +41,7 @@ pub(super) enum TierError {
     UnknownObjects(String),
     #[error(
         "{location} is nearly full, and copies must leave {kept} bytes free (derived from log.dir.min.free.bytes): add space, \
-         or lower retention.ms or retention.bytes of tiered topics"
+         or lower retention.ms or retention.bytes of tiered topics and run `norn tier purge`"
     )]
     Full { location: String, kept: u64 },
     #[error(
