@@ -109,33 +109,36 @@ fn readers(log: &Log<'_>) -> Vec<String> {
 }
 
 /// The observed log start offsets, by partition and time of the request.
-struct Starts<'a>(BTreeMap<&'a TopicPartition, Vec<(Duration, i64)>>);
+struct Starts<'a>(BTreeMap<&'a TopicPartition, Vec<(Span, i64)>>);
 
 impl<'a> Starts<'a> {
     fn of(log: &Log<'a>) -> Self {
-        let mut starts: BTreeMap<&TopicPartition, Vec<(Duration, i64)>> = BTreeMap::new();
+        let mut starts: BTreeMap<&TopicPartition, Vec<(Span, i64)>> = BTreeMap::new();
         for event in log.events {
             if let Event::Start { tp, start, span, .. } | Event::Bounds { tp, start: Some(start), span, .. } =
                 event
             {
-                starts.entry(tp).or_default().push((span.sent, *start));
+                starts.entry(tp).or_default().push((*span, *start));
             }
         }
         for starts in starts.values_mut() {
-            starts.sort_unstable();
+            starts.sort_by_key(|(span, start)| (span.sent, *start));
         }
         Self(starts)
     }
 
     /// The highest log start offset that a request in this span can have met; `None` if that is unknown. The offset only rises, so
-    /// a later request returns the same or more. But the successor of an isolated leader has not heard of its last deletions.
+    /// a later request returns the same or more. But retention waits for no follower, so a new leader may lack the last deletions.
     fn at_most(&self, tp: &TopicPartition, span: Span, ctx: &CheckContext) -> Option<i64> {
         let starts = self.0.get(tp)?;
-        let (sent, start) = starts.get(starts.partition_point(|(sent, _)| *sent < span.done))?;
+        let (later, start) = starts.get(starts.partition_point(|(other, _)| other.sent < span.done))?;
         let mut isolations = ctx.isolations.iter().map(|(_, isolation)| isolation);
         let was_isolated =
-            isolations.any(|isolation| isolation.start() <= sent && span.sent <= *isolation.end());
-        (ctx.single_broker || !was_isolated).then_some(*start)
+            isolations.any(|isolation| *isolation.start() <= later.sent && span.sent <= *isolation.end());
+        let both = Span { sent: span.sent, done: later.done };
+        let has_new_epoch = ctx.troubles.as_ref().is_some_and(|troubles| troubles.has_new_epoch(tp, both));
+        let has_same_leader = ctx.single_broker || !(was_isolated || has_new_epoch);
+        has_same_leader.then_some(*start)
     }
 }
 
@@ -239,6 +242,7 @@ fn lacks_acked_batch(
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
+    use super::super::troubles::{Course, Subject, Troubles};
     use super::*;
 
     fn out(position: i64, without_epoch_at: Option<usize>, sent: u64) -> Event {
@@ -352,6 +356,20 @@ mod tests {
             verdict_in(check, &[topic(true, Trim::Retention), out(8, None, 5), start(4, 7)], &ctx)
         };
         assert_eq!((with_isolation(1, 4), with_isolation(1, 5), with_isolation(8, 9)), (1, 0, 1));
+    }
+
+    #[test]
+    fn a_new_leader_may_have_a_lower_log_start() {
+        let with_election = |partition, at| {
+            let course = Course { delays: vec![], leaders: vec![(secs(0), Some(0)), (secs(at), Some(1))] };
+            let courses = vec![(Subject::Partition(tp().topic.to_string(), partition), course)];
+            let troubles = Some(Troubles { courses, offsets_partitions: 1 });
+            let ctx = CheckContext { single_broker: false, troubles, ..ctx() };
+            let start = Event::Start { tp: tp(), start: 4, deleted: false, span: span(7, 8) };
+            verdict_in(check, &[topic(true, Trim::Retention), out(8, None, 5), start], &ctx)
+        };
+        assert_eq!([3, 6, 9].map(|at| with_election(tp().partition, at)), [1, 0, 1]);
+        assert_eq!(with_election(tp().partition + 1, 6), 1);
     }
 
     #[test]

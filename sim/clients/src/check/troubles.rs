@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::Span;
 use super::group_owners::OFFSETS_TOPIC;
+use super::TopicPartition;
 
 /// The delay that stands for an outage: it has no limit, and requests may fail.
 pub const OUTAGE: Duration = Duration::MAX;
@@ -111,6 +112,14 @@ impl Troubles {
             && epochs.all(|epoch| {
                 epoch.is_some_and(|(since, leader)| *since < span.sent && *leader == route.broker)
             })
+    }
+
+    /// Whether a leader epoch of this partition began within the span.
+    pub(super) fn has_new_epoch(&self, tp: &TopicPartition, span: Span) -> bool {
+        let partition = Subject::Partition(tp.topic.to_string(), tp.partition);
+        let courses = self.courses.iter().filter(|(subject, _)| *subject == partition);
+        let mut epochs = courses.flat_map(|(_, course)| &course.leaders);
+        epochs.any(|(since, _)| (span.sent..=span.done).contains(since))
     }
 
     fn on<'a>(
