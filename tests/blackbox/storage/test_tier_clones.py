@@ -3,6 +3,8 @@
 import time
 
 import pytest
+from acl_server import Connection
+from batches import append
 from broker import norn, wait_until_healthy
 from bucket import KEY
 from commands import numbers
@@ -14,6 +16,7 @@ HASTY = {TASK_INTERVAL: 100, "internal.remote.log.sweep.interval.ms": 300}
 RESIGNED = "started from a backup"
 # In so many checks a cluster would have taken the store over, or deleted what it holds to be garbage.
 CHECKS = 20
+STORAGE_ERROR = 56
 
 
 @pytest.fixture
@@ -350,3 +353,74 @@ def test_a_backup_resumes_the_deletion_of_its_only_topic(bucket, original, clone
     assert bucket.has_record("deleted")
     with clone.unchecked():
         wait_for(lambda: not bucket.has_record("deleted"))
+
+
+def test_a_snapshot_rejects_trims_before_it_has_noticed_its_original(original, clone):
+    with original:
+        original.create("t")
+        original.upload("t", "kept")
+        original.clone_into(clone)
+        # Without a second check, and with this lease unreleased, the clone stays in doubt.
+        clone.nodes[0].settings.update({TASK_INTERVAL: "600000", "remote.log.copy.interval.ms": "600000"})
+
+    with clone.unchecked(), Connection(clone.nodes[0].port) as connection:
+        clone.cli.write("t", ["drill"])
+        topics = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 1}]}]
+        response = connection.ask("DeleteRecords", 1, topics=topics, timeout_ms=30_000)
+        assert response["topics"][0]["partitions"][0]["error_code"] != 0
+        assert clone.cli.values("t") == ["kept", "drill"]
+
+
+def write_at_noon(cluster, value):
+    """Equal timestamps tell no records apart, and let all objects be merged."""
+    append(cluster.nodes[0], "t", [(None, value.encode())], timestamp=1_700_049_600_000)
+
+
+def fetch_error(cluster, offset):
+    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}]
+    with Connection(cluster.nodes[0].port) as connection:
+        response = connection.ask("Fetch", 11, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, topics=topics)
+    return response["responses"][0]["partitions"][0]["error_code"]
+
+
+def diverge(bucket, original, clone):
+    """Gives each its own record at offset 1, and lets the clone merge the shared one. Returns the object with the original's."""
+    with original:
+        original.create("t", retention__ms=-1)
+        write_at_noon(original, "shared")
+        original.wait_until_only_tiered("t")
+        back_up(original, clone)
+        write_at_noon(original, "of the original")
+        original.wait_until_only_tiered("t")
+    shared, forked = bucket.names(".records")
+
+    clone.nodes[0].settings["remote.log.startup.wait.ms"] = "100"
+    bucket.fault = lambda _: 403
+    with clone.unchecked():
+        clone.nodes[0].wait_for_log("accept records without the remote storage")
+        clone.leader("t")
+        write_at_noon(clone, "of the clone")
+        bucket.fault = lambda _: None
+        for value in numbers(8):
+            clone.wait_until_copied("t")
+            write_at_noon(clone, value)
+        wait_for(lambda: shared not in bucket.contents)
+    return forked
+
+
+def test_a_diverged_original_does_not_serve_the_record_of_its_clone_for_a_missing_one(bucket, original, clone):
+    del bucket.contents[diverge(bucket, original, clone)]
+    original.nodes[0].settings[TASK_INTERVAL] = "600000"
+    with original.unchecked():
+        wait_for(lambda: original.try_write("t", "later") == 0)
+        assert fetch_error(original, 1) == STORAGE_ERROR
+        wait_for(lambda: fetch_error(original, 0) == 0)
+
+
+def test_a_diverged_original_that_owns_the_store_again_finds_the_records_that_its_clone_has_merged(bucket, original, clone):
+    diverge(bucket, original, clone)
+    with original.unchecked():
+        original.upload("t", "later")
+        bucket.wait_for_checks(CHECKS, "original")
+        assert fetch_error(original, 0) == 0
+        assert original.cli.values("t") == ["shared", "of the original", "later"]

@@ -107,6 +107,11 @@ impl Tiering {
             let _ = reply.send(Err(ErrorCode::PolicyViolation));
             return;
         }
+        // A snapshot takes a while to notice its original. After a plain restart, clients repeat the request until it succeeds.
+        if context.board.tier.awaits_owner() {
+            let _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
+            return;
+        }
 
         let tier = if self.commit_count() < COMMITS_MAX { self.tier } else { None };
         let Some(tier) = tier else {

@@ -10,11 +10,10 @@ use std::{
 
 use norn_core::{
     metadata::Tier,
-    tier::{
-        FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
-    },
+    tier::{FormatError, Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX},
 };
 use norn_env::task;
+use norn_protocol::types::Offset;
 use tracing::debug;
 
 use super::{
@@ -30,6 +29,8 @@ pub(super) const CHECKED_HERE_MAX: usize = 64 << 10;
 const LONG_OBJECTS: usize = 2000;
 /// The tiered bytes for each byte of a manifest whose objects are half full.
 const BYTES_PER_MANIFEST_BYTE: u64 = 256 << 10;
+/// The older manifests that one search reads. Each fork keeps one in the partition's folder.
+const RIVALS_MAX: usize = 16;
 
 /// A partition as its reader has seen it in the metadata.
 pub(super) struct Committed {
@@ -72,7 +73,7 @@ pub(super) struct Cost {
 #[derive(Default)]
 struct Listing {
     records: BTreeSet<ObjectId>,
-    newest_manifest: Option<ObjectId>,
+    manifests: BTreeSet<ObjectId>,
 }
 
 /// The requests for one catalog.
@@ -86,15 +87,15 @@ impl ManifestReader<'_> {
     /// Reads the catalog, with all replacements that the store has if the manifest has none for `misses`.
     pub async fn catalog(&mut self, misses: &[Miss]) -> Result<Catalog, LoadError> {
         let committed = self.committed;
-        let mut catalog = match self.manifest(&committed.prefix, committed.manifest).await {
-            Ok(manifest) => Catalog::committed(manifest, &committed.tier),
-            Err(error) if error.is_lost_object() => self.substitute().await.ok_or(error)?,
+        let (has_forks, mut catalog) = match self.manifest(&committed.prefix, committed.manifest).await {
+            Ok(ledger) => (!ledger.forks().is_empty(), Catalog::committed(ledger.manifest, &committed.tier)),
+            Err(error) if error.is_lost_object() => (false, self.substitute().await.ok_or(error)?),
             Err(error) => return Err(error),
         };
         // In place of a replacement, the manifest lists the object that was missed before.
         if !misses.iter().all(|miss| miss.place.is_committed() && miss.is_replaced_in(&catalog)) {
             let failed: BTreeSet<_> = misses.iter().map(|miss| miss.place.entry.id).collect();
-            let places = self.replacements(&catalog, &failed).await;
+            let places = self.replacements(&catalog, &failed, has_forks).await;
             for place in places {
                 catalog.add_replacement(place);
             }
@@ -105,14 +106,19 @@ impl ManifestReader<'_> {
     async fn substitute(&mut self) -> Option<Catalog> {
         let committed = self.committed;
         let listing = self.list(&committed.prefix).await?;
-        Catalog::substitute(self.newest(&committed.prefix, &listing).await?, &committed.tier)
+        Catalog::substitute(self.newest(&committed.prefix, &listing).await?.manifest, &committed.tier)
     }
 
     /// The replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
     ///
     /// A cluster that has taken an origin over merges its objects into a folder of its own. So the search goes from the oldest origin
     /// to the partition's folder. An origin never replaces the objects of a later folder, since it has other records there.
-    async fn replacements(&mut self, catalog: &Catalog, failed: &BTreeSet<ObjectId>) -> Vec<Place> {
+    async fn replacements(
+        &mut self,
+        catalog: &Catalog,
+        failed: &BTreeSet<ObjectId>,
+        has_forks: bool,
+    ) -> Vec<Place> {
         let manifest = &catalog.manifest;
         let is_long = manifest.objects.len() > LONG_OBJECTS;
         let oldest = manifest.objects.iter().map(|object| object.origin).max().unwrap_or(0);
@@ -133,10 +139,15 @@ impl ManifestReader<'_> {
                 continue;
             }
 
+            if has_forks && origin == 0 {
+                found.extend(self.merged_by_rivals(catalog, &listing, &unusable).await);
+            }
             let Some(newest) = self.newest(prefix, &listing).await else { continue };
             task::compute(is_long, || {
-                for missing in &unusable {
-                    let places = catalog.find_in(&newest, missing);
+                // The writer has other records in place of those that it has made a fork.
+                let forked: BTreeSet<_> = forked_objects(&newest).map(|object| object.id).collect();
+                for missing in unusable.iter().filter(|missing| !forked.contains(&missing.id)) {
+                    let places = catalog.find_in(&newest.manifest, missing);
                     if !places.is_empty() {
                         found.insert(missing.first, places);
                     }
@@ -144,6 +155,33 @@ impl ManifestReader<'_> {
             });
         }
         found.into_values().flatten().collect()
+    }
+
+    /// The replacements by clones that have owned the store in between, for the records from before they diverged.
+    async fn merged_by_rivals(
+        &mut self,
+        catalog: &Catalog,
+        listing: &Listing,
+        unusable: &[ObjectEntry],
+    ) -> BTreeMap<Offset, Vec<Place>> {
+        let committed = self.committed;
+        let mut found = BTreeMap::new();
+        for id in listing.manifests.range(..committed.manifest).take(RIVALS_MAX) {
+            let Ok(rival) = self.manifest(&committed.prefix, *id).await else { continue };
+            let Some(shared_end) = forked_objects(&rival).map(|object| object.first).min() else { continue };
+            for missing in unusable {
+                // A manifest says nothing about an object that was written after it.
+                if missing.id > *id || missing.next > shared_end {
+                    continue;
+                }
+                let places = catalog.find_in(&rival.manifest, missing);
+                if !places.is_empty() && places.iter().all(|place| listing.records.contains(&place.entry.id))
+                {
+                    found.insert(missing.first, places);
+                }
+            }
+        }
+        found
     }
 
     /// Lists a folder. After a failure the reader gets the error of its own object, and its next attempt searches again.
@@ -158,7 +196,7 @@ impl ManifestReader<'_> {
                 if name.kind == ObjectKind::Records {
                     listing.records.insert(name.id);
                 } else if name.kind == ObjectKind::Manifest {
-                    listing.newest_manifest = listing.newest_manifest.max(Some(name.id));
+                    listing.manifests.insert(name.id);
                 }
             }
         });
@@ -166,8 +204,8 @@ impl ManifestReader<'_> {
     }
 
     /// The newest manifest of a folder, unless it is no later than the committed one.
-    async fn newest(&mut self, prefix: &Prefix, listing: &Listing) -> Option<Manifest> {
-        let id = listing.newest_manifest?;
+    async fn newest(&mut self, prefix: &Prefix, listing: &Listing) -> Option<Ledger> {
+        let id = *listing.manifests.last()?;
         if *prefix == self.committed.prefix && id <= self.committed.manifest {
             return None;
         }
@@ -175,7 +213,7 @@ impl ManifestReader<'_> {
         read.inspect_err(|error| debug!(%error, "cannot look for replaced objects")).ok()
     }
 
-    async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, LoadError> {
+    async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Ledger, LoadError> {
         self.cost.requests += 1;
         let name = prefix.manifest(id);
         let deadline = self.objects.deadline_for(self.committed.manifest_bytes());
@@ -183,8 +221,8 @@ impl ManifestReader<'_> {
         self.cost.bytes += bytes.len() as u64;
 
         let is_long = bytes.len() > CHECKED_HERE_MAX;
-        let check = move || match Manifest::decode(&bytes) {
-            Ok(manifest) if manifest.prefix.manifest(manifest.id) == name => Ok(manifest),
+        let check = move || match Ledger::decode(&bytes) {
+            Ok(ledger) if ledger.manifest.prefix.manifest(ledger.manifest.id) == name => Ok(ledger),
             Ok(_) => Err(LoadError::invalid(name, FormatError::Invalid("name"), &bytes)),
             Err(cause) => Err(LoadError::invalid(name, cause, &bytes)),
         };
@@ -194,4 +232,8 @@ impl ManifestReader<'_> {
             check()
         }
     }
+}
+
+fn forked_objects(ledger: &Ledger) -> impl Iterator<Item = &ObjectEntry> {
+    ledger.annex.dropped.iter().filter(|dropped| dropped.fork().is_some()).map(|dropped| &dropped.object)
 }

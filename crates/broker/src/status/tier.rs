@@ -48,6 +48,7 @@ struct Failure {
 pub(crate) struct TierFailures {
     failures: Mutex<BTreeMap<TierWork, Failure>>,
     awaits_store: AtomicBool,
+    awaits_owner: AtomicBool,
 }
 
 impl TierFailures {
@@ -63,6 +64,16 @@ impl TierFailures {
 
     pub fn begin_wait(&self) {
         self.awaits_store.store(true, SeqCst);
+        self.awaits_owner.store(true, SeqCst);
+    }
+
+    /// Whether tiered partitions reject trims, since this cluster may be a snapshot of one that still runs.
+    pub fn awaits_owner(&self) -> bool {
+        self.awaits_owner.load(SeqCst)
+    }
+
+    pub fn end_wait_for_owner(&self) {
+        self.awaits_owner.store(false, SeqCst);
     }
 
     pub fn end_wait(&self) {

@@ -102,6 +102,7 @@ impl Keeper {
     /// Releases the lease while nothing uses the store.
     pub async fn pause(&mut self) {
         self.context.board.tier.end_wait();
+        self.context.board.tier.end_wait_for_owner();
         self.context.release_lease().await;
         self.reach = Reach::default();
         if self.tenure.take().is_some() {
@@ -201,7 +202,7 @@ impl Keeper {
         let is_waiting = step == OwnerStep::Wait && !facts.store.is_superseded;
         self.waiting_checks = if is_waiting { self.waiting_checks.saturating_add(1) } else { 0 };
         if self.waiting_checks == 1 && !facts.is_member {
-            info!("uploads to the remote storage wait until the leases from before this start have fallen silent");
+            info!("trims of tiered topics and uploads to the remote storage wait until the leases from before this start have fallen silent");
         }
         match step {
             OwnerStep::Own => self.own(listing, &facts, listed_at).await,
@@ -307,6 +308,7 @@ impl Keeper {
     ) -> Result<Next, TierError> {
         self.found_store();
         let context = self.context.clone();
+        context.board.tier.end_wait_for_owner();
         let epoch = facts.epoch;
         let reopenings = listing.reopenings();
         let is_current = |tenure: &Tenure| tenure.epoch == epoch && tenure.reopenings == *reopenings;

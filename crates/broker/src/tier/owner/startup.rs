@@ -75,6 +75,7 @@ async fn ask_peers(context: &TierContext) {
         }
         context.board.tier.end_wait();
         if answer.is_member {
+            context.board.tier.end_wait_for_owner();
             context.standing.set_vouched(true);
             context.standing.changed.notify_one();
             return;
