@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::Tier,
-    tier::{newest_manifest, Adoption, FormatError, Ledger, ObjectId, ObjectName, TierChange},
+    tier::{newest_manifest, Adoption, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange},
 };
 use norn_env::clock;
 use norn_log::LogView;
@@ -138,7 +138,9 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
 
     // At the first look after a recovery, the store has this cluster's own commits, which win.
     let Snapshot { tier, image, view, .. } = snapshot;
-    if !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id) {
+    let is_first_look =
+        !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id);
+    if is_first_look && !has_reused_offsets(&view.log, manifest) {
         return Ok(Tier::of(manifest));
     }
     // `snapshot` lacks the adopted retention.
@@ -154,11 +156,18 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     if adopted.end < manifest.end {
         warn!(
             log = %led.name, from = %adopted.end,
-            "a clone of this cluster has tiered other records than the log has: the log keeps its own, and the others become a fork \
-             if this cluster takes the remote storage over"
+            "a former leader or a clone of this cluster has tiered other records than the log has: the log keeps its own, and the \
+             others become a fork if this cluster takes the remote storage over"
         );
     }
     Ok(adopted)
+}
+
+/// Whether a successor of the manifest's writer has written at its offsets. The manifest was then never committed, since each
+/// leader begins at or above the committed end.
+fn has_reused_offsets(log: &LogView, manifest: &Manifest) -> bool {
+    let last = log.end.min(manifest.end).plus(-1);
+    last >= log.start && log.epoch_at(last).is_some_and(|epoch| epoch > manifest.id.epoch)
 }
 
 /// Raises the topic's retention to that of the manifest's writer. The older setting would delete records that the writer has kept.

@@ -333,7 +333,9 @@ impl PartitionTier {
 
     /// Checks that the leader of `epoch`, whose log ends with `after`, continues the tiered records.
     fn check_continued(&self, epoch: LeaderEpoch, after: EpochEnd) -> Checked {
-        let last = self.committed.as_ref().and_then(|manifest| self.verified.batches(manifest).next_back());
+        let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
+        // The manifest's records beyond the tier's end belong to a fork.
+        let last = self.verified.batches(manifest).rfind(|batch| batch.base_offset < tier.end);
         let Some(last) = last.filter(|batch| batch.base_offset >= self.exact_from).map(end_of) else {
             return Ok(());
         };
