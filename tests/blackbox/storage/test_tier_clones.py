@@ -424,3 +424,7 @@ def test_a_diverged_original_that_owns_the_store_again_finds_the_records_that_it
         bucket.wait_for_checks(CHECKS, "original")
         assert fetch_error(original, 0) == 0
         assert original.cli.values("t") == ["shared", "of the original", "later"]
+        forks = [row["topicId"] for row in original.cli.json("tier", "list") if row["state"] == "fork"]
+        assert forks
+        for fork in forks:
+            assert "the only copy" in original.cli.failed("tier", "purge", "--", fork)

@@ -1,12 +1,14 @@
 //! Ends the delay of deletions. Leaders and the purger then delete the objects, and the client repeats the command until they have.
 
+use std::collections::BTreeSet;
+
 use norn_core::{
     controller::{Failure, TierRequest},
     metadata::{FeatureLevel, Image},
     tier::{
         api::{Source, TopicState},
         restoring::unfinished_name,
-        topic_folder, ObjectName,
+        topic_folder, ObjectName, Prefix,
     },
 };
 use norn_env::clock;
@@ -129,8 +131,40 @@ async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Re
     let user = origin.or(Readers::default().find(context, image, &found.source, None).await?);
     match user.and_then(|id| image.topic(id)) {
         Some(topic) => Err(refusal(format!("topic {} reads its objects: delete that first", topic.name))),
-        None => Ok(()),
+        None => check_parent_is_whole(context, image, found).await,
     }
+}
+
+/// Fails if a fork's topic misses objects. The fork's writer may have merged them, and readers then find them through the fork.
+async fn check_parent_is_whole(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
+    let (TopicState::Fork, Some(parent)) = (found.state, &found.survey.parent) else { return Ok(()) };
+    let Some(topic) = image.topic(parent.topic_id).filter(|topic| topic.is_tiered()) else { return Ok(()) };
+    for partition in catalog::partitions(&context.store, &found.source).await? {
+        let prefix = catalog::prefix_of(parent, partition);
+        let missing = first_missing(context, &prefix).await?;
+        // The leader may have replaced the object during the first look.
+        if missing.is_some() && missing == first_missing(context, &prefix).await? {
+            let advice =
+                "copy them out with a consumer, and trim past the offsets that `norn tier verify` names";
+            return Err(refusal(format!(
+                "it may have the only copy of records of {}-{partition}: {advice}",
+                topic.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The name of the first object that a partition owns and the store lacks.
+async fn first_missing(context: &TierContext, prefix: &Prefix) -> Result<Option<String>, TierError> {
+    let Some(ledger) = catalog::committed(context, prefix.clone()).await? else { return Ok(None) };
+    let manifest = ledger.manifest;
+    let mut stored = BTreeSet::new();
+    for owned in manifest.owned_prefixes() {
+        stored.extend(context.store.list(&owned.folder()).await?);
+    }
+    let owned = manifest.objects.iter().filter(|object| manifest.owns(object));
+    Ok(owned.map(|object| manifest.name_of(object)).find(|name| !stored.contains(name)))
 }
 
 /// Gives an interrupted restore up. The purger would also empty the folders that its manifests take over.
