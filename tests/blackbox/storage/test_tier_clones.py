@@ -427,4 +427,4 @@ def test_a_diverged_original_that_owns_the_store_again_finds_the_records_that_it
         forks = [row["topicId"] for row in original.cli.json("tier", "list") if row["state"] == "fork"]
         assert forks
         for fork in forks:
-            assert "the only copy" in original.cli.failed("tier", "purge", "--", fork)
+            assert "the only copy" in original.cli.failed("tier", "purge", fork)
