@@ -71,10 +71,10 @@ impl Readers {
             // One topic's lost manifest must not stop the restore of all others.
             _ => return Ok(vec![]),
         };
-        let mut origins: Vec<TopicId> = vec![];
-        if manifest.objects.iter().any(|object| object.origin > 0) {
-            origins.extend(manifest.origins.iter().map(|origin| origin.prefix.topic_id));
-        }
+        // The newest origin comes first. Those behind the oldest one with objects were copied, or have expired.
+        let oldest = manifest.objects.iter().map(|object| object.origin as usize).max().unwrap_or_default();
+        let origins: Vec<TopicId> =
+            manifest.origins.iter().take(oldest).map(|origin| origin.prefix.topic_id).collect();
         self.origins.lock().insert((topic, partition), origins.clone());
         Ok(origins)
     }
