@@ -94,7 +94,7 @@ def test_the_owner_keeps_its_marker_and_its_epoch_young(tmp_path, bucket):
 
 
 def test_a_cluster_whose_folder_has_expired_while_it_was_stopped_names_a_remedy_that_works(tmp_path, bucket):
-    with TieredCluster(1, tmp_path, bucket) as cluster:
+    with TieredCluster(1, tmp_path, bucket, **{TASK_INTERVAL: 200}) as cluster:
         cluster.create("t")
         cluster.upload("t", "first")
         cluster.stop()
