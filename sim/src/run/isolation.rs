@@ -36,6 +36,8 @@ fn healthy(seed: u64) -> Tape {
     tape.world.net = NetConfig { spike_probability: 0.0, ..NetConfig::default() };
     tape.world.phases.chaos_ms = CHAOS_MS;
     tape.world.buggify = false;
+    // The broker has lost the settings of the seed's store, and no topic is tiered.
+    tape.world.store = None;
     let mut topic = tape.clients.topics[0].clone();
     topic.partitions = 1;
     topic.sync = true;
