@@ -20,6 +20,7 @@ def check(history):
     return subprocess.run([SIM, "check-history", history], capture_output=True, text=True, timeout=60)
 
 
+@pytest.mark.timed
 def test_the_history_of_a_real_broker_passes_but_not_with_a_record_less(broker, tmp_path):
     history = tmp_path / "history.jsonl"
     clients = subprocess.Popen([DRIVE, "--brokers", broker.bootstrap, "--out", history], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -37,6 +38,7 @@ def test_the_history_of_a_real_broker_passes_but_not_with_a_record_less(broker, 
     assert "(lost-write)" in (failed := check(history)).stdout and failed.returncode == 10
 
 
+@pytest.mark.timed
 def test_a_short_round_of_faults_passes_and_leaves_its_page(tmp_path):
     command = [sys.executable, ROOT / "cluster/chaos.py", "--minutes", "0", "--round-seconds", "10", "--out", tmp_path]
     played = subprocess.run(command, capture_output=True, text=True, timeout=600)
