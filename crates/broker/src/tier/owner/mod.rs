@@ -51,6 +51,13 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         } else {
             Box::pin(checker.check()).await.map(|()| Next::Later)
         };
+        // Below level 7, the number of checks measures the original's silence, so none may come early.
+        if let (false, Err(error @ TierError::Superseded(_))) = (is_guarded, &outcome) {
+            reporter.report(error);
+            let pause = clock::sleep_until(began + interval);
+            task::idle(|| "the next check of the remote storage".into(), pause).await;
+            continue;
+        }
         match outcome {
             Ok(Next::AtOnce) => continue,
             Ok(Next::Later) => reporter.succeeded(),
