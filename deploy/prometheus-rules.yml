@@ -243,7 +243,7 @@ groups:
         expr: increase(norn_tier_lost_offsets_total{job=~"norn.*"}[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has given up tiered records that neither a replica nor the object store could provide."
+          summary: "{{ $labels.instance }} has lost tiered records that neither a replica nor the object store could provide."
           manual: docs/reference/tiered-storage.md
       - alert: NornTieredObjectsRepaired
         expr: increase(norn_tier_repaired_objects_total{job=~"norn.*"}[1h]) > 0

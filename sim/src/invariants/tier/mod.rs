@@ -123,7 +123,7 @@ impl TierCheck {
             || format!("level {} has an owner epoch", image.feature_level()),
         ));
         checked = checked.and(ensure(!image.tier_owner().has_yielded, "tier-owner", || {
-            "the cluster has given up its store, although no other has owned it".to_owned()
+            "the cluster has resigned its store, although no other has owned it".to_owned()
         }));
         for topic in &delta.deleted {
             self.partitions.retain(|(id, _), _| *id != topic.id);
