@@ -19,26 +19,43 @@ const RENEWALS_PER_RETENTION: u32 = 8;
 impl StepContext<'_> {
     /// Stores copied offsets. The response omits the offsets that need no write.
     pub(super) fn copy_offsets(&mut self, groups: &Groups, slot: Slot, request: &CopyRequest) {
+        self.store_needed(slot, request, |step, topic, commit| {
+            if !step.needs_copy(groups.get(&request.group_id), request, topic, commit)? {
+                return Ok(None);
+            }
+            // With an epoch of the source above that of the partition here, Java's consumer would read nothing.
+            let commit = PartitionCommit { leader_epoch: LeaderEpoch::NONE, ..commit.clone() };
+            Ok(Some(Record::CopiedOffset {
+                group: request.group_id.clone(),
+                topic: topic.topic.clone(),
+                partition: commit.partition,
+                value: step.value(commit, None, topic.topic_id),
+                mark: request.mark,
+            }))
+        });
+    }
+
+    /// Appends the record of each offset that needs one, and responds with those offsets and the rejected ones.
+    pub(super) fn store_needed(
+        &mut self,
+        slot: Slot,
+        request: &CopyRequest,
+        record_of: impl Fn(&Self, &TopicCommits, &PartitionCommit) -> Result<Option<Record>, ErrorCode>,
+    ) {
         let mut records = vec![];
         let mut topics = vec![];
         for topic in &request.topics {
             let mut outcomes = vec![];
             for commit in &topic.partitions {
-                let needed = self.needs_copy(groups.get(&request.group_id), request, topic, commit);
-                if needed == Ok(true) {
-                    // With an epoch of the source above that of the partition here, Java's consumer would read nothing.
-                    let commit = PartitionCommit { leader_epoch: LeaderEpoch::NONE, ..commit.clone() };
-                    records.push(Record::CopiedOffset {
-                        group: request.group_id.clone(),
-                        topic: topic.topic.clone(),
-                        partition: commit.partition,
-                        value: self.value(commit, None, topic.topic_id),
-                        mark: request.mark,
-                    });
-                }
-                if needed != Ok(false) {
-                    outcomes.push(PartitionOutcome { partition: commit.partition, error: needed.err() });
-                }
+                let error = match record_of(self, topic, commit) {
+                    Ok(None) => continue,
+                    Ok(Some(record)) => {
+                        records.push(record);
+                        None
+                    }
+                    Err(error) => Some(error),
+                };
+                outcomes.push(PartitionOutcome { partition: commit.partition, error });
             }
             topics.push((Arc::clone(&topic.topic), outcomes));
         }

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
 
-use super::action::{OffsetsResponse, PartitionOutcome, Response};
-use super::append::FollowUp;
 use super::config::NAME_LEN_MAX;
 use super::context::StepContext;
 use super::event::{CopyRequest, PartitionCommit, Slot, TopicCommits};
@@ -29,30 +27,17 @@ impl CopyRequest {
 impl StepContext<'_> {
     /// The response omits the offsets that the group has already.
     pub(super) fn restore_offsets(&mut self, groups: &Groups, slot: Slot, request: &CopyRequest) {
-        let mut records = vec![];
-        let mut topics = vec![];
-        for topic in &request.topics {
-            let mut outcomes = vec![];
-            for commit in &topic.partitions {
-                let needed = self.lacks_offset(groups, &request.group_id, topic, commit);
-                if needed == Ok(true) {
-                    records.push(Record::Offset {
-                        group: request.group_id.clone(),
-                        topic: topic.topic.clone(),
-                        partition: commit.partition,
-                        value: Some(self.value(commit.clone(), None, topic.topic_id)),
-                    });
-                }
-                if needed != Ok(false) {
-                    outcomes.push(PartitionOutcome { partition: commit.partition, error: needed.err() });
-                }
+        self.store_needed(slot, request, |step, topic, commit| {
+            if !step.lacks_offset(groups, &request.group_id, topic, commit)? {
+                return Ok(None);
             }
-            topics.push((Arc::clone(&topic.topic), outcomes));
-        }
-        if !records.is_empty() {
-            self.append(records, None, FollowUp::Nothing);
-        }
-        self.reply_when_written(slot, Response::CommitOffsets(OffsetsResponse { topics }));
+            Ok(Some(Record::Offset {
+                group: request.group_id.clone(),
+                topic: topic.topic.clone(),
+                partition: commit.partition,
+                value: Some(step.value(commit.clone(), None, topic.topic_id)),
+            }))
+        });
     }
 
     fn lacks_offset(
