@@ -27,6 +27,8 @@ impl FeatureLevel {
     pub const TIERS_AND_MIRRORS: FeatureLevel = FeatureLevel(6);
     /// The object store names its owner, keeps deleted records for a while, and has what a restore of the cluster needs.
     pub const GUARDED_STORE: FeatureLevel = FeatureLevel(7);
+    /// Mirrors store what they exclude, what the operator has accepted, and what they have promoted.
+    pub const CHECKED_MIRRORS: FeatureLevel = FeatureLevel(7);
     /// The highest level that this build knows.
     pub const HIGHEST: FeatureLevel = FeatureLevel::GUARDED_STORE;
 

@@ -3,6 +3,7 @@
 pub mod acls;
 pub mod api;
 pub mod definition;
+pub mod difference;
 pub mod progress;
 pub mod status;
 pub mod topics;
