@@ -49,6 +49,31 @@ def test_a_restore_creates_no_topic_if_the_directory_is_unmounted_meanwhile(tmp_
         assert new.cli.values("t") == numbers(3)
 
 
+def test_an_epoch_that_is_put_during_an_unmount_does_not_make_the_mount_point_the_store(tmp_path, store, fault):
+    away = Directory(tmp_path / "away")
+    fault(UNMOUNT_AT=f"owner-{1:020}#", MOUNT=store.path, AWAY=away.path)
+    with TieredCluster(1, tmp_path, store) as cluster:
+        cluster.create("t")
+        cluster.wait_for_problem("lacks this cluster's marker")
+        assert [path.name for path in store.objects()] == [f"owner-{1:020}"]
+        exchange(store.path, away.path)
+
+        cluster.upload("t", "first")
+        cluster.cli.done("tier", "verify")
+
+
+def test_the_marker_of_a_directory_is_put_again_only_if_it_is_missing(tmp_path, store):
+    with TieredCluster(1, tmp_path, store, internal__remote__log__sweep__interval__ms=100) as cluster:
+        cluster.create("t")
+        [marker] = store.path.glob("*/*/marker")
+        written = marker.stat().st_mtime_ns
+        cluster.upload("t", *numbers(4))
+        assert marker.stat().st_mtime_ns == written
+
+        marker.unlink()
+        wait_for(marker.exists)
+
+
 def test_copies_leave_the_space_with_which_a_trim_frees_a_full_directory(tmp_path, store, fault):
     fault(CRAMPED="cramped")
     with TieredCluster(1, tmp_path, store) as cluster:

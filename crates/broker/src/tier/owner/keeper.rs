@@ -271,6 +271,7 @@ impl Keeper {
             OwnerStep::Closed => return Err(TierError::Closed(location)),
             OwnerStep::Unknown => return Err(other_store(context, self.id)),
             OwnerStep::Mark => {
+                self.check_mounted().await?;
                 context.store.put(&marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
                 info!("put the missing marker back into the remote storage {location}");
             }
@@ -350,6 +351,8 @@ impl Keeper {
     /// Finds out whether the store has conditional puts, and rewrites the objects that never change.
     async fn maintain(&mut self, tenure: &mut Tenure) -> Result<(), TierError> {
         let context = &*self.context;
+        // A directory has no lifecycle rules. A marker that is put during its unmount would make the mount point pass for the store.
+        let may_expire = !context.store.objects.is_directory();
         if self.is_fenced.is_none() {
             let mut created = self.create(tenure.epoch).await?;
             if created == Created::Yes {
@@ -357,12 +360,27 @@ impl Keeper {
                 created = self.create(tenure.epoch).await?;
             }
             self.is_fenced = Some(created == Created::Exists);
-        } else if tenure.rewrite_at <= clock::now() && context.is_first_broker() {
-            put_while_mounted(context, &marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
+        } else if may_expire && tenure.rewrite_at <= clock::now() && context.is_first_broker() {
+            context.store.put(&marker_name(&self.folder), vec![self.id.to_string().into()]).await?;
             self.put_epoch(tenure.epoch).await?;
             tenure.rewrite_at = clock::now() + context.settings.sweep_interval;
         }
         Ok(())
+    }
+
+    /// Fails unless a directory without a marker has a lease that was put while it had one. Any other object may have been put
+    /// into the empty mount point during an unmount, and a listing during an unmount lacks some names.
+    async fn check_mounted(&self) -> Result<(), TierError> {
+        let store = &self.context.store;
+        if !store.objects.is_directory() {
+            return Ok(());
+        }
+        let names = store.list(&self.folder).await?;
+        if self.written.is_some_and(|lease| names.contains(&lease.name(&self.folder))) {
+            Ok(())
+        } else {
+            Err(other_store(&self.context, self.id))
+        }
     }
 
     async fn create(&self, epoch: OwnerEpoch) -> Result<Created, TierError> {
