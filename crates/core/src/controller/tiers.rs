@@ -44,6 +44,8 @@ pub enum TierRequest {
     Deleted(TopicId),
     /// Brokers have found the store, or lack it.
     Reach(ReachRequest),
+    /// The purge of a topic that exists. It is void if a deletion or a switch-off has overtaken it, which keep their delay.
+    PurgeWithin { topic: TopicId, before_ms: i64, is_tiered: bool },
 }
 
 impl TierRequest {
@@ -115,6 +117,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
             } else {
                 vec![]
             }
+        }
+        (TierRequest::PurgeWithin { topic, before_ms, is_tiered }, _)
+            if image.topic(topic).is_some_and(|present| present.is_tiered() == is_tiered) =>
+        {
+            return decide(draft, TierRequest::Purge { topic, before_ms });
         }
         (TierRequest::Deleted(topic), Some(store))
             if !store.is_superseded && image.topic(topic).is_none() =>

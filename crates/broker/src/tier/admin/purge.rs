@@ -54,7 +54,12 @@ pub(super) async fn purge(
     if has_existed && catalog::state_in(&image, topic) != asked_state {
         return Ok(false);
     }
-    context.request(TierRequest::Purge { topic, before_ms: clock::wall_ms() }).await?;
+    let before_ms = clock::wall_ms();
+    let request = match image.topic(topic) {
+        Some(present) => TierRequest::PurgeWithin { topic, before_ms, is_tiered: present.is_tiered() },
+        None => TierRequest::Purge { topic, before_ms },
+    };
+    context.request(request).await?;
     Ok(!is_tiered && is_emptied(context, source).await?)
 }
 

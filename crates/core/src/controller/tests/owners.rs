@@ -149,3 +149,18 @@ fn a_deletion_is_resumed_only_for_an_unknown_topic_and_leaves_nothing_behind() {
     }
     assert_eq!(cluster.image().deleted_tiers().chain(cluster.image().purged_tiers()).count(), 0);
 }
+
+#[test]
+fn a_deletion_or_a_switch_off_that_overtakes_a_purge_keeps_its_delay() {
+    let mut cluster = owner();
+    cluster.item(delete(2)).unwrap();
+    let off = [
+        edit(TIERED_SETTING, ConfigOp::Set, Some("false")),
+        edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true")),
+    ];
+    cluster.item(alter_topic("t3", &off)).unwrap();
+    for (topic, is_purged) in [(1, true), (2, false), (3, false)] {
+        let request = TierRequest::PurgeWithin { topic: id(topic), before_ms: 1, is_tiered: true };
+        assert_eq!(writes(&mut cluster, request), is_purged, "topic {topic}");
+    }
+}
