@@ -10,6 +10,7 @@ from commands import Commands, numbers
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
+from kafka.record.util import calc_crc32c
 from tiered import EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, QUICK, TIERED, Directory, TieredCluster, list_offset
 from waiting import wait_for
 
@@ -295,6 +296,25 @@ def tier_corrupt_log(cluster, topic):
         segment.write(b"S")
     cluster.cli.done("topic", "config", topic, "remote.storage.enable=true")
     cluster.wait_until_only_tiered(topic)
+
+
+def test_a_leader_that_has_deleted_more_than_the_tier_has_completes_that_deletion(tmp_path):
+    with TieredCluster(1, tmp_path, Directory(tmp_path / "store")) as single:
+        single.create("t", **{"local.retention.ms": -2})
+        single.upload("t", "uploaded")
+        single.cli.done("topic", "config", "t", "remote.log.copy.disable=true")
+        for value in ("deleted", "kept"):
+            single.cli.write("t", [value])
+        single.stop()
+        # The log is now that of a replica whose retention was ahead of its leader's when the topic became tiered.
+        start = b"%020d" % 2
+        (single.nodes[0].data / "t-0" / "log-start-offset-checkpoint").write_bytes(start + calc_crc32c(start).to_bytes(4, "big"))
+        single.start()
+
+        single.cli.done("topic", "config", "t", "remote.log.copy.disable=false")
+        single.wait_until_copied("t")
+        assert single.nodes[0].metric("norn_tier_lost_offsets_total") == 0
+        assert single.cli.values("t") == ["kept"]
 
 
 def test_corrupt_records_are_repaired_before_they_are_copied(cluster):

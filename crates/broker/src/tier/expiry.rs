@@ -36,7 +36,9 @@ async fn run_total(led: &LedPartition) {
             bytes.set(now.tier.bytes as i64);
             // A clone must not hide records by settings that the owner may have changed since.
             let may_expire = is_owned(led) || !led.context.is_guarded();
-            if now.topic.is_tiered() && may_expire && expire_at <= clock::now() {
+            if now.has_deleted_tier() && is_owned(led) {
+                Box::pin(complete_deletion(led, now)).await;
+            } else if now.topic.is_tiered() && may_expire && expire_at <= clock::now() {
                 Box::pin(expire(led, now)).await;
                 expire_at = clock::now() + led.context.manifest_interval();
             }
@@ -179,6 +181,15 @@ fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) 
     let wanted =
         now.locally_expired(clock::wall_ms(), limit).max(move_start).max(is_corrupt.then_some(limit));
     wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start.max(now.tier.start))
+}
+
+/// Commits the local start, of which the former leader did not know when it began to upload.
+async fn complete_deletion(led: &LedPartition, now: Snapshot) {
+    let start = now.view.log.start;
+    let tier = now.tier;
+    drop(now);
+    info!(log = %led.name, log_start = %start, "completing a deletion of records from before the topic was tiered");
+    led.commit(&tier, TierChange::Start(start)).await;
 }
 
 /// Applies total retention as far as the metadata shows it. The next manifest, which a higher start causes, does the rest.

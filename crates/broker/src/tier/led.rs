@@ -141,6 +141,13 @@ impl Snapshot {
         self.image.tier_store().is_some_and(|store| store.is_superseded)
     }
 
+    /// Whether the tier has only records that this replica has deleted for good. Metadata from a backup cannot tell.
+    pub fn has_deleted_tier(&self) -> bool {
+        let is_original =
+            self.image.tier_store().is_some_and(|store| !store.is_inherited && !store.is_superseded);
+        is_original && self.tier.was_deleted_by(self.view.log.start)
+    }
+
     /// The offset below which local retention wants no records, as far as they lie below `limit`.
     pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
         self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)

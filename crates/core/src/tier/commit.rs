@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::ObjectId;
 use crate::metadata::Tier;
 
+/// A switch-off moves the generation to a multiple of this. Any other generation shows that the tier has been recovered since.
+const GENERATIONS_PER_SWITCH: u32 = 1 << 16;
+
 /// A leader's request. The controller accepts it only in the partition's current leader epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TierCommit {
@@ -73,7 +76,15 @@ impl Tier {
 
     /// The tier of a topic that is no longer tiered. Its leader then deletes all objects.
     pub fn switched_off(&self) -> Tier {
-        Tier { is_trimmed: true, generation: self.generation.wrapping_add(1), ..Tier::default() }
+        let next = self.generation.saturating_add(1).checked_next_multiple_of(GENERATIONS_PER_SWITCH);
+        Tier { is_trimmed: true, generation: next.unwrap_or(GENERATIONS_PER_SWITCH), ..Tier::default() }
+    }
+
+    /// Whether a log with this start has deleted all of the tier's records before the topic was tiered. Since then it has dropped
+    /// only records below the tier's end, and only a recovery lowers that.
+    pub fn was_deleted_by(&self, local_start: Offset) -> bool {
+        let was_recovered = !self.generation.is_multiple_of(GENERATIONS_PER_SWITCH);
+        self.has_records() && self.end < local_start && !was_recovered
     }
 
     /// Whether the folder may still have the objects from before tiering was switched off, and no manifest has dropped them.

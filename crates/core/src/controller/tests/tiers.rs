@@ -140,3 +140,15 @@ fn an_empty_folder_causes_no_election() {
     assert!(!tier(&cluster).is_outdated);
     assert_eq!(cluster.partition(1, 0).leader_epoch, LeaderEpoch(0));
 }
+
+#[test]
+fn only_a_tier_that_was_not_recovered_takes_a_later_local_start_for_a_deletion() {
+    let first = written(9, 5, 30);
+    assert!(first.was_deleted_by(Offset(31)));
+    assert!(!first.was_deleted_by(Offset(30)));
+    assert!(!first.outdated().was_deleted_by(Offset(31)));
+
+    let second = Tier { generation: first.outdated().switched_off().generation, ..first };
+    assert!(second.was_deleted_by(Offset(31)));
+    assert!(!second.outdated().was_deleted_by(Offset(31)));
+}
