@@ -42,7 +42,8 @@ root=$stage/deb
 architecture=$(dpkg --print-architecture)
 libc=$(objdump --dynamic-syms "$program" | grep -oP 'GLIBC_\K[0-9.]+' | sort --version-sort | tail -n 1)
 install_tree "$root/usr" /usr
-install -D -m 644 deploy/single-node.properties "$root/etc/norn/server.properties"
+# The settings may get secrets. postinst gives the file to the group of the node.
+install -D -m 640 deploy/single-node.properties "$root/etc/norn/server.properties"
 install -D -m 755 -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
 echo /etc/norn/server.properties > "$root/DEBIAN/conffiles"
 sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@LIBC@/$libc/; s/@SIZE@/$(du -sk "$root" | cut -f 1)/" \

@@ -72,6 +72,7 @@ def test_each_package_serves_a_record(tmp_path, tmp_path_factory):
     assert run("dpkg-deb", "--field", deb, "Version").strip() == run(NORN, "--version").split()[1]
     assert "ca-certificates" in run("dpkg-deb", "--field", deb, "Depends")
     run("dpkg-deb", "--extract", deb, tmp_path / "deb")
+    assert (tmp_path / "deb/etc/norn/server.properties").stat().st_mode & 0o777 == 0o640
     serves_as_installed(tmp_path / "deb", "usr", "127.0.5.2", tmp_path)
 
 
