@@ -1,53 +1,216 @@
 #!/bin/sh
 # Runs Norn with the image's defaults. As ENV of the image, they would override the KAFKA_* variables of a Compose file.
-set -e
+set -ef
+command=$1
 
-# Kafka's images read a file that is mounted here. It may ask for TLS or logins, so it must not go unnoticed.
-mounted_file=/dev/null
-for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config; do
-  if [ -z "$NORN_CONFIG" ] && [ -e "$directory/server.properties" ]; then
-    mounted_file=$directory/server.properties
-    export NORN_CONFIG="$mounted_file"
-  fi
-done
-
-# Whether that file has a setting. A byte order mark may precede its name.
-file_sets() {
-  LC_ALL=C grep -Eqs "^[^#![:alnum:]]*$1[ =:]" "$mounted_file"
+# Only a node's start warns or fails. Other commands, such as a health check, also pass through this script.
+warn() {
+  [ "$command" != serve ] || printf 'warning: %s\n' "$*" >&2
 }
 
-# Prints the default for log.dirs, or nothing if Kafka's variables or file set it.
-data_directory() {
+refuse() {
+  if [ "$command" = serve ]; then
+    printf 'error: %s\n' "$*" >&2
+    exit 2
+  fi
+}
+
+read_arguments() {
+  settings_file=$NORN_CONFIG
+  has_directory_flag=
+  previous=
+  for argument; do
+    case $previous in --config | --set) argument=$previous=$argument ;; esac
+    case $argument in
+      --config=*) settings_file=${argument#*=} ;;
+      --set=log.dirs=* | --set=log.dir=*) has_directory_flag=yes ;;
+    esac
+    previous=$argument
+  done
+}
+
+# Kafka's images read a file that is mounted here. It may ask for TLS or logins, so it must not go unnoticed.
+find_settings_file() {
+  for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config /etc/kafka/docker; do
+    if [ -e "$directory/server.properties" ] || [ -L "$directory/server.properties" ]; then
+      settings_file=$directory/server.properties
+      export NORN_CONFIG="$settings_file"
+      return
+    elif [ -d "$directory" ] && [ ! -x "$directory" ]; then
+      refuse "$directory may hold settings, but belongs to user $(stat -c %u "$directory"): let user $(id -u) read it"
+    fi
+  done
+  for directory in /etc/norn /etc/kafka /etc/kafka/kraft /opt/kafka/config /opt/kafka/config/kraft /opt/bitnami/kafka/config/kraft; do
+    if [ -e "$directory/server.properties" ]; then
+      warn "$directory/server.properties is not read: set NORN_CONFIG to this path to use it"
+    fi
+  done
+}
+
+# Prints a setting of the file, which has properties or TOML. Without zeros and byte order marks, UTF-16 reads as ASCII.
+from_file() {
+  [ -f "$settings_file" ] && [ -r "$settings_file" ] || return 0
+  tr -d '\000\376\377"'"'" < "$settings_file" | tr '\r' '\n' | LC_ALL=C awk -v name="$1" '
+    { sub(/^[^!-~]+/, "") }
+    /^$/ || /^[#!]/ { next }
+    { $0 = continued $0; continued = "" }
+    sub(/\\$/, "") || /= *\[[^]]*$/ { continued = $0; next }
+    /^\[/ { table = substr($0, 2, index($0, "]") - 2) "."; next }
+    match($0, /[ \t=:]+/) && table substr($0, 1, RSTART - 1) == name { value = substr($0, RSTART + RLENGTH) }
+    END { sub(/[ \t]+#.*/, "", value); gsub(/^\[|\][ \t]*$/, "", value); print value }'
+}
+
+# Prints the first of these variables that is set. With _FILE at its end, a variable names a file with the value.
+from_variables() {
+  for name; do
+    file=$(printenv "${name}_FILE" || true)
+    if { [ -n "$file" ] && grep -s '[^[:space:]]' "$file"; } || printenv "$name" | grep '[^[:space:]]'; then
+      return
+    fi
+  done
+}
+
+# Prints the data directories that the settings name, one on each line.
+stated_directories() {
   # In Bitnami's image this is the directory of the server's own log, so Norn ignores it.
   if env | grep -q '^KAFKA_CFG_'; then
     unset KAFKA_LOG_DIR
   fi
-  # A node that has its data here must not start empty elsewhere.
-  if [ -e /data/meta.properties ]; then
-    echo /data
-  elif [ -z "$KAFKA_LOG_DIRS$KAFKA_LOG_DIR$KAFKA_CFG_LOG_DIRS$KAFKA_CFG_LOG_DIR" ] && ! file_sets 'log\.dirs?'; then
-    mounted_directory || echo /data
-  fi
+  list=${NORN_LOG_DIR:-$(from_variables KAFKA_CFG_LOG_DIRS KAFKA_LOG_DIRS)}
+  list=${list:-$(from_file log.dirs)}
+  list=${list:-$(from_variables KAFKA_CFG_LOG_DIR KAFKA_LOG_DIR)}
+  list=${list:-$(from_file log.dir)}
+  printf '%s\n' "$list" | tr , '\n' | sed 's/^[[:space:]]*//; s/[[:space:]/\\]*$//; /^$/d'
 }
 
-# A Compose file for Kafka often mounts a volume at or above its image's default directory, and sets no variable for it.
-mounted_directory() {
-  for directory in $(cat /usr/local/share/norn/kafka-directories); do
-    mount=$directory
-    while [ -n "$mount" ] && [ "$mount" != /tmp ]; do
-      if mountpoint -q "$mount"; then
-        echo "$directory"
-        return
-      fi
-      mount=${mount%/*}
-    done
+# Prints the mount point at or above a directory, and fails if there is none.
+volume_of() {
+  mount=$(realpath -m -- "$1")
+  while [ -n "$mount" ]; do
+    if mountpoint -q "$mount"; then
+      echo "$mount"
+      return
+    fi
+    mount=${mount%/*}
   done
   return 1
 }
 
-# Norn ignores an empty variable, so NORN_LOG_DIRS= or NORN_LISTENERS= leaves the setting to a file.
-export NORN_LOG_DIRS="${NORN_LOG_DIRS-$(data_directory)}"
-if [ -z "$KAFKA_LISTENERS$KAFKA_CFG_LISTENERS$KAFKA_ADVERTISED_LISTENERS$KAFKA_CFG_ADVERTISED_LISTENERS" ] && ! file_sets listeners; then
-  export NORN_LISTENERS="${NORN_LISTENERS-PLAINTEXT://:9092}"
+# Whether the user has mounted /data. Otherwise it is an anonymous volume, which engines name with 64 hexadecimal digits.
+is_data_mounted() {
+  awk '$5 == "/data" { print $4 }' /proc/self/mountinfo | grep -Eqv '[0-9a-f]{64}'
+}
+
+# Prints the first stated directory that a new container would still have. A placeholder or an escape may stand for such a one.
+stated_on_volume() {
+  printf '%s\n' "$stated" | while read -r directory; do
+    case $directory in
+      '') continue ;;
+      [!/]* | *[\$\\]*) ;;
+      *) volume_of "$directory" > /dev/null || continue ;;
+    esac
+    printf '%s\n' "$directory"
+    break
+  done
+}
+
+# A Compose file for Kafka often mounts a volume at or above its image's default directory, and sets no variable for it.
+# Prints the directory on such a volume that has a node's data, or else the first one.
+usual_on_volume() {
+  first=
+  for directory in $(cat /usr/local/share/norn/kafka-directories); do
+    volume=$(volume_of "$directory") && [ "$volume" != /tmp ] || continue
+    first=${first:-$directory}
+    # The volume may have been mounted at another of these places before.
+    first_with_data "$directory" "$volume" "$volume/data" "$volume/kafka/data" && return
+  done
+  echo "$first"
+}
+
+first_with_data() {
+  for candidate; do
+    if [ -e "$candidate/meta.properties" ]; then
+      echo "$candidate"
+      return
+    fi
+  done
+  return 1
+}
+
+# The node's data is in /data, while its user expects it in $1. `docker compose down` would drop an anonymous volume with all records.
+check_unused_volume() {
+  if is_data_mounted; then
+    warn "$1 is not used, since the volume at /data has this node's data: set NORN_LOG_DIRS to choose the directory"
+  elif [ -e "$1/meta.properties" ]; then
+    refuse "both /data and $1 hold a node's data: set NORN_LOG_DIRS to the one to use. After an interrupted move, repeat the move."
+  else
+    refuse "$1 would stay empty, since this node's data is in /data, an anonymous volume that is lost with the container." \
+      "Move the data: docker run --rm --user 0 --volumes-from CONTAINER --entrypoint sh IMAGE" \
+      "-c 'mkdir -p $1 && cp -a /data/. $1 && sync && rm /data/meta.properties'." \
+      "Or set NORN_LOG_DIRS: to /data to go on there, or to $1 to start empty."
+  fi
+}
+
+# Prints the default for log.dirs, or nothing if the settings decide.
+data_directory() {
+  stated=$(stated_directories)
+  first_stated=$(printf '%s\n' "$stated" | head -n 1)
+  durable=$(stated_on_volume)
+  usual=$(usual_on_volume)
+
+  if [ "$first_stated" = /data ]; then
+    return
+  elif [ -e /data/meta.properties ]; then
+    # A node that has its data here must not start empty elsewhere.
+    case ${durable:-$usual} in
+      '' | /data | /data/*) ;;
+      *) check_unused_volume "${durable:-$usual}" ;;
+    esac
+    echo /data
+  elif [ -z "$stated" ]; then
+    if [ -n "$usual" ]; then
+      echo "$usual"
+    else
+      first_with_data /data/data /data/kafka/data || echo /data
+    fi
+  elif [ -z "$durable" ] && [ ! -e "$first_stated/meta.properties" ]; then
+    if [ -n "$usual" ]; then
+      replace_stated "$usual"
+    elif is_data_mounted; then
+      replace_stated /data
+    fi
+  fi
+}
+
+# The settings name a directory that ends with the container, although $1 is on a volume for data.
+replace_stated() {
+  if [ -w "$1" ] || [ -w "$(volume_of "$1")" ]; then
+    warn "$first_stated is on no volume, so this node keeps its data in $1: set NORN_LOG_DIRS to choose the directory"
+    echo "$1"
+  else
+    refuse "$first_stated is on no volume, and user $(id -u) may not write to the volume of $1: give it to that user," \
+      "or set NORN_LOG_DIRS=$first_stated to lose the records with the container"
+  fi
+}
+
+stated_listeners() {
+  from_variables KAFKA_LISTENERS KAFKA_CFG_LISTENERS KAFKA_ADVERTISED_LISTENERS KAFKA_CFG_ADVERTISED_LISTENERS
+  for setting in listeners host.name port; do
+    from_file "$setting"
+  done
+}
+
+read_arguments "$@"
+if [ -z "$settings_file" ]; then
+  find_settings_file
+fi
+
+# Norn ignores an empty variable, so NORN_LOG_DIRS= or NORN_LISTENERS= switches a default off.
+if [ -z "${NORN_LOG_DIRS+set}$has_directory_flag" ]; then
+  NORN_LOG_DIRS=$(data_directory)
+  export NORN_LOG_DIRS
+fi
+if [ -z "${NORN_LISTENERS+set}" ] && [ -z "$(stated_listeners)" ]; then
+  export NORN_LISTENERS=PLAINTEXT://:9092
 fi
 exec /usr/local/bin/norn "$@"
