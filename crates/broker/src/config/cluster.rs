@@ -3,7 +3,8 @@
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
 use super::identity::{has_role, node_id, CLUSTER_ID};
-use super::listener::{self, Listener, NamedEndpoint};
+use super::listener::{self, Listener, NamedEndpoint, SecurityProtocol};
+use super::peer_port::peer_tls;
 use super::quorum::{self, Quorum};
 use super::values::{Stated, Values};
 
@@ -43,7 +44,9 @@ pub(super) fn listeners(
             }
             continue;
         }
-        if let Some(error) = check_protocol(values, listener) {
+        if let Some(error) =
+            check_not_for_peers(values, listener).or_else(|| check_protocol(values, listener))
+        {
             errors.push(error);
             continue;
         }
@@ -89,6 +92,39 @@ fn check_none_for_clients(
     let allowed =
         format!("a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role");
     Err(vec![invalid(values, "listeners", allowed)])
+}
+
+/// An error if `controller.listener.names` is missing, although this listener is meant for other nodes and cannot serve clients.
+fn check_not_for_peers(values: &Values, listener: &NamedEndpoint) -> Option<ConfigError> {
+    let NamedEndpoint { name, endpoint } = listener;
+    if SecurityProtocol::parse(name).is_some() || !values.list("controller.listener.names").is_empty() {
+        return None;
+    }
+
+    let quorum = quorum::quorum(values).ok().flatten();
+    let at_same_port = quorum.filter(|quorum| {
+        let bind = &quorum.listener.bind;
+        let shares_host =
+            bind.host == endpoint.host || bind.is_all_interfaces() || endpoint.is_all_interfaces();
+        shares_host && bind.port == endpoint.port && bind.port != 0
+    });
+    let is_for_peers = if values.protocol_of(name).is_none() {
+        at_same_port.is_some() || name.contains("CONTROLLER")
+    } else {
+        // A single node does without a peer port that it cannot protect, which leaves the port to this listener.
+        at_same_port.is_some_and(|quorum| {
+            quorum.unsupported_protocol.is_none() && peer_tls(values, &quorum, &[]).is_ok()
+        })
+    };
+    if !is_for_peers {
+        return None;
+    }
+
+    let allowed = format!(
+        "a list whose listener for other nodes is known: set controller.listener.names={name}. If {name} is for clients, it needs a \
+         port of its own and a protocol"
+    );
+    Some(invalid(values, "listeners", allowed))
 }
 
 /// An error if the protocol of a listener is unknown.

@@ -57,7 +57,7 @@ pub use tier::TierSettings;
 pub use tls::TlsSettings;
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
 pub use values::{Stated, Values};
-pub use variables::{review_overridden, review_variables, with_image_variables};
+pub use variables::{review_escapes, review_overridden, review_variables, with_image_variables};
 
 #[cfg(test)]
 mod quorum_tests;

@@ -138,9 +138,9 @@ fn an_unknown_name_is_an_error_that_suggests_a_similar_one() {
 
 #[test]
 fn the_error_for_a_removed_setting_contains_the_reason() {
-    one_error(
-        "zookeeper.connect=zk:2181",
-        "server.properties:1: zookeeper.connect was removed in Kafka 4: Kafka no longer uses ZooKeeper",
+    assert_eq!(
+        errors(vec![flag("zookeeper.connect", "zk:2181")]),
+        ["--set: zookeeper.connect was removed in Kafka 4: Kafka no longer uses ZooKeeper"]
     );
 }
 

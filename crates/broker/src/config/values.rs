@@ -345,6 +345,11 @@ fn validate(layer: &Layer) -> Validated {
         return Validated::Warning(Warning::Ignored { at, name, value, reason });
     }
     if let Some(reason) = removed(&name) {
+        // A file may be that of an older Kafka. The key of tokens is an error under its present name too.
+        if matches!(at, Source::File { .. }) && name != "delegation.token.master.key" {
+            let note = format!("removed in Kafka 4: {reason}");
+            return Validated::Warning(Warning::Note { at, name: shown_name(&name), value, note });
+        }
         return Validated::Error(ConfigError::Removed { at, name, reason: reason.to_owned() });
     }
     if let Some(broker) = TOPIC_CONFIGS.get(&name).ok().and_then(|topic| topic.synonyms.first()) {

@@ -3,6 +3,7 @@
 // This module uses the operating system directly for files, HTTP and host names. The broker uses `norn-env`.
 #![allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
 
+mod access;
 mod host;
 mod http;
 mod http_listener;
@@ -21,7 +22,9 @@ use std::time::Duration;
 
 pub use logging::LogFormat;
 use node::NodeError;
-use norn_broker::config::{review_overridden, review_variables, with_image_variables, Config, Layer};
+use norn_broker::config::{
+    review_escapes, review_overridden, review_variables, with_image_variables, Config, Layer,
+};
 use norn_broker::Loggers;
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
@@ -93,12 +96,25 @@ fn serve(config: Config, loggers: Loggers) -> ExitCode {
         );
     }
 
+    let dirs = &config.storage.log_dirs;
+    let denied: Vec<String> = dirs.iter().filter_map(|dir| access::advice(dir)).collect();
+    // With other directories, the node may start without these.
+    if denied.len() < dirs.len() {
+        for advice in &denied {
+            tracing::warn!("{advice}");
+        }
+    }
+
     let node = task::supervised("node", node::run(config, loggers));
     let ended = runtime::run(threads, SHUTDOWN_TIMEOUT, node).map_err(NodeError::Runtime).flatten();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error}");
+            if denied.is_empty() {
+                tracing::error!("{error}");
+            } else {
+                tracing::error!("{error}; {}", denied.join("; "));
+            }
             match error {
                 NodeError::Broker(error) if error.needs_other_settings() => ExitCode::from(INVALID_CONFIG),
                 _ => ExitCode::FAILURE,
@@ -146,7 +162,8 @@ fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
     config.set_platform(crate::stores::PLATFORM);
     let unread = review_variables(&config, &variables)?;
     let overridden = review_overridden(&config, &layers)?;
-    Ok((config, warnings.iter().map(ToString::to_string).chain(overridden).chain(unread).collect()))
+    let of_variables = overridden.into_iter().chain(unread).chain(review_escapes(&variables));
+    Ok((config, warnings.iter().map(ToString::to_string).chain(of_variables).collect()))
 }
 
 fn layers(args: &ServeArgs) -> Result<Vec<Layer>, SettingsError> {

@@ -1,9 +1,15 @@
 //! Finds the JAAS file in `KAFKA_OPTS`, the variable with which Kafka's scripts pass options to Java.
 
+use std::path::Path;
+
 use norn_broker::config::{sasl::JAAS_FILE, Layer, Source};
 
 const VARIABLE: &str = "KAFKA_OPTS";
 const OPTION: &str = "-Djava.security.auth.login.config=";
+/// Bitnami's image writes this file itself, from its variables or from [`MOUNTED_FOR_BITNAMI`]. Older images have the second path.
+const WRITTEN_BY_BITNAMI: [&str; 2] =
+    ["/opt/bitnami/kafka/config/kafka_jaas.conf", "/opt/bitnami/kafka/conf/kafka_jaas.conf"];
+const MOUNTED_FOR_BITNAMI: &str = "/bitnami/kafka/config/kafka_jaas.conf";
 
 /// The setting for the JAAS file that the variable names, if the `layers` enable PLAIN and name no other file. The variable is often
 /// set for Kafka's tools, and then says nothing about this node.
@@ -15,7 +21,17 @@ pub fn jaas_file(layers: &[Layer]) -> Option<Layer> {
         return None;
     }
     let options = std::env::var(VARIABLE).ok()?;
-    Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path_in(&options)?))
+    let mut path = path_in(&options)?;
+    if WRITTEN_BY_BITNAMI.contains(&path) || path == MOUNTED_FOR_BITNAMI {
+        path = [path, MOUNTED_FOR_BITNAMI].into_iter().find(|path| may_exist(path))?;
+    }
+    Some(Layer::new(Source::Env { var: VARIABLE.to_owned() }, JAAS_FILE, path))
+}
+
+/// A file that the node may not look for counts too, so that the start reports it.
+#[allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
+fn may_exist(path: &str) -> bool {
+    Path::new(path).try_exists().unwrap_or(true)
 }
 
 /// Finds the file's path in Java's options. As in Java, the last option counts. The path may begin with a second `=`, and may be a URL.

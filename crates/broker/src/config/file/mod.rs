@@ -5,6 +5,7 @@ pub mod providers;
 
 use norn_env::text;
 pub use properties::parse as parse_properties;
+pub(super) use properties::{join_lines, unescape};
 use providers::ProviderError;
 
 use super::{Layer, Source};

@@ -28,6 +28,22 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
     Ok(entries)
 }
 
+/// Joins each line of a value that ends with a backslash to the next one. Other line breaks remain.
+pub fn join_lines(value: &str) -> String {
+    let mut joined = String::with_capacity(value.len());
+    let mut is_continued = false;
+    for (number, line) in numbered(value) {
+        if is_continued {
+            joined.pop();
+        } else if number > 1 {
+            joined.push('\n');
+        }
+        joined.push_str(if is_continued { line.trim_start_matches(is_blank) } else { line });
+        is_continued = continues(line);
+    }
+    joined
+}
+
 /// The lines with their numbers. They end with LF, CR or CRLF.
 fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut rest = Some(text);
@@ -84,7 +100,8 @@ fn key_end(logical: &str) -> usize {
     logical.len()
 }
 
-fn unescape(text: &str) -> Result<String, String> {
+/// Replaces each escape with its character. The error describes a malformed one.
+pub fn unescape(text: &str) -> Result<String, String> {
     if !text.contains('\\') {
         return Ok(text.to_owned());
     }

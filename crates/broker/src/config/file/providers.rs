@@ -16,6 +16,7 @@ use crate::config::{check_not_joined, is_secret, setting, Layer, Source};
 const PROVIDERS: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
 const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
+const CLASSES: &str = "FileConfigProvider, DirectoryConfigProvider or EnvVarConfigProvider";
 /// The usual names of providers. In a secret, a placeholder with such a name is surely not meant literally.
 const USUAL_NAMES: [&str; 4] = ["file", "dir", "directory", "env"];
 
@@ -50,6 +51,8 @@ enum Provider {
     Environment {
         allowed_names: Option<Regex>,
     },
+    /// Another Java class. Strimzi lists its own in each file, so only a placeholder that needs one is an error.
+    Foreign,
 }
 
 /// `layers` with their placeholders replaced, and without the settings of the providers. Later layers take precedence.
@@ -86,9 +89,9 @@ impl Provider {
         let prefix = format!("{PREFIX}{name}.");
         let mut stated: BTreeMap<&str, &Layer> =
             own.iter().filter_map(|layer| Some((layer.key.strip_prefix(&prefix)?, layer))).collect();
-        let classes = format!("{PACKAGE}FileConfigProvider, DirectoryConfigProvider or EnvVarConfigProvider");
-        let class =
-            stated.remove("class").ok_or_else(|| error(names, format!("set {prefix}class to {classes}")))?;
+        let class = stated
+            .remove("class")
+            .ok_or_else(|| error(names, format!("set {prefix}class to {PACKAGE}{CLASSES}")))?;
         let mut paths = || {
             let paths = stated.remove("param.allowed.paths").map(|layer| list(&layer.value));
             paths.into_iter().flatten().map(str::to_owned).collect()
@@ -104,7 +107,7 @@ impl Provider {
                 let pattern = stated.remove("param.allowlist.pattern");
                 Provider::Environment { allowed_names: pattern.map(compile).transpose()? }
             }
-            _ => return Err(error(class, format!("Norn runs no Java classes; it has {classes}"))),
+            _ => return Ok(Provider::Foreign),
         };
         match stated.into_values().next() {
             Some(unknown) => Err(error(unknown, "this provider has no such parameter")),
@@ -151,6 +154,7 @@ impl Resolver<'_> {
     fn look_up(&mut self, provider: &str, reference: &str) -> Result<String, String> {
         let (path, key) = reference.split_once(':').unwrap_or(("", reference));
         match &self.providers[provider] {
+            Provider::Foreign => Err(format!("its placeholder needs {PREFIX}{provider}.class, but Norn runs no Java classes; it has {PACKAGE}{CLASSES}")),
             Provider::Environment { .. } if !path.is_empty() => Err(format!("use ${{{provider}:VARIABLE}}")),
             Provider::Environment { allowed_names } => {
                 if allowed_names.as_ref().is_some_and(|allowed| !allowed.is_match(key)) {
@@ -253,7 +257,7 @@ mod tests {
             ("a=${d:/t:../s/key}", "not the name of a file"),
             ("ssl.key.password=${env:PASS}", "needs env in config.providers"),
             ("config.providers=g", "set config.providers.g.class"),
-            ("config.providers.f.class=com.example.Vault", "no Java classes"),
+            ("config.providers.f.class=com.example.Vault\na=${f:b:c}", "no Java classes"),
             ("config.providers.f.param.colour=blue", "no such parameter"),
             ("config.providers.d.param.allowed.paths=/t\na=${d:/s:key}", "allowed.paths"),
             ("config.providers.d.param.allowed.paths=/t\na=${d:/t/../s:key}", "allowed.paths"),

@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use super::bitnami;
 use super::translation::Translation;
-use crate::config::identity::{node_id, CLUSTER_ID};
+use super::{bitnami, escapes, zookeeper};
+use crate::config::identity::CLUSTER_ID;
 use crate::config::listener::parse_list;
-use crate::config::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use crate::config::unsupported::unsupported;
 use crate::config::values::synonyms;
 use crate::config::{scoped, setting, settings, Layer, Source};
@@ -46,13 +45,14 @@ pub fn with_image_variables(
     if translation.layers.iter().any(|layer| layer.source.is_of_image()) {
         translation.fill(CLUSTER_ID, translation.get("CLUSTER_ID")?);
     }
-    check_zookeeper(&translation)?;
+    zookeeper::add_successors(&mut translation)?;
+    zookeeper::check_alone(&translation)?;
     translation.layers.sort_by_key(|layer| layer.source.rank());
     Ok(translation.layers)
 }
 
 /// The setting of Norn or Kafka that a variable spells: `_` is a dot, `__` an underscore, and `___` a dash.
-fn name_of(var: &str) -> Option<String> {
+pub(super) fn name_of(var: &str) -> Option<String> {
     let rest = var.strip_prefix(bitnami::PREFIX).or_else(|| var.strip_prefix("KAFKA_"))?;
     let name = rest.to_ascii_lowercase().replace('_', ".").replace("...", "-").replace("..", "_");
     let is_known =
@@ -78,7 +78,11 @@ fn add_settings(translation: &mut Translation<'_>) -> Result<(), String> {
             continue;
         }
         match translation.get(var)? {
-            Some(given) => translation.layers.push(Layer::new(given.source, name, given.value)),
+            Some(given) => {
+                let is_from_file = given.source != Source::Env { var: var.to_owned() };
+                let value = if is_from_file { given.value } else { escapes::value_of(&name, &given.value) };
+                translation.layers.push(Layer::new(given.source, name, value));
+            }
             None if name.ends_with(HOST_CHECK) && translation.variables.contains_key(var) => {
                 translation.layers.push(Layer::new(Source::Env { var: var.to_owned() }, name, ""));
             }
@@ -141,25 +145,4 @@ fn add_listeners(translation: &mut Translation<'_>) {
         listeners.iter().map(|listener| format!("{}://:{}", listener.name, listener.endpoint.port)).collect();
     let layer = Layer::new(advertised.source.clone(), "listeners", open.join(","));
     translation.layers.push(layer);
-}
-
-/// A single broker can do without ZooKeeper. Several would each become a cluster of its own, and clients would spread over those.
-fn check_zookeeper(translation: &Translation<'_>) -> Result<(), String> {
-    let plain = translation.get("KAFKA_ZOOKEEPER_CONNECT")?;
-    let of_bitnami = translation.get("KAFKA_CFG_ZOOKEEPER_CONNECT")?;
-    let Some(connect) = plain.or(of_bitnami) else { return Ok(()) };
-    if translation.is_set(VOTERS) || translation.is_set(BOOTSTRAP_SERVERS) {
-        return Ok(());
-    }
-
-    let values = translation.values();
-    let factors = ["default.replication.factor", "offsets.topic.replication.factor"];
-    if node_id(&values) <= 1 && factors.iter().all(|name| values.number(name) <= Some(1)) {
-        return Ok(());
-    }
-    Err(format!(
-        "{}: Norn does not use ZooKeeper, so this node would not find the other brokers that its id or replication factor suggests: \
-         set KAFKA_CONTROLLER_QUORUM_VOTERS=ID@HOST:PORT,... with a free port on each node, or unset the variable to run alone",
-        connect.source
-    ))
 }

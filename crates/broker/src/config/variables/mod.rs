@@ -5,6 +5,7 @@
 //! No message shows a value.
 
 mod bitnami;
+mod escapes;
 mod images;
 #[cfg(test)]
 mod images_tests;
@@ -13,6 +14,7 @@ mod protection;
 #[cfg(test)]
 mod tests;
 mod translation;
+mod zookeeper;
 
 use std::collections::BTreeMap;
 
@@ -90,6 +92,14 @@ pub fn review_variables(
     Err(errors)
 }
 
+/// Returns a warning for each of the `variables` of Kafka's images whose backslashes can be read in two ways.
+pub fn review_escapes(variables: &[(String, String)]) -> Vec<String> {
+    variables
+        .iter()
+        .filter_map(|(var, value)| escapes::warning(var, &images::name_of(var)?, value.trim_ascii()))
+        .collect()
+}
+
 /// Reviews the settings of a file, among the `layers`, that variables of Kafka's images override. Such a variable may be a leftover.
 /// Returns a warning for each, or else the errors for lost protection.
 pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String>, Vec<String>> {
@@ -151,8 +161,11 @@ fn setting_of(var: &str) -> Option<String> {
         return Some(format!("listener.name.{listener}.ssl.client.auth"));
     }
 
+    // `ssl.` is no misspelling of `sasl.`. Ignoring such a name opens nothing, since a listener's protocol decides about logins.
+    let is_other_family = |known: &str| name.starts_with("ssl.") && known.starts_with("sasl.");
     let is_meant = |known: &&str| {
         (is_for_security(known) || *known == "listeners")
+            && !is_other_family(known)
             && strsim::damerau_levenshtein(known, &name) <= TYPOS_MAX
     };
     Some(nearest(&name).filter(is_meant).map_or_else(|| name.clone(), str::to_owned))

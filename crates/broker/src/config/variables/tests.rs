@@ -56,6 +56,7 @@ fn other_variables_are_only_named() {
     for (settings, variable) in [
         ("", "KAFKA_HEAP_OPTS=-Xmx1G"),
         ("", "KAFKA_PORT=9092"),
+        (TLS, "KAFKA_SSL_ENABLED_MECHANISMS=PLAIN"),
         ("", "KAFKA_OPTS=-Djavax.net.ssl.trustStore=/t"),
         ("", "KAFKA_LISTENERS=PLAINTEXT://:9092,CONTROLLER://:9093"),
         ("", "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_SSL:SASL_SSL"),

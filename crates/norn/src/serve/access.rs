@@ -1,0 +1,47 @@
+//! Explains why this process may not write to a data directory. In a container, neither its owner nor the node's user is obvious.
+
+use std::ffi::CString;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{self, Path};
+
+/// The entries of a data directory that each start opens, with the access that it needs.
+const ENTRIES: [(&str, libc::c_int); 3] =
+    [(".lock", libc::W_OK), ("meta.properties", libc::R_OK), ("__cluster_metadata", libc::W_OK)];
+
+/// Names the owner, this process's user and the remedy, if permissions keep the node from using `dir`.
+pub(super) fn advice(dir: &Path) -> Option<String> {
+    let dir = path::absolute(dir).ok()?;
+    let nearest = dir.ancestors().find(|path| path.metadata().is_ok())?;
+    let mut needs = vec![(nearest.to_owned(), libc::R_OK | libc::W_OK | libc::X_OK)];
+    needs.extend(ENTRIES.map(|(name, access)| (dir.join(name), access)));
+    let (denied, _) = needs.into_iter().find(|(path, access)| is_denied(path, *access))?;
+    let found = denied.metadata().ok()?;
+
+    // SAFETY: a call without arguments.
+    let user = unsafe { libc::getuid() };
+    let remedy = if found.uid() == user {
+        format!("chmod -R u+rwX {}", denied.display())
+    } else if nearest == dir {
+        format!("chown -R {user} {}", dir.display())
+    } else if is_denied(nearest, libc::X_OK) {
+        format!("chmod o+x {}", nearest.display())
+    } else {
+        format!("install -d -o {user} {}", dir.display())
+    };
+    Some(format!(
+        "{} belongs to user {} and has mode {:o}, and this node runs as user {user}: run `{remedy}` as root, for a container with the \
+         host's path",
+        denied.display(),
+        found.uid(),
+        found.mode() & 0o777
+    ))
+}
+
+fn is_denied(path: &Path, access: libc::c_int) -> bool {
+    let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
+    // SAFETY: the path ends with a zero, and outlives the call.
+    let has_failed = unsafe { libc::access(path.as_ptr(), access) } != 0;
+    has_failed && io::Error::last_os_error().kind() == io::ErrorKind::PermissionDenied
+}
